@@ -43,6 +43,12 @@ pub trait Export {
     /// refuses that.
     fn begin(&self) -> io::Result<()>;
 
+    /// The tenants that have sessions or retained messages, but cannot be exported because this node does not know them. A
+    /// single node registers all such tenants at startup.
+    fn unknown_tenants(&self) -> io::Result<Vec<String>> {
+        Ok(Vec::new())
+    }
+
     /// The records of a tenant's sessions and groups, and a position that covers all that they refer to.
     fn sessions(&self, tenant: TenantId) -> io::Result<(Vec<(Key, Bytes)>, Position)>;
 

@@ -2,14 +2,15 @@
 //! never served without that data.
 
 use crate::support::{assert_contains, sh, sh_fails};
+use mast_tests::nats::Servers;
 use mast_tests::{Api, Broker, Client, Connect};
 use serde_json::json;
 
 const BASE: &str = "[store]\nmin_age = '0s'\n[tenant.default]\n";
 const ACME: &str = "/api/v1/tenants/acme";
 
-fn with_acme() -> String {
-    format!("{BASE}[tenant.acme]\n")
+fn with_acme(config: &str) -> String {
+    format!("{config}[tenant.acme]\n")
 }
 
 fn create_user(api: &Api) {
@@ -20,8 +21,8 @@ fn device(broker: &Broker) -> Client {
     Connect::v5("device").login("acme:ann", "pw").persistent().open(broker)
 }
 
-/// Gives acme a session with a queued message and a retained message, and restarts without acme.
-fn fill_and_remove(broker: &mut Broker) -> Api {
+/// Gives acme a session with a queued message and a retained message, and restarts with `config`, which lacks acme.
+fn fill_and_remove(broker: &mut Broker, config: &str) -> Api {
     let api = Api::bootstrap(broker);
     create_user(&api);
     let mut offline = device(broker);
@@ -30,7 +31,7 @@ fn fill_and_remove(broker: &mut Broker) -> Api {
     let mut writer = Connect::v5("writer").login("acme:ann", "pw").open(broker);
     assert_eq!(writer.retain("a/1", "old", 1), 0);
     writer.disconnect();
-    broker.configure(BASE);
+    broker.configure(config);
     broker.restart();
     api
 }
@@ -41,15 +42,15 @@ fn unloaded_alarms(api: &Api) -> usize {
 
 #[test]
 fn a_removed_tenant_is_not_served_until_a_restart_loads_its_data() {
-    let mut broker = Broker::with(&with_acme());
-    let api = fill_and_remove(&mut broker);
+    let mut broker = Broker::with(&with_acme(BASE));
+    let api = fill_and_remove(&mut broker, BASE);
     assert_eq!(unloaded_alarms(&api), 1);
     assert_contains(&broker.log(), &["the tenant acme has stored data"]);
     api.post("/api/v1/tenants", &json!({ "name": "acme" })).is(409, "unloaded");
     let refusal = sh_fails(&broker, "mast tenant create acme");
     assert_contains(&refusal, &["restart", "mast tenant delete acme"]);
 
-    broker.configure(&with_acme());
+    broker.configure(&with_acme(BASE));
     assert!(broker.reload());
     assert_eq!(api.get(ACME).ok()["state"], "unloaded");
     assert!(crate::support::login(&broker, "acme:ann", "pw") >= 0x80);
@@ -62,8 +63,8 @@ fn a_removed_tenant_is_not_served_until_a_restart_loads_its_data() {
 
 #[test]
 fn the_data_of_a_removed_tenant_does_not_return_after_its_deletion() {
-    let mut broker = Broker::with(&with_acme());
-    let api = fill_and_remove(&mut broker);
+    let mut broker = Broker::with(&with_acme(BASE));
+    let api = fill_and_remove(&mut broker, BASE);
     assert_eq!(api.delete(ACME).status, 202);
     broker.until("the tenant to be gone", || api.get(ACME).status == 404);
     assert_eq!(unloaded_alarms(&api), 0);
@@ -80,8 +81,20 @@ fn the_data_of_a_removed_tenant_does_not_return_after_its_deletion() {
 
 #[test]
 fn a_whole_backup_includes_a_removed_tenant() {
-    let mut broker = Broker::with(&with_acme());
-    fill_and_remove(&mut broker);
+    let mut broker = Broker::with(&with_acme(BASE));
+    fill_and_remove(&mut broker, BASE);
     let summary = sh(&broker, "mast backup backup");
     assert_contains(&summary, &["sessions: 1", "queued messages: 1", "retained messages: 1"]);
+}
+
+#[test]
+fn a_whole_backup_of_a_cluster_fails_until_a_removed_tenant_returns() {
+    let servers = Servers::start(1);
+    let urls = servers.urls();
+    let config = format!("[cluster]\nrole = 'edge'\nnats = '{}'\nreplicas = 1\n[tenant.default]\n", urls[0]);
+    let mut broker = Broker::with(&with_acme(&config));
+    let api = fill_and_remove(&mut broker, &config);
+    assert_contains(&sh_fails(&broker, "mast backup first"), &["does not serve: acme"]);
+    api.post("/api/v1/tenants", &json!({ "name": "acme" })).ok();
+    assert_contains(&sh(&broker, "mast backup second"), &["sessions: 1", "retained messages: 1"]);
 }

@@ -103,6 +103,22 @@ impl Log {
         }
     }
 
+    /// The names of the tenants that have sessions or retained messages.
+    async fn tenants_with_data(&self) -> io::Result<BTreeSet<String>> {
+        let mut names = BTreeSet::from_iter(self.quotas.retained_usage.tenant_names());
+        let mut scan = Scan::keys(&self.reads.state, self.names().in_state("sessions.>"));
+        while let Some(page) = step(scan.next()).await? {
+            for stored in page.iter().filter(|stored| !stored.is_removal()) {
+                if let Some(key) = key_of(&self.names().state, stored)
+                    && let Some((_, tenant, _)) = key.split()
+                {
+                    names.insert(tenant.to_owned());
+                }
+            }
+        }
+        Ok(names)
+    }
+
     async fn export_sessions(&self, tenant: &str) -> io::Result<(Vec<(Key, Bytes)>, Position)> {
         // Groups come first: a delivery leaves a group's cursor only after it has entered the member's.
         let mut records = self.all_keys(format!("meta.{tenant}.*.group.*")).await?;
@@ -236,6 +252,12 @@ impl Export for NatsClient {
             step(log.barriers.wait()).await?;
             step(super::copier::copy(log)).await
         })
+    }
+
+    fn unknown_tenants(&self) -> io::Result<Vec<String>> {
+        let names = self.run(async |log| log.tenants_with_data().await)?;
+        let registry = self.shared.registry.load_full();
+        Ok(names.into_iter().filter(|name| name != OWN && registry.id(name).is_none()).collect())
     }
 
     fn sessions(&self, tenant: TenantId) -> io::Result<(Vec<(Key, Bytes)>, Position)> {

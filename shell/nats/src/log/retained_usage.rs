@@ -300,6 +300,12 @@ impl RetainedUsage {
         self.totals(token).stored
     }
 
+    /// The names of the tenants that have retained messages.
+    pub fn tenant_names(&self) -> Vec<String> {
+        let records = lock(&self.records);
+        records.iter().filter(|(_, record)| record.totals.count > 0).map(|(name, _)| name.clone()).collect()
+    }
+
     fn insert(&self, name: &str, record: Record) {
         let mut records = lock(&self.records);
         if records.get(name).is_none_or(|known| known.revision < record.revision) {

@@ -67,6 +67,16 @@ fn write_frames(store: &StoreHandle, contents: Contents, out: &mut Writer<impl i
         )),
         _ => error,
     })?;
+    if is_full {
+        let unknown = store.unknown_tenants()?;
+        if !unknown.is_empty() {
+            return Err(io::Error::other(format!(
+                "the cluster has data of tenants that this edge does not serve: {}; add them to its configuration or \
+                 run `mast tenant create`, after which `mast tenant delete` can remove the data",
+                unknown.join(", ")
+            )));
+        }
+    }
     let erasures = contents.objects.iter().filter(|(key, _)| kind_of(key) == Some(ErasureObject::KIND));
     let erasures = Vec::from_iter(erasures.filter_map(|(_, value)| decode::<ErasureObject>(value).ok()));
     contents.objects.into_iter().try_for_each(|(key, value)| write(Frame::Object(key, value)))?;
