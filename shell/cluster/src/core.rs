@@ -223,12 +223,13 @@ impl CoreServer {
         };
         tasks.push(task::spawn(core_janitor::serve(account.clone(), janitor)));
         tasks.extend(growth.map(|growth| {
-            task::spawn(growth.run(
-                account.clone(),
-                monitor.name.clone(),
-                monitor.replicas(),
-                health.register("growth"),
-            ))
+            task::spawn(growth.run(super::growth::Target {
+                account: account.clone(),
+                core: monitor.name.clone(),
+                replicas: monitor.replicas(),
+                members: Arc::clone(&members),
+                health: health.register("growth"),
+            }))
         }));
         Ok(CoreServer { server, monitor, members, account, tasks, clocks, _home: home })
     }

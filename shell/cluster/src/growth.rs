@@ -1,10 +1,18 @@
 //! Grows a single core into a cluster of several. Once clustered, nats-server does not serve the streams that it
 //! created while alone, and soon deletes them, unless they are adopted: created again on that same server. Hard links
 //! protect their files until then.
+//!
+//! The streams take no messages until they are replicated. When nats-server raises a stream's replica count from one, it
+//! takes a snapshot, but stores messages outside the Raft log for a moment longer. After a crash, each replica cuts its
+//! stream back to that snapshot, and waits for a leader that has those messages. If all have crashed, there is none.
 
+use crate::members::{Members, Part};
 use mast_nats::api::{Api, ApiError};
+use mast_nats::log::placement;
+use mast_obs::health::Component;
 use serde_json::{Value, json};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::time::Duration;
 use std::{fs, io};
 
@@ -14,6 +22,14 @@ const ADOPTED_BY: &str = "mast.adopted_by";
 /// JetStream's error code.
 const STREAM_NOT_FOUND: u64 = 10059;
 const RETRY_INTERVAL: Duration = Duration::from_millis(250);
+/// A core that has been silent for longer does not count as running.
+const MAX_SILENCE: Duration = Duration::from_secs(10);
+
+const LIVE: &str = "jetstream/MAST/streams";
+/// The saved streams, while no other core has a replica and the growth can be undone.
+const SAVED: &str = "before-growth";
+/// Their name from then on. Only their configurations are still used.
+const COMMITTED: &str = "growing";
 
 #[derive(Debug, thiserror::Error)]
 enum AdoptionError {
@@ -25,13 +41,111 @@ enum AdoptionError {
     Taken,
     #[error("nats-server has discarded it; restart this core to restore it")]
     Discarded,
+    #[error("it is being copied")]
+    Copying,
 }
 
-/// The streams that the cluster has yet to adopt.
+/// An unfinished growth.
 pub(super) struct Growth {
-    live: PathBuf,
-    saved: PathBuf,
+    home: PathBuf,
+    /// The streams' configurations from before the growth.
     configs: Vec<Value>,
+}
+
+/// The cluster that a core grows into.
+pub(super) struct Target {
+    pub account: Api,
+    /// The name of this core's server.
+    pub core: String,
+    pub replicas: u8,
+    pub members: Arc<Members>,
+    pub health: Component,
+}
+
+impl Target {
+    async fn wait_for_cores(&self) {
+        loop {
+            // The list of members omits this core.
+            let mut running = 1;
+            for (member, silence, has_stopped) in self.members.remembered() {
+                if member.part == Part::Core && !has_stopped && silence < MAX_SILENCE {
+                    running += 1;
+                }
+            }
+            if running >= usize::from(self.replicas) {
+                return;
+            }
+            self.wait(&format!("waiting for the new cores: {running} of {} are running", self.replicas))
+                .await;
+        }
+    }
+
+    async fn wait(&self, reason: &str) {
+        self.health.not_ready(reason);
+        tokio::time::sleep(RETRY_INTERVAL).await;
+    }
+}
+
+/// All streams complete one step before any begins the next. Each step can be repeated.
+#[derive(Clone, Copy)]
+enum Step {
+    Adopt,
+    Replicate,
+    Resume,
+}
+
+fn name_of(config: &Value) -> &str {
+    config["name"].as_str().unwrap_or_default()
+}
+
+fn read_configs(streams: &Path) -> io::Result<Vec<Value>> {
+    let mut configs = Vec::new();
+    for entry in fs::read_dir(streams)? {
+        let mut config: Value = serde_json::from_slice(&fs::read(entry?.path().join("meta.inf"))?)?;
+        if let Some(settings) = config.as_object_mut() {
+            settings.remove("Created");
+        }
+        configs.push(config);
+    }
+    Ok(configs)
+}
+
+/// A stream's configuration while it is being replicated.
+fn paused(original: &Value, core: &str) -> Value {
+    let mut config = original.clone();
+    config["metadata"][ADOPTED_BY] = json!(core);
+    config["placement"] = Value::Null;
+    // A sealed stream takes no messages anyway, and could not be resumed.
+    if original["sealed"] != true {
+        placement::pause(&mut config);
+    }
+    config
+}
+
+/// Raises a stream's replica count. Fails until all replicas are complete.
+async fn replicate(api: &Api, original: &Value, target: &Target) -> Result<(), AdoptionError> {
+    let info = api.stream_request("STREAM.INFO", &Value::Null).await?;
+    if !info["cluster"]["desired"].is_null() {
+        return Err(AdoptionError::Copying);
+    }
+    let replicas = info["config"]["num_replicas"].as_u64().unwrap_or(1);
+    if replicas < u64::from(target.replicas) || !info["config"]["placement"].is_null() {
+        let mut config = paused(original, &target.core);
+        config["num_replicas"] = json!(target.replicas);
+        api.stream_request("STREAM.UPDATE", &config).await?;
+        return Err(AdoptionError::Copying);
+    }
+    Ok(())
+}
+
+/// Lets a stream take messages again.
+async fn resume(api: &Api, original: &Value) -> Result<(), AdoptionError> {
+    let mut config = api.stream_request("STREAM.INFO", &Value::Null).await?["config"].take();
+    if placement::is_paused(&config) {
+        config["subjects"] = original["subjects"].clone();
+        api.stream_request("STREAM.UPDATE", &config).await?;
+    }
+    Ok(())
 }
 
 fn link_tree(from: &Path, to: &Path) -> io::Result<()> {
@@ -65,21 +179,23 @@ impl Growth {
     /// Saves the streams before a clustered server starts in `home`. Returns `None` unless there are streams from
     /// running alone.
     pub fn prepare(home: &Path) -> io::Result<Option<Growth>> {
-        let (live, saved) = (home.join("jetstream/MAST/streams"), home.join("before-growth"));
+        let committed = home.join(COMMITTED);
+        if committed.exists() {
+            return Ok(Some(Growth { home: home.to_owned(), configs: read_configs(&committed)? }));
+        }
+        let live = home.join(LIVE);
+        let saved = home.join(SAVED);
         if !saved.exists() {
             if !live.exists() || home.join("jetstream/SYS/_js_/_meta_").exists() {
                 return Ok(None);
             }
             link_atomically(&live, &saved, home)?;
         }
-        let mut configs = Vec::new();
-        for entry in fs::read_dir(&saved)? {
-            let (entry, mut config): (_, Value) = entry.and_then(|entry| {
-                Ok((entry.file_name(), serde_json::from_slice(&fs::read(entry.path().join("meta.inf"))?)?))
-            })?;
-            let stream = live.join(&entry);
+        let configs = read_configs(&saved)?;
+        for config in &configs {
+            let stream = live.join(name_of(config));
             if config["sealed"] == true {
-                if mast_nats::cluster_record::level(&config) < mast_nats::cluster_record::PARTITIONED {
+                if mast_nats::cluster_record::level(config) < mast_nats::cluster_record::PARTITIONED {
                     fs::remove_dir_all(&saved)?;
                     return Err(io::Error::other(
                         "a migration is unfinished; run this core alone until an edge is ready",
@@ -90,93 +206,132 @@ impl Growth {
                     fs::remove_dir_all(stream)?;
                 }
             } else if !stream.exists() {
-                link_atomically(&saved.join(&entry), &stream, home)?;
+                link_atomically(&saved.join(name_of(config)), &stream, home)?;
             }
-            config.as_object_mut().map(|config| config.remove("Created"));
-            configs.push(config);
         }
-        Ok(Some(Growth { live, saved, configs }))
+        Ok(Some(Growth { home: home.to_owned(), configs }))
     }
 
-    /// Undoes an unfinished growth. Call it before starting an unclustered server in `home`.
+    /// Undoes a growth that is not committed. Call it before starting an unclustered server in `home`.
     pub fn abandon(home: &Path) -> io::Result<()> {
-        if home.join("before-growth").exists()
+        if home.join(SAVED).exists()
             && let Some(growth) = Growth::prepare(home)?
         {
+            growth.restore_configs()?;
             let raft = home.join("jetstream/SYS/_js_");
             if raft.exists() {
                 fs::remove_dir_all(raft)?;
             }
-            growth.delete_copy()?;
+            growth.delete_copy(SAVED)?;
         }
         Ok(())
+    }
+
+    /// Reverts the changes that adoption has made to the streams' configurations. The messages stay as they are.
+    fn restore_configs(&self) -> io::Result<()> {
+        for config in &self.configs {
+            if config["sealed"] == true {
+                continue;
+            }
+            let saved = self.home.join(SAVED).join(name_of(config));
+            let live = self.home.join(LIVE).join(name_of(config));
+            for file in ["meta.inf", "meta.sum"] {
+                if live.join(file).exists() {
+                    fs::remove_file(live.join(file))?;
+                }
+                fs::hard_link(saved.join(file), live.join(file))?;
+            }
+            fs::File::open(live)?.sync_all()?;
+        }
+        Ok(())
+    }
+
+    /// Rules out an undo, after which the new cores could return with outdated replicas.
+    fn commit(&self) -> io::Result<()> {
+        let saved = self.home.join(SAVED);
+        if saved.exists() {
+            fs::rename(saved, self.home.join(COMMITTED))?;
+        }
+        fs::File::open(&self.home)?.sync_all()
     }
 
     /// Deletes the saved streams. They are renamed first, so that a partly deleted copy is never restored.
-    fn delete_copy(&self) -> io::Result<()> {
-        let obsolete = self.saved.with_file_name("partial");
-        fs::rename(&self.saved, &obsolete).and_then(|()| fs::remove_dir_all(obsolete))
+    fn delete_copy(&self, name: &str) -> io::Result<()> {
+        let obsolete = self.home.join("partial");
+        fs::rename(self.home.join(name), &obsolete).and_then(|()| fs::remove_dir_all(obsolete))
     }
 
-    /// Recreates one stream on this core, where nats-server finds its existing files, and then raises its replica
-    /// count.
-    async fn adopt(
-        &self,
-        api: &Api,
-        original: &Value,
-        core: &str,
-        replicas: u8,
-    ) -> Result<(), AdoptionError> {
-        let mut config = original.clone();
-        config["metadata"][ADOPTED_BY] = json!(core);
-        match api.ask_stream("STREAM.INFO", &Value::Null).await {
+    /// Recreates one stream on this core, where nats-server finds its existing files.
+    async fn adopt(&self, api: &Api, original: &Value, core: &str) -> Result<(), AdoptionError> {
+        match api.stream_request("STREAM.INFO", &Value::Null).await {
             Ok(info) if info["config"]["metadata"][ADOPTED_BY] != core && original["sealed"] != true => {
-                return Err(AdoptionError::Taken);
+                Err(AdoptionError::Taken)
             }
-            Ok(_) => {}
+            Ok(_) => Ok(()),
             Err(ApiError::Refused { code: STREAM_NOT_FOUND, .. }) => {
-                if original["sealed"] != true && !self.live.join(api.stream()).exists() {
+                if original["sealed"] != true && !self.home.join(LIVE).join(api.stream()).exists() {
                     return Err(AdoptionError::Discarded);
                 }
-                let mut pinned = config.clone();
-                (pinned["sealed"], pinned["placement"]) =
-                    (json!(false), json!({ "tags": [mast_nats::log::placement::tag(core)] }));
-                api.ask_stream("STREAM.CREATE", &pinned).await?;
+                let mut pinned = paused(original, core);
+                pinned["sealed"] = json!(false);
+                pinned["placement"] = json!({ "tags": [placement::tag(core)] });
+                api.stream_request("STREAM.CREATE", &pinned).await?;
+                Ok(())
             }
-            Err(error) => return Err(error.into()),
+            Err(error) => Err(error.into()),
         }
-        config["num_replicas"] = json!(replicas);
-        api.ask_stream("STREAM.UPDATE", &config).await?;
-        Ok(())
+    }
+
+    /// Repeats a step for one stream until it succeeds.
+    async fn repeat(&self, step: Step, original: &Value, target: &Target) {
+        let api = target.account.for_stream(name_of(original).to_owned());
+        loop {
+            let result = match step {
+                Step::Adopt => self.adopt(&api, original, &target.core).await,
+                Step::Replicate => replicate(&api, original, target).await,
+                Step::Resume => resume(&api, original).await,
+            };
+            let Err(error) = result else { return };
+            target.wait(&format!("waiting to replicate {} to the new cores: {error}", api.stream())).await;
+        }
+    }
+
+    async fn complete(&self, step: Step, target: &Target) {
+        let mut streams = Vec::new();
+        for original in &self.configs {
+            streams.push(self.repeat(step, original, target));
+        }
+        futures_util::future::join_all(streams).await;
+    }
+
+    async fn grow(&self, target: &Target) {
+        if self.home.join(SAVED).exists() {
+            self.complete(Step::Adopt, target).await;
+            target.wait_for_cores().await;
+        }
+        while let Err(error) = self.commit() {
+            target.wait(&format!("cannot record the growth in {}: {error}", self.home.display())).await;
+        }
+        self.complete(Step::Replicate, target).await;
+        self.complete(Step::Resume, target).await;
     }
 
     /// Lets the cluster adopt and replicate all streams. The core is not ready until then.
-    pub async fn run(self, account: Api, core: String, replicas: u8, health: mast_obs::health::Component) {
-        let adopt = |config: Value| {
-            let (growth, core, health) = (&self, &core, &health);
-            let api = account.for_stream(config["name"].as_str().unwrap_or_default().to_owned());
-            async move {
-                while let Err(error) = growth.adopt(&api, &config, core, replicas).await {
-                    health.not_ready(&format!(
-                        "waiting to replicate {} to the new cores: {error}",
-                        api.stream()
-                    ));
-                    tokio::time::sleep(RETRY_INTERVAL).await;
-                }
-            }
-        };
+    pub async fn run(self, target: Target) {
+        let client = &target.account.client;
         let respond = async {
-            let mut requests = account.client.subscribe(GROWING_SUBJECT).await.ok()?;
+            let mut requests = client.subscribe(GROWING_SUBJECT).await.ok()?;
             while let Some(reply) = futures_util::StreamExt::next(&mut requests).await?.reply {
-                account.client.publish(reply, "{}".into()).await.ok()?;
+                client.publish(reply, "{}".into()).await.ok()?;
             }
             None::<()>
         };
-        tokio::select! { _ = futures_util::future::join_all(self.configs.clone().into_iter().map(adopt)) => {} Some(()) = respond => {} }
-        if let Err(error) = self.delete_copy() {
+        tokio::select! { () = self.grow(&target) => {} Some(()) = respond => {} }
+        if let Err(error) = self.delete_copy(COMMITTED) {
             mast_base::warn!(%error, "failed to delete the copy from before the cluster grew");
         }
-        mast_base::info!(replicas, "this core's data is being replicated to the new cores");
-        health.ready();
+        let replicas = target.replicas;
+        mast_base::info!(replicas, "this core's data has been replicated to the new cores");
+        target.health.ready();
     }
 }

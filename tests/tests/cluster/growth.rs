@@ -9,6 +9,7 @@ use mast_tests::{Api, Broker, Connect};
 use rustix::process::Signal;
 use serde_json::{Value, json};
 use std::io::Write;
+use std::sync::mpsc::{self, TryRecvError};
 use std::time::{Duration, Instant};
 
 fn add_cores(cluster: &mut Cluster, count: u16) {
@@ -102,6 +103,90 @@ fn a_batch_that_a_single_core_was_storing_is_complete_after_the_growth() {
         stored.is_some()
     });
     assert_eq!(stored, Some(MESSAGES as u64));
+}
+
+/// Starts the growth of a single core whose stream `T` has one message. The new cores are not started.
+fn growing_core(replicas: u8) -> Cluster {
+    let ip = fresh_ip();
+    let cores = vec![member(&core_config(1, 1, ip), ip)];
+    let mut cluster = Cluster { cores, edges: Vec::new(), ip, network: None }.launched();
+    let core = &mut cluster.cores[0];
+    let mut nats = NatsClient::to(core).expect("the core runs");
+    nats.request("$JS.API.STREAM.CREATE.T", r#"{"name":"T","subjects":["t"]}"#).expect("a stream");
+    assert_eq!(append(core), 1);
+    assert!(core.terminate().success());
+    core.configure(&format!("{}\nreplicas = {replicas}", core_config(1, 3, ip)));
+    core.spawn();
+    cluster
+}
+
+/// Sends a request to a core's server, on a new connection.
+fn request(core: &Broker, subject: &str) -> Option<Value> {
+    NatsClient::to(core)?.request(subject, "")?.parse().ok()
+}
+
+/// Stores a message in the stream `T`, and returns its sequence.
+fn append(core: &Broker) -> u64 {
+    let mut sequence = None;
+    core.until("an acknowledgement", || {
+        sequence = request(core, "t").and_then(|ack| ack["seq"].as_u64()).filter(|seq| *seq > 0);
+        sequence.is_some()
+    });
+    sequence.expect("a sequence")
+}
+
+/// Kills the cores before any can react to the death of another.
+fn kill_cores(cluster: &mut Cluster) {
+    cluster.cores.iter().for_each(|core| core.freeze(Signal::STOP));
+    cluster.cores.iter_mut().for_each(Broker::kill);
+}
+
+#[test]
+fn a_crash_of_all_cores_after_a_growth_under_load_loses_nothing() {
+    let mut cluster = growing_core(3);
+    let mut nats = None;
+    cluster.cores[0].until("the core's server", || {
+        nats = NatsClient::to(&cluster.cores[0]);
+        nats.is_some()
+    });
+    let mut nats = nats.expect("a connection");
+    nats.set_timeout(Duration::from_millis(5));
+    let (stop, stopped) = mpsc::channel::<()>();
+    let writer = std::thread::spawn(move || {
+        while stopped.try_recv() == Err(TryRecvError::Empty) {
+            nats.request("t", "x");
+        }
+    });
+    add_cores(&mut cluster, 3);
+    cluster.cores[0].until("three replicas", || {
+        request(&cluster.cores[0], "$JS.API.STREAM.INFO.T").is_some_and(|info| {
+            info["cluster"]["desired"].is_null() && info["cluster"]["replicas"][1].is_object()
+        })
+    });
+    drop(stop);
+    writer.join().expect("the writer ends");
+    let acknowledged = append(&cluster.cores[0]);
+    kill_cores(&mut cluster);
+    let cluster = cluster.launched();
+    assert!(append(&cluster.cores[0]) > acknowledged);
+}
+
+#[test]
+fn a_growth_that_waits_for_more_cores_can_be_undone() {
+    let mut cluster = growing_core(5);
+    let ip = cluster.ip;
+    for number in [2, 3] {
+        let mut core = member(&core_config(number, 3, ip), ip);
+        core.spawn();
+        cluster.cores.push(core);
+    }
+    cluster.cores[0].until("the wait for more cores", || {
+        cluster.cores[0].http("/readyz").is_some_and(|(_, body)| body.contains("3 of 5 are running"))
+    });
+    kill_cores(&mut cluster);
+    cluster.cores[0].configure(&core_config(1, 1, ip));
+    cluster.cores[0].launch();
+    assert_eq!(append(&cluster.cores[0]), 2);
 }
 
 #[test]

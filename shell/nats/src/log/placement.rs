@@ -11,10 +11,32 @@ use tokio::time::{sleep, timeout};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 const ELECTION_TIMEOUT: Duration = Duration::from_secs(5);
+const PAUSED_PREFIX: &str = "$MAST.paused.";
 
 /// The server tag that places a stream on one specific core node.
 pub fn tag(core: &str) -> String {
     format!("core:{core}")
+}
+
+/// Replaces the subjects in a stream's configuration with one that nobody publishes to.
+#[doc(hidden)]
+pub fn pause(config: &mut Value) {
+    let subject = format!("{PAUSED_PREFIX}{}", config["name"].as_str().unwrap_or_default());
+    config["subjects"] = json!([subject]);
+}
+
+/// Whether a growing core node has paused the stream with this configuration.
+#[doc(hidden)]
+pub fn is_paused(config: &Value) -> bool {
+    config["subjects"][0].as_str().is_some_and(|subject| subject.starts_with(PAUSED_PREFIX))
+}
+
+/// Fails for a paused stream. An edge that updated it would resume it too early, or pause it again afterwards.
+pub(super) fn check_not_paused(config: &Value) -> Result<(), ApiError> {
+    if is_paused(config) {
+        return Err(ApiError::retry("the first core has not finished handing its data to the new cores"));
+    }
+    Ok(())
 }
 
 /// The cores that hold a stream, its leader first. `None` unless all of them are current.

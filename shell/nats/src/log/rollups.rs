@@ -4,8 +4,8 @@
 //! that replaced the value. A rebuild then finds the value alone. A rollup is recorded, so every write to a bucket is one. It takes
 //! effect only if the limit has not removed the value first, so the limit is raised where no Raft log corrects the files.
 
-use super::Log;
 use super::scan::{Scan, retry};
+use super::{Log, placement};
 use crate::api::{Api, ApiError};
 use crate::cluster_record::{self, ROLLUPS};
 use mast_base::sync::lock;
@@ -104,6 +104,7 @@ async fn describe(bucket: &Api) -> Result<Value, ApiError> {
 }
 
 async fn update(bucket: &Api, config: &Value) -> Result<(), ApiError> {
+    placement::check_not_paused(config)?;
     retry(|| bucket.stream_request("STREAM.UPDATE", config)).await.map(drop)
 }
 

@@ -28,6 +28,7 @@ pub(crate) async fn info(api: &Api) -> Result<Option<Value>, ApiError> {
 pub(super) async fn ensure(api: &Api, wanted: &Value, initial: Value, quota: u64) -> Result<Value, ApiError> {
     let found = info(api).await?.map(|mut info| info["config"].take());
     let mut config = found.clone().unwrap_or(initial);
+    placement::check_not_paused(&config)?;
     for (name, value) in wanted.as_object().into_iter().flatten() {
         // JetStream omits a setting that is off.
         let keep = name == "num_replicas" && config[name].as_u64() > value.as_u64()
