@@ -190,6 +190,14 @@ fn a_growth_that_waits_for_more_cores_can_be_undone() {
 }
 
 #[test]
+fn three_replicas_on_a_single_core_are_reported_with_their_key() {
+    let mut node = member("[cluster]\nrole = 'core,edge'\nreplicas = 3", fresh_ip());
+    node.spawn();
+    assert!(!node.wait_exit().success());
+    assert_contains(&node.log(), &["cluster.replicas asks for 3 replicas", "set cluster.replicas to 1"]);
+}
+
+#[test]
 fn a_cluster_grows_from_three_cores_to_five_and_removes_one_under_load() {
     let report = under_load(Cluster::with("partitions = 2"), |cluster, progress| {
         let [api, _] = cluster.apis();

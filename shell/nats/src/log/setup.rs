@@ -14,6 +14,8 @@ use tokio::time::Instant;
 pub(super) const NOT_FOUND: u64 = 10059;
 /// JetStream error: the account requires each stream to have a size limit.
 const MAX_BYTES_REQUIRED: u64 = 10113;
+/// JetStream error: an unclustered server was asked for several replicas.
+const NOT_CLUSTERED: u64 = 10074;
 
 /// A stream's description, or `None` if it does not exist.
 pub(crate) async fn info(api: &Api) -> Result<Option<Value>, ApiError> {
@@ -195,6 +197,14 @@ pub(crate) async fn prepare(
             || matches!(error, ApiError::Refused { code: 10005 | 10058 | NOT_FOUND, .. });
         if !temporary || failing_since.get_or_insert_with(Instant::now).elapsed() > options.start_timeout() {
             return Err(match error {
+                ApiError::Refused { code: NOT_CLUSTERED, .. } => NatsError::Stream {
+                    name: streams.state.stream().to_owned(),
+                    reason: format!(
+                        "cluster.replicas asks for {} replicas, but there is only one core node or NATS server: \
+                         set cluster.replicas to 1 on every node, or add more servers first",
+                        options.replicas
+                    ),
+                },
                 ApiError::Refused { .. } if !is_transient(&error) => {
                     NatsError::Stream { name: streams.state.stream().to_owned(), reason: error.to_string() }
                 }
