@@ -33,6 +33,7 @@ mod hashing;
 pub mod history;
 pub mod identity;
 pub mod internal_client;
+pub mod limit_layers;
 mod limits;
 pub mod listener_tls;
 pub mod listeners;

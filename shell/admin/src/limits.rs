@@ -1,7 +1,7 @@
-//! Resolves the tenants' limits. A tenant's value in the configuration takes precedence over its stored one, and both over
-//! the default for all tenants.
+//! Looks up a tenant's limits in the running node, and applies those that set its fair share.
 
 use crate::Admin;
+use crate::limit_layers::{LimitLayers, ResolvedLimit};
 use mast_base::model::records::LimitObject;
 use mast_base::shares::Entitlement;
 use mast_config::limit_table::{LimitId, MAX_WEIGHT};
@@ -12,9 +12,13 @@ impl Admin {
     /// A tenant's active limit, if it has one.
     #[doc(hidden)]
     pub fn limit(&self, tenant: &str, id: LimitId) -> Option<Limit> {
-        let config = self.control.config();
-        let own = config.own_limit(tenant, id).or_else(|| self.stored_limit(tenant, id));
-        own.or(config.default_limit(id)).filter(|limit| limit.value != Limit::NONE)
+        self.limit_layers(tenant, id).resolve().and_then(ResolvedLimit::active)
+    }
+
+    /// The values that the configuration and the store have for a tenant's limit.
+    #[doc(hidden)]
+    pub fn limit_layers(&self, tenant: &str, id: LimitId) -> LimitLayers {
+        LimitLayers::new(&self.control.config(), tenant, id, self.stored_limit(tenant, id))
     }
 
     fn stored_limit(&self, tenant: &str, id: LimitId) -> Option<Limit> {

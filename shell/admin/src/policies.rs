@@ -1,14 +1,15 @@
 //! The rules and limits that the shards use. They combine the configuration with the store, and change tenant by tenant.
 
+use super::limit_layers::{LimitLayers, LimitSource};
 use super::rules::NODE;
 use mast_base::model::records::LimitObject;
 use mast_config::Config;
-use mast_config::limit_table::LimitValues;
+use mast_config::limit_table::{LimitId, LimitValues};
 use mast_config::tenant_limits;
 use mast_core::authz::RuleList;
 use mast_core::ids::TenantId;
 use mast_core::tenant::Tenancy;
-use mast_core::tenant::limits::{Limit, Limits, TenantLimits};
+use mast_core::tenant::limits::{LIMITS, Limit, Limits, TenantLimits};
 use mast_core::tenant::registry::Registry;
 use mast_net::auth::permissions::Rights;
 use std::collections::{BTreeMap, BTreeSet};
@@ -35,6 +36,16 @@ pub(super) fn limits_from<'a>(stored: impl Iterator<Item = &'a LimitObject>) -> 
         }
     }
     limits.take_rows()
+}
+
+/// The limits in which a tenant departs from the default for all tenants. The shards share one copy of that default.
+fn overrides(config: &Config, tenant: &str, stored: Option<&TenantLimits>) -> TenantLimits {
+    let rows = LIMITS.map(|definition| {
+        let stored = stored.and_then(|limits| limits.rows[definition.row as usize]);
+        let resolved = LimitLayers::new(config, tenant, LimitId::Row(definition.row), stored).resolve()?;
+        (resolved.source != LimitSource::AllTenants).then_some(resolved.limit)
+    });
+    TenantLimits { rows }
 }
 
 impl Policies {
@@ -95,12 +106,10 @@ impl Policies {
     /// A tenant's rules and limits in the configuration take precedence over its stored ones.
     fn activate(&mut self, id: TenantId, name: &str, config: &Config, rights: &Rights) {
         rights.give_tenant(&mut self.active.rules, id, name, self.rules.get(name));
-        let own = match (config.own_limits.get(name), self.limits.get(name)) {
-            (Some(file), Some(stored)) => file.over(stored),
-            (Some(only), None) | (None, Some(only)) => only.clone(),
-            (None, None) => return,
-        };
-        self.active.limits.give(id, own);
+        let own = overrides(config, name, self.limits.get(name));
+        if own != TenantLimits::default() {
+            self.active.limits.give(id, own);
+        }
     }
 }
 
@@ -109,6 +118,40 @@ mod tests {
     use super::*;
     use mast_config::{Place, Sources};
     use mast_core::tenant::limits::Row;
+
+    fn enforced(values: &[(&str, u64)]) -> TenantLimits {
+        let mut limits = TenantLimits::default();
+        for (name, value) in values {
+            limits.set(name, Some(Limit::enforced(*value))).expect("a valid limit");
+        }
+        limits
+    }
+
+    #[test]
+    fn the_shards_get_each_limit_from_its_highest_layer() {
+        let place = Place { is_root: true, ..Place::default() };
+        let mut config = Sources { place, ..Sources::default() }.load().expect("the default configuration");
+        config.tenant_limits = enforced(&[
+            ("connections", 1),
+            ("subscriptions", 2),
+            ("retained_messages", 3),
+            ("retained_bytes", 4),
+        ]);
+        config.own_limits.insert("acme".to_owned(), enforced(&[("connections", 10)]));
+        let stored =
+            enforced(&[("connections", 100), ("subscriptions", 200), ("retained_messages", Limit::NONE)]);
+        let rights = Rights::read(&config).expect("no files");
+        let registry = Registry::default().with("acme").expect("a valid name");
+        let id = registry.id("acme").expect("a registered tenant");
+        let mut policies = Policies::default();
+        policies.reset(&config, &rights);
+        policies.set_limits("acme", stored);
+        policies.update(registry, &config, &rights);
+        let active = policies.active().limits.of(id);
+        let rows = [Row::Connections, Row::Subscriptions, Row::RetainedMessages, Row::RetainedBytes];
+        let values = rows.map(|row| active.get(row).map(|limit| limit.value));
+        assert_eq!(values, [Some(10), Some(200), None, Some(4)]);
+    }
 
     #[test]
     fn a_change_visits_only_its_own_tenant() {

@@ -9,6 +9,7 @@ use axum::http::Method;
 use axum::middleware::{Next, from_fn_with_state};
 use axum::response::Response;
 use mast_admin::Admin;
+use mast_admin::limit_layers::{LimitSource, ResolvedLimit};
 use mast_base::model::problem::Problem;
 use mast_base::model::records::LimitObject;
 use mast_config::limit_table::LimitId;
@@ -166,12 +167,13 @@ async fn one(admin: &Admin, tenant: &str, id: TenantId, key: LimitId) -> Result<
 
 fn view(admin: &Admin, usage: &TenantUsage, tenant: &str, id: TenantId, key: LimitId) -> LimitView {
     let revision = admin.state().get::<LimitObject>(&[tenant, key.name()]).map(|stored| stored.revision);
-    let limit = admin.limit(tenant, key);
-    let source = match (limit, revision) {
-        _ if admin.control.config().own_limit(tenant, key).is_some() => Source::File,
-        (_, Some(_)) => Source::Api,
-        (None, None) => Source::None,
-        (Some(_), None) => Source::AllTenants,
+    let resolved = admin.limit_layers(tenant, key).resolve();
+    let limit = resolved.and_then(ResolvedLimit::active);
+    let source = match resolved.map(|resolved| resolved.source) {
+        Some(LimitSource::Configured) => Source::File,
+        Some(LimitSource::Stored) => Source::Api,
+        Some(LimitSource::AllTenants) => Source::AllTenants,
+        None => Source::None,
     };
     let (used, hits) = usage_and_hits(admin, usage, id, key);
     LimitView {
@@ -361,7 +363,8 @@ async fn update(
             caller.check_match(stored.as_ref().map_or(0, |stored| stored.revision))?;
             let own = stored.as_ref().map(|own| Limit { value: own.value.value, observe: own.value.observe });
             let mut batch = admin.batch(&caller.who);
-            match change.apply(own, admin.control.config().default_limit(key), merge)? {
+            let inherited = admin.limit_layers(&tenant, key).inherited();
+            match change.apply(own, inherited, merge)? {
                 Some(Limit { value, observe }) => {
                     batch
                         .put(&admin.state(), LimitObject { tenant: tenant.clone(), name, value, observe })?;
