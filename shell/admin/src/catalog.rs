@@ -4,6 +4,7 @@ use super::audit::AuditIndex;
 use super::state::{Kind, State, Visitor, is_named_by_tenant};
 use super::stored_size::footprint;
 use mast_base::model::records::{AuditObject, TokenObject, UserObject, encode};
+use mast_base::model::scope::Scope;
 use mast_core::store::key::Key;
 use std::any::Any;
 use std::collections::{BTreeMap, BTreeSet};
@@ -60,7 +61,7 @@ impl Visitor for Update<'_> {
         } else if let Some(record) = any.downcast_ref::<AuditObject>() {
             catalog.audit.update(record, adds);
         }
-        let Some(tenant) = object.tenant() else { return };
+        let Scope::Tenant(tenant) = object.scope() else { return };
         let owned = catalog.tenants.entry(tenant.to_owned()).or_default();
         let (count, bytes) =
             (owned.counts.entry(T::KIND).or_default(), footprint(&encode(object).unwrap_or_default()));

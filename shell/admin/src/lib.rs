@@ -180,8 +180,8 @@ struct BatchEntry {
     key: Key,
     write: Write,
     install: Install,
-    /// The tenant that owns the object that is written.
-    owner: Option<String>,
+    /// The tenant that is charged for the object that is written.
+    tenant: Option<String>,
     audit: Option<AuditObject>,
 }
 
@@ -208,12 +208,13 @@ impl Batch {
     pub fn put_unaudited<T: Kind + Send + 'static>(&mut self, value: T) -> Result<(), Problem> {
         let encoded = encode(&value)
             .map_err(|e| Problem::invalid(format!("cannot store the record: {e}"), "send other values"))?;
-        let (key, owner) = (key(&value), value.tenant().map(str::to_owned));
+        let key = key(&value);
+        let tenant = value.tenant().map(str::to_owned);
         let write = Write::Put { key: key.clone(), value: encoded, expect: Expect::Any };
         let install = Box::new(move |state: &mut State, revision| {
             T::table_mut(state).insert(value.name(), Stored { value, revision });
         });
-        self.entries.push(BatchEntry { key, write, install, owner, audit: None });
+        self.entries.push(BatchEntry { key, write, install, tenant, audit: None });
         Ok(())
     }
 
@@ -234,7 +235,7 @@ impl Batch {
         let install = Box::new(move |state: &mut State, _| {
             T::table_mut(state).remove(&name);
         });
-        self.entries.push(BatchEntry { key, write, install, owner: None, audit: None });
+        self.entries.push(BatchEntry { key, write, install, tenant: None, audit: None });
     }
 
     /// Adds an audit record for an action that changes no object, such as disconnecting a client.

@@ -23,6 +23,7 @@ use mast_base::model::records::{
     AuditObject, LimitObject, MarkObject, Object, TenantObject, TokenObject, UserObject, decode, encode, key,
     key_of, kind_of, parts_of,
 };
+use mast_base::model::scope::Scope;
 use mast_core::store::key::Key;
 use mast_core::store::port::CommittedRecord;
 use mast_store::AdminRecord;
@@ -260,13 +261,13 @@ impl State {
         T::table(self).get(&name)
     }
 
-    /// The objects of a kind that belong to a tenant.
+    /// The objects of a kind in a tenant's scope.
     pub fn of_tenant<'a, T: Kind + 'a>(&'a self, tenant: &'a str) -> impl Iterator<Item = &'a Stored<T>> {
         let objects = match is_named_by_tenant(T::KIND) {
             true => T::table(self).range(vec![tenant.to_owned()]..vec![format!("{tenant}\0")]),
             false => T::table(self).range::<Vec<String>, _>(..),
         };
-        objects.map(|(_, stored)| stored).filter(move |stored| stored.value.tenant() == Some(tenant))
+        objects.map(|(_, stored)| stored).filter(move |stored| stored.value.scope() == Scope::Tenant(tenant))
     }
 
     /// The number of the next change.

@@ -86,7 +86,7 @@ impl Admin {
     pub(super) fn check_growth(&self, batch: &Batch) -> Result<(), Problem> {
         let (state, mut tenants) = (self.state(), BTreeMap::<&str, (u64, Total)>::new());
         for entry in &batch.entries {
-            let (Some(tenant), Write::Put { key, value, .. }) = (&entry.owner, &entry.write) else {
+            let (Some(tenant), Write::Put { key, value, .. }) = (&entry.tenant, &entry.write) else {
                 continue;
             };
             let is_assured = match kind_of(key).unwrap_or_default() {

@@ -95,7 +95,7 @@ pub(super) fn check_name(name: &str) -> Result<(), Problem> {
 }
 
 fn sees(caller: &Caller, account: &OperatorObject) -> bool {
-    caller.tenant.is_none() || caller.tenant.as_deref() == account.tenant()
+    caller.scope().contains(account.scope())
 }
 
 fn find(caller: &Caller, id: &str) -> Result<OperatorObject, Problem> {

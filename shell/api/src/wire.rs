@@ -14,6 +14,7 @@ use mast_admin::request_pools::RequestCharges;
 use mast_admin::scheduling::Requester;
 use mast_base::model::operators::Role;
 use mast_base::model::problem::Problem;
+use mast_base::model::scope::Scope;
 use mast_core::ids::TenantId;
 use mast_net::auth::permissions::Reader;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
@@ -146,6 +147,11 @@ pub(super) fn check_query(parts: &Parts) -> Result<(), Problem> {
 }
 
 impl Caller {
+    /// The part of the broker that the caller may see.
+    pub(super) fn scope(&self) -> Scope<'_> {
+        Scope::of(self.tenant.as_deref())
+    }
+
     /// The same caller for a step of its request, without the request's preconditions.
     pub(super) fn duplicate(&self) -> Caller {
         Caller {

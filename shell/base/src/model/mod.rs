@@ -8,4 +8,5 @@ pub mod kinds;
 pub mod operators;
 pub mod problem;
 pub mod records;
+pub mod scope;
 pub mod usage;

@@ -4,6 +4,7 @@
 #[doc(hidden)]
 pub use super::declared::StreamObject;
 use super::excerpt::Excerpt;
+use super::scope::Scope;
 use crate::model::client_type::ClientType;
 use bytes::Bytes;
 use mast_core::store::key::{Key, Space};
@@ -38,8 +39,14 @@ pub trait Object: Serialize + DeserializeOwned + Clone {
     /// The remaining parts of the object's key. They must not contain NUL.
     fn name(&self) -> Vec<String>;
 
-    /// The tenant that owns the object. Deleting that tenant deletes the object.
+    /// The tenant that the object is in. Deleting that tenant deletes the object.
     fn tenant(&self) -> Option<&str>;
+
+    /// Where the object applies.
+    #[doc(hidden)]
+    fn scope(&self) -> Scope<'_> {
+        Scope::of(self.tenant())
+    }
 
     /// The object as the audit log shows it, without secrets.
     fn shown(&self) -> Value {
