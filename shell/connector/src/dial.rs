@@ -3,73 +3,17 @@
 use super::{Failure, Target};
 use mast_base::user_file::pki::{Pem, PkiError};
 use mast_config::connector::{Address, ConnectorKeys, TLS_EXCEPTIONS};
-use mast_config::destinations::Destination;
-use mast_net::https_proxy::Proxy;
+use mast_net::egress::dial;
 use mast_net::listen::outbound::{self, Exceptions, HostCheck, Io};
 use rustls::pki_types::ServerName;
 use rustls::{CertificateError, ClientConfig, RootCertStore};
-use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::time::Duration;
 use tokio::net::TcpStream;
-
-/// Load balancers drop idle connections silently, that of Event Hubs after 240 seconds.
-const KEEPALIVE: Duration = Duration::from_secs(60);
-
-/// The destinations that a connector may reach.
-#[derive(Clone, Debug, PartialEq)]
-pub enum Reach {
-    /// No restriction, because the global operator configured the connector.
-    Anywhere,
-    /// Only these destinations, because a tenant configured the connector.
-    Only(Vec<Destination>),
-}
-
-impl Reach {
-    /// The permitted addresses of a host. Callers connect to these, so a second lookup cannot return others.
-    pub async fn resolve(&self, host: &str, port: u16) -> Result<Vec<SocketAddr>, Failure> {
-        let lookup = tokio::net::lookup_host((host, port));
-        let Reach::Only(allowed) = self else {
-            return lookup.await.map(Vec::from_iter).map_err(Failure::new);
-        };
-        let resolved = if allowed.is_empty() { None } else { lookup.await.ok() };
-        let is_allowed = |address: &SocketAddr| allowed.iter().any(|entry| entry.allows(host, *address));
-        let permitted = Vec::from_iter(resolved.into_iter().flatten().filter(is_allowed));
-        // The same error for an unknown name, so that a tenant cannot probe internal DNS.
-        if permitted.is_empty() {
-            Err(Failure::new("the destination is unknown or not in connectors.allow"))
-        } else {
-            Ok(permitted)
-        }
-    }
-}
 
 /// Opens a TCP connection, through the proxy if there is one.
 pub(super) async fn connect(target: &Target, address: &Address) -> Result<TcpStream, Failure> {
-    let resolve = || target.reach.resolve(&address.host, address.port);
-    let proxy =
-        if address.tls && target.connector.keys.use_proxy { Proxy::of(&address.authority()) } else { None };
-    let stream = match proxy {
-        None => TcpStream::connect(&resolve().await?[..]).await.map_err(Failure::new)?,
-        Some(proxy) if target.reach == Reach::Anywhere => {
-            proxy.tunnel(&address.authority()).await.map_err(Failure::new)?
-        }
-        // The proxy could resolve the name to another address than the one that was checked.
-        Some(proxy) => {
-            let mut tunnel = Err(Failure::new("the destination has no address"));
-            for permitted in resolve().await? {
-                if tunnel.is_err() {
-                    tunnel = proxy.tunnel(&permitted.to_string()).await.map_err(Failure::new);
-                }
-            }
-            tunnel?
-        }
-    };
-    stream.set_nodelay(true).map_err(Failure::new)?;
-    let keepalive = socket2::TcpKeepalive::new().with_time(KEEPALIVE);
-    socket2::SockRef::from(&stream).set_tcp_keepalive(&keepalive).map_err(Failure::new)?;
-    Ok(stream)
+    dial::connect(&target.reach, address, target.connector.keys.use_proxy).await.map_err(Failure::new)
 }
 
 /// Loads the PEM setting `key` from its inline text or else from its file. `None` if neither is set.
@@ -97,10 +41,11 @@ pub(super) fn tls_config(keys: &ConnectorKeys) -> Result<ClientConfig, Failure> 
 /// With `adds_system_roots`, `ca` does not replace the system's CAs.
 fn tls_config_with(keys: &ConnectorKeys, adds_system_roots: bool) -> Result<ClientConfig, Failure> {
     let authorities = load("ca", (&keys.ca, &keys.ca_file), Pem::certificates)?;
-    let mut roots = RootCertStore::empty();
-    if authorities.is_none() || adds_system_roots {
-        roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
-    }
+    let mut roots = if authorities.is_none() || adds_system_roots {
+        dial::system_roots()
+    } else {
+        RootCertStore::empty()
+    };
     let authorities = authorities.unwrap_or_default();
     roots.add_parsable_certificates(authorities.iter().cloned());
     if roots.is_empty() {
@@ -148,8 +93,7 @@ pub(super) async fn handshake(
     address: &Address,
     stream: TcpStream,
 ) -> Result<tokio_rustls::client::TlsStream<TcpStream>, Failure> {
-    let connector = tokio_rustls::TlsConnector::from(Arc::new(config));
-    let stream = connector.connect(server_name(&address.host)?, stream).await;
+    let stream = dial::start_tls(Arc::new(config), server_name(&address.host)?, stream).await;
     stream.map_err(|error| Failure::new(format!("TLS: {error}{}", advice(&error))))
 }
 

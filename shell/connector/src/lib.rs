@@ -29,10 +29,10 @@ mod table;
 mod threads;
 
 pub use attempts::deliver;
-pub use dial::Reach;
 pub use http::chat;
 pub use link::{Link, LinkError};
 pub use local::OwnTenant;
+pub use mast_net::egress::reach::Reach;
 pub use preview::preview;
 pub use resources::{Account, Resources};
 pub use status::{Snapshot, State, Status};

@@ -15,34 +15,27 @@ use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use futures_util::FutureExt;
 use http_body_util::{BodyExt, Full, Limited};
-use hyper::client::conn::http1::{self, SendRequest};
 use hyper::header::{AUTHORIZATION, CONTENT_TYPE, HOST, HeaderName, HeaderValue, RETRY_AFTER, USER_AGENT};
 use hyper::{HeaderMap, StatusCode};
-use hyper_util::rt::TokioIo;
 use mast_base::clock::Clock;
 use mast_config::connector::{Address, Format};
 use mast_config::mapping::Layout;
 use mast_core::connector::dispatch::{Channel, Reply};
 use mast_core::identity::ALARM_TOPIC;
-use mast_net::listen::outbound::Io;
+use mast_net::egress::http::{AGENT, Connection, HEAD_TOO_LARGE, RequestSender};
 use oauth::Token;
 use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
 use tokio::sync::Mutex;
-use tokio::task::JoinSet;
 
 /// A longer response is not read, and its connection is not reused.
 const MAX_RESPONSE_BYTES: usize = 64 << 10;
-/// A response with a longer status line and headers fails the attempt.
-const MAX_HEAD_BYTES: usize = 64 << 10;
-const HEAD_TOO_LARGE: &str = "the response headers exceed the limit of 65536 bytes or 100 fields";
 const MAX_RETRY_AFTER: Duration = Duration::from_secs(3600);
 
 /// The part of a response's body that is logged.
 const EXCERPT_BYTES: usize = 400;
 /// A connector logs a database's reason for a rejection at most this often.
 const LOG_INTERVAL: Duration = Duration::from_secs(60);
-const AGENT: &str = concat!("mast/", env!("CARGO_PKG_VERSION"));
 
 struct Response {
     status: StatusCode,
@@ -67,15 +60,6 @@ struct Sender {
     token: Arc<Token>,
     connection: Option<Connection>,
     status: Arc<Status>,
-}
-
-/// The request handle, and a set that owns the connection's task and aborts it on drop.
-type Connection = (SendRequest<Full<Bytes>>, JoinSet<hyper::Result<()>>);
-
-async fn handshake(stream: Box<dyn Io>) -> Result<Connection, Failure> {
-    let opened = http1::Builder::new().max_buf_size(MAX_HEAD_BYTES).handshake(TokioIo::new(stream)).await;
-    let (sender, connection) = opened.map_err(Failure::new)?;
-    Ok((sender, JoinSet::from_iter([connection])))
 }
 
 impl Webhook {
@@ -165,12 +149,15 @@ impl Sender {
         }
     }
 
-    async fn connect(&mut self) -> Result<&mut SendRequest<Full<Bytes>>, Failure> {
+    async fn connect(&mut self) -> Result<&mut RequestSender, Failure> {
         let connection = match self.connection.take() {
             Some(connection) => connection,
-            None => handshake(dial::open(&self.target, &self.address).await?).await?,
+            None => {
+                let stream = dial::open(&self.target, &self.address).await?;
+                Connection::start(stream).await.map_err(Failure::new)?
+            }
         };
-        Ok(&mut self.connection.insert(connection).0)
+        Ok(&mut self.connection.insert(connection).sender)
     }
 
     fn build(&self, records: &[&Record]) -> Result<hyper::Request<Full<Bytes>>, hyper::http::Error> {

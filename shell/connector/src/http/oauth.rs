@@ -3,9 +3,10 @@
 use crate::{Failure, Target, dial, http};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use http_body_util::{BodyExt, Full, Limited};
+use http_body_util::Full;
 use hyper::header::{ACCEPT, AUTHORIZATION, CONTENT_TYPE, HOST, HeaderValue, USER_AGENT};
 use mast_config::connector::{Address, OauthAuth};
+use mast_net::egress::http::{AGENT, Connection, read_body};
 use oauth2::url::form_urlencoded;
 use serde_json::Value;
 use std::time::Duration;
@@ -69,7 +70,7 @@ fn request(
     }
     let mut request = hyper::Request::post(&endpoint.path)
         .header(HOST, endpoint.host_header())
-        .header(USER_AGENT, http::AGENT)
+        .header(USER_AGENT, AGENT)
         .header(ACCEPT, "application/json")
         .header(CONTENT_TYPE, "application/x-www-form-urlencoded");
     match keys.oauth_auth {
@@ -94,13 +95,14 @@ async fn fetch(
     }
     let started = Instant::now();
     let request = request(target, endpoint).map_err(Failure::new)?;
-    let (mut sender, _task) = http::handshake(dial::open_other(target, endpoint).await?).await?;
-    let (head, body) = sender.send_request(request).await.map_err(Failure::new)?.into_parts();
-    let body = Limited::new(body, MAX_RESPONSE_BYTES).collect().await;
+    let stream = dial::open_other(target, endpoint).await?;
+    let mut connection = Connection::start(stream).await.map_err(Failure::new)?;
+    let (head, body) = connection.sender.send_request(request).await.map_err(Failure::new)?.into_parts();
+    let body = read_body(body, MAX_RESPONSE_BYTES).await;
     let body = body.map_err(|_| {
         Failure::new(format!("the response is truncated or exceeds {MAX_RESPONSE_BYTES} bytes"))
     })?;
-    let fields: Value = serde_json::from_slice(&body.to_bytes()).unwrap_or_default();
+    let fields: Value = serde_json::from_slice(&body).unwrap_or_default();
     if !head.status.is_success() {
         *retry_at = http::retry_after(&head.headers).map(|pause| Instant::now() + pause);
         let error = ERRORS.iter().find(|error| fields["error"] == **error).map(|error| format!(" ({error})"));

@@ -2,12 +2,14 @@
 //! against the system's CAs or a CA file. It does not follow redirects, so a response always comes from the configured
 //! server.
 
+use crate::egress::dial;
+use crate::egress::http::{AGENT, BodyError, HEAD_TOO_LARGE, MAX_HEAD_BYTES, handshake, read_body};
 use crate::https_proxy::Proxy;
 use mast_base::user_file::pki::Pem;
 use std::{path::Path, sync::Arc, time::Duration};
 
 use bytes::Bytes;
-use http_body_util::{BodyExt, Full, LengthLimitError, Limited};
+use http_body_util::Full;
 use hyper::header::{HeaderValue, USER_AGENT};
 use hyper::{Request, Response, StatusCode, body::Incoming};
 use hyper_rustls::{HttpsConnector, HttpsConnectorBuilder};
@@ -20,11 +22,8 @@ use rustls::{ClientConfig, RootCertStore};
 /// How long an idle pooled connection stays open.
 const POOL_IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// The limit on a response's status line and headers.
-const MAX_HEAD_BYTES: usize = 64 << 10;
-
-/// The `User-Agent` of requests that do not set their own. Some firewalls reject requests without one.
-const DEFAULT_USER_AGENT: &str = concat!("mast/", env!("CARGO_PKG_VERSION"));
+/// The limit on the status line and headers of a download through a proxy. It is hyper's default.
+const MAX_PROXIED_HEAD_BYTES: usize = 408 << 10;
 
 /// Why the client cannot be created. The message names the file at fault.
 #[derive(Debug, thiserror::Error)]
@@ -106,16 +105,14 @@ impl HttpClient {
     /// Sends a request. The caller limits the time and the body.
     #[doc(hidden)]
     pub async fn request(&self, mut request: Request<Full<Bytes>>) -> Result<Response<Incoming>, HttpError> {
-        request.headers_mut().entry(USER_AGENT).or_insert(HeaderValue::from_static(DEFAULT_USER_AGENT));
+        request.headers_mut().entry(USER_AGENT).or_insert(HeaderValue::from_static(AGENT));
         let repeatable = self.pooled.is_some() || request.method().is_safe();
         let response = match self.pooled.as_ref().unwrap_or(&self.fresh).request(request.clone()).await {
             Err(error) if repeatable && is_connection_lost(&error) => self.fresh.request(request).await,
             response => response,
         };
         response.map_err(|error| match hyper_cause(&error) {
-            Some(cause) if cause.is_parse_too_large() => HttpError::Failed(format!(
-                "the response headers exceed the limit of {MAX_HEAD_BYTES} bytes or 100 fields"
-            )),
+            Some(cause) if cause.is_parse_too_large() => HttpError::Failed(HEAD_TOO_LARGE.to_owned()),
             _ => HttpError::Failed(describe_with_causes(&error) + super::tls_advice::for_error(&error)),
         })
     }
@@ -131,14 +128,14 @@ impl HttpClient {
             return Ok(self.request(Request::get(url).body(Full::default())?).await?);
         };
         let name = host.trim_matches(['[', ']']).to_owned().try_into()?;
-        let connector = tokio_rustls::TlsConnector::from(Arc::clone(&self.tls));
-        let stream = connector.connect(name, proxy.tunnel(&authority).await?).await?;
-        let (mut sender, connection) =
-            hyper::client::conn::http1::handshake(hyper_util::rt::TokioIo::new(stream)).await?;
-        tokio::spawn(connection);
+        let tunnel = proxy.tunnel(&authority).await?;
+        let stream = dial::start_tls(Arc::clone(&self.tls), name, tunnel).await?;
+        let (mut sender, driver) = handshake(Box::new(stream), MAX_PROXIED_HEAD_BYTES).await?;
+        // The task outlives this call, because the caller reads the body.
+        tokio::spawn(driver);
         let request = Request::get(uri.path_and_query().map_or("/", |path| path.as_str()))
             .header(hyper::header::HOST, authority.trim_end_matches(":443"))
-            .header(USER_AGENT, DEFAULT_USER_AGENT);
+            .header(USER_AGENT, AGENT);
         Ok(sender.send_request(request.body(Full::<Bytes>::default())?).await?)
     }
 
@@ -147,15 +144,15 @@ impl HttpClient {
         let exchange = async {
             let response = self.request(request).await?;
             let status = response.status();
-            let body = Limited::new(response.into_body(), self.max_response_bytes).collect().await;
-            let body = body.map_err(|error| match error.is::<LengthLimitError>() {
-                true => HttpError::Failed(format!(
+            let body = read_body(response.into_body(), self.max_response_bytes).await;
+            let body = body.map_err(|error| match error {
+                BodyError::TooLarge => HttpError::Failed(format!(
                     "the response exceeds the limit of {} bytes",
                     self.max_response_bytes
                 )),
-                false => HttpError::Body,
+                BodyError::Failed(_) => HttpError::Body,
             })?;
-            Ok((status, body.to_bytes()))
+            Ok((status, body))
         };
         tokio::time::timeout(self.timeout, exchange).await.unwrap_or(Err(HttpError::Late))
     }
@@ -191,9 +188,7 @@ fn read_ca_file(path: &Path) -> Result<RootCertStore, HttpSetupError> {
 }
 
 fn system_roots() -> Result<RootCertStore, HttpSetupError> {
-    let mut roots = RootCertStore::empty();
-    // System certificate stores often contain unparsable certificates; skip those.
-    roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
+    let roots = dial::system_roots();
     if roots.is_empty() {
         let text = "the system has no certificate authorities (package ca-certificates); specify a CA file";
         return Err(HttpSetupError(text.to_owned()));

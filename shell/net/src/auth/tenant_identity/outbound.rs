@@ -2,14 +2,14 @@
 //! tenant holds no socket that is not charged to it. Redirects are not followed.
 
 use crate::auth::http::tls_advice;
+use crate::egress::dial;
+use crate::egress::http::{self, AGENT, BodyError, Driver, RequestSender};
 use crate::listen::outbound::{self, HostCheck, Io};
 use bytes::Bytes;
 use futures_util::future::{BoxFuture, Fuse, FusedFuture as _, FutureExt as _};
-use http_body_util::{BodyExt, Full, LengthLimitError, Limited};
-use hyper::client::conn::http1::{Builder, SendRequest};
+use http_body_util::Full;
 use hyper::header::{HOST, HeaderValue, USER_AGENT};
 use hyper::{Request, StatusCode, Uri};
-use hyper_util::rt::TokioIo;
 use mast_base::shares::{Charge, Pool};
 use mast_base::sync::lock;
 use mast_base::task;
@@ -22,7 +22,6 @@ use std::net::SocketAddr;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, LazyLock, Mutex};
 use std::time::Duration;
-use tokio::net::TcpStream;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::Instant;
 
@@ -91,8 +90,8 @@ pub(in crate::auth) struct Slot {
 }
 
 struct Connection {
-    sender: SendRequest<Full<Bytes>>,
-    driver: Fuse<BoxFuture<'static, hyper::Result<()>>>,
+    sender: RequestSender,
+    driver: Fuse<Driver>,
     opened: Instant,
 }
 
@@ -116,11 +115,8 @@ pub struct Endpoint {
 }
 
 /// Shared by all tenants, because the system's CAs take hundreds of kilobytes.
-static SYSTEM_TLS: LazyLock<Option<Arc<ClientConfig>>> = LazyLock::new(|| {
-    let mut roots = RootCertStore::empty();
-    roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
-    outbound::tls_config(roots, HostCheck::Dialled, None).ok().map(Arc::new)
-});
+static SYSTEM_TLS: LazyLock<Option<Arc<ClientConfig>>> =
+    LazyLock::new(|| outbound::tls_config(dial::system_roots(), HostCheck::Dialled, None).ok().map(Arc::new));
 
 fn tls_config(ca: Option<&str>) -> Result<Arc<ClientConfig>, InvalidSetting> {
     let invalid = |error: &dyn std::fmt::Display| InvalidSetting::new("ca", error);
@@ -260,17 +256,15 @@ impl Endpoint {
     }
 
     async fn connect(&self, addresses: &[SocketAddr]) -> std::io::Result<Box<dyn Io>> {
-        let stream = TcpStream::connect(addresses).await?;
-        stream.set_nodelay(true)?;
+        let stream = dial::connect_directly(addresses).await?;
         let Some((config, name)) = self.tls.clone() else { return Ok(Box::new(stream)) };
-        Ok(Box::new(tokio_rustls::TlsConnector::from(config).connect(name, stream).await?))
+        Ok(Box::new(dial::start_tls(config, name, stream).await?))
     }
 }
 
 async fn handshake(io: Box<dyn Io>) -> Result<Connection, RequestError> {
-    let handshake = Builder::new().max_buf_size(MAX_HEAD_BYTES).handshake(TokioIo::new(io));
-    let (sender, driver) = handshake.await.map_err(RequestError::failed)?;
-    Ok(Connection { sender, driver: driver.boxed().fuse(), opened: Instant::now() })
+    let (sender, driver) = http::handshake(io, MAX_HEAD_BYTES).await.map_err(RequestError::failed)?;
+    Ok(Connection { sender, driver: driver.fuse(), opened: Instant::now() })
 }
 
 async fn exchange(
@@ -280,18 +274,17 @@ async fn exchange(
     let uri = request.uri().clone();
     let authority = uri.authority().map_or("", |authority| authority.as_str());
     request.headers_mut().insert(HOST, authority.parse().map_err(RequestError::failed)?);
-    let agent = HeaderValue::from_static(concat!("mast/", env!("CARGO_PKG_VERSION")));
-    request.headers_mut().entry(USER_AGENT).or_insert(agent);
+    request.headers_mut().entry(USER_AGENT).or_insert(HeaderValue::from_static(AGENT));
     let target = uri.query().map_or_else(|| uri.path().to_owned(), |query| format!("{}?{query}", uri.path()));
     *request.uri_mut() = target.parse().map_err(RequestError::failed)?;
     let Connection { sender, driver, .. } = connection;
     let response = async {
         sender.ready().await.map_err(RequestError::failed)?;
         let (head, body) = sender.send_request(request).await.map_err(RequestError::failed)?.into_parts();
-        match Limited::new(body, MAX_BODY_BYTES).collect().await {
-            Ok(body) => Ok((head.status, body.to_bytes())),
-            Err(error) if error.is::<LengthLimitError>() => Err(RequestError::TooLarge),
-            Err(error) => Err(RequestError::failed(error)),
+        match http::read_body(body, MAX_BODY_BYTES).await {
+            Ok(body) => Ok((head.status, body)),
+            Err(BodyError::TooLarge) => Err(RequestError::TooLarge),
+            Err(BodyError::Failed(cause)) => Err(RequestError::Failed(cause)),
         }
     };
     let mut response = std::pin::pin!(response);
