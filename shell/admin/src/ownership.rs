@@ -7,9 +7,28 @@ use super::connectors::ConnectorObject;
 use super::state::{Kind, State};
 use super::tenant_identity::IdentityObject;
 use mast_base::model::records::{FORMAT, LOCKED_FORMAT};
+use mast_base::model::scope::Scope;
 use mast_config::secret::{SecretSettings, holds_secret};
 use mast_config::tenant_identity::Part;
 use serde_json::Value;
+
+/// Who manages an object. Its [`Scope`] says where it applies.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Owner {
+    /// The tenant that the object is in.
+    Tenant,
+    Operator,
+}
+
+impl Owner {
+    /// Whether a caller that can see the object may also manage it.
+    pub fn admits(self, caller: Scope<'_>) -> bool {
+        match self {
+            Owner::Tenant => true,
+            Owner::Operator => caller == Scope::Global,
+        }
+    }
+}
 
 /// An object in a tenant that can belong to the operator.
 pub trait Lockable: Kind + Send + 'static {
@@ -29,6 +48,10 @@ pub trait Lockable: Kind + Send + 'static {
     fn is_locked(&self) -> bool {
         self.stored_lock()
             .unwrap_or_else(|| self.is_trusted() && self.lends_access() && has_secret(self.secret_settings()))
+    }
+
+    fn owner(&self) -> Owner {
+        if self.is_locked() { Owner::Operator } else { Owner::Tenant }
     }
 }
 

@@ -33,7 +33,7 @@ fn owned_by_operator<T: Lockable>() -> Problem {
 
 /// Fails if the caller belongs to a tenant and the object is locked.
 pub(super) fn check<T: Lockable>(caller: &Caller, object: &T) -> Result<(), Problem> {
-    if caller.tenant.is_some() && object.is_locked() { Err(owned_by_operator::<T>()) } else { Ok(()) }
+    if object.owner().admits(caller.scope()) { Ok(()) } else { Err(owned_by_operator::<T>()) }
 }
 
 /// Whether a connector is the operator's. One of the configuration file always is.
