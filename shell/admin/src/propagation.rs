@@ -1,7 +1,7 @@
 //! Waits until the other edges have applied an admin change, so that a response means the same on every edge.
 
 use super::Admin;
-use super::connectors::{Name, Start};
+use super::connectors::{ConnectorName, Start};
 use mast_base::sync::lock;
 use mast_cluster::members::{ApiRequest, Members, Part, Question, Recipients, Reply};
 use serde::{Deserialize, Serialize};
@@ -78,7 +78,7 @@ impl Progress {
 struct Query {
     change: Change,
     /// A connector whose start the reply reports.
-    connector: Option<Name>,
+    connector: Option<ConnectorName>,
 }
 
 /// The other edges' progress with one change.
@@ -95,7 +95,7 @@ pub struct Confirmation {
 }
 
 /// Waits until the other edges have applied this change and all earlier ones.
-pub async fn confirm(admin: &Admin, change: Change, connector: Option<&Name>) -> Confirmation {
+pub async fn confirm(admin: &Admin, change: Change, connector: Option<&ConnectorName>) -> Confirmation {
     let mut confirmation = Confirmation::default();
     let Some(members) = admin.edge.get().map(|edge| &*edge.members) else { return confirmation };
     let body = json!(Query { change, connector: connector.cloned() });

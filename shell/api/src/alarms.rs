@@ -178,7 +178,7 @@ fn has_lost_node_alarms(admin: &Admin, connector: &Connector) -> bool {
 }
 
 fn connector_alarms(admin: &Admin, only: Option<&str>) -> Vec<Alarm> {
-    let connectors = admin.connectors.list(|(tenant, _)| only.is_none_or(|only| only == tenant));
+    let connectors = admin.connectors.list(|connector| only.is_none_or(|only| only == connector.tenant));
     let alarms = connectors.into_iter().filter_map(|(target, status)| {
         let subject = format!("{}/{}", target.connector.tenant, target.connector.name);
         let stalled_since = status.alarming_stall(&target, admin.now());

@@ -87,7 +87,7 @@ pub(super) fn local_connector(object: &ConnectorObject) -> Option<Connector> {
 /// Refuses a local connector that would close a cycle with those that exist.
 pub(super) fn check_local(admin: &Admin, object: &ConnectorObject) -> Result<(), Problem> {
     let Some(connector) = local_connector(object) else { return Ok(()) };
-    let others = admin.connectors.list(|(tenant, _)| *tenant == connector.tenant);
+    let others = admin.connectors.list(|other| other.tenant == connector.tenant);
     connector
         .check_cycles(others.iter().map(|(target, _)| &target.connector))
         .map_err(|what| Problem::invalid(what, "narrow topics or to").at("to"))
@@ -163,7 +163,7 @@ pub(super) async fn check_leftover_sessions(
 
 /// Warns if the target may take a connector's messages for repetitions of another's.
 pub(super) fn collision_warning(caller: &Caller, tenant: &str, name: &str) -> Option<String> {
-    let mut all = caller.admin.connectors.list(|(of, _)| of == tenant);
+    let mut all = caller.admin.connectors.list(|connector| connector.tenant == tenant);
     // The warning would confirm a guess of a locked connector's address.
     all.retain(|(target, _)| check_connector(caller, tenant, &target.connector.name).is_ok());
     let connectors = || all.iter().map(|(target, _)| &target.connector);
@@ -180,8 +180,7 @@ pub(super) fn collision_warning(caller: &Caller, tenant: &str, name: &str) -> Op
 /// Warns if alarms would not reach the people who expect them.
 pub(super) fn alarm_warnings(caller: &Caller, tenant: &str, name: &str) -> Vec<String> {
     let mut warnings = Vec::new();
-    let Some((target, _)) = caller.admin.connectors.list(|(of, own)| of == tenant && own == name).pop()
-    else {
+    let Some((target, _)) = caller.admin.connectors.list(|connector| connector.is(tenant, name)).pop() else {
         return warnings;
     };
     let connector = &target.connector;
@@ -256,7 +255,7 @@ async fn test_connector(
 ) -> Result<Response, Problem> {
     let state = super::connectors::state_of(&caller, &tenant, &name).await?;
     check_connector(&caller, &tenant, &name)?;
-    let found = caller.admin.connectors.list(|(of, own)| *of == tenant && *own == name).pop();
+    let found = caller.admin.connectors.list(|connector| connector.is(&tenant, &name)).pop();
     let (target, _) = found.ok_or_else(|| Problem::missing("connector on this edge"))?;
     if sample.topic.as_ref().is_some_and(|topic| target.connector.routes.to_remote(topic).is_none()) {
         return Err(Problem::invalid(

@@ -75,7 +75,7 @@ pub(super) fn routes() -> Routes {
 
 fn connector(caller: &Caller, (tenant, name): (&str, &str), change: Settings) -> Result<Connector, Problem> {
     if change.is_empty() {
-        let found = caller.admin.connectors.list(|(of, own)| of == tenant && own == name).pop();
+        let found = caller.admin.connectors.list(|connector| connector.is(tenant, name)).pop();
         return found
             .map(|(target, _)| target.connector.clone())
             .ok_or_else(|| Problem::missing("connector"));

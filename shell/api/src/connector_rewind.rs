@@ -108,7 +108,7 @@ async fn rewind_connector(
 ) -> Result<Response, Problem> {
     let (admin, id) = (&caller.admin, caller.tenant(&tenant)?);
     super::ownership::check_connector(&caller, &tenant, &name)?;
-    let found = admin.connectors.list(|(of, own)| *of == tenant && *own == name).pop();
+    let found = admin.connectors.list(|connector| connector.is(&tenant, &name)).pop();
     let (target, _) = found.ok_or_else(|| Problem::missing("connector"))?;
     let filters = Vec::from_iter(target.connector.routes.local_filters());
     let sources = sources(&caller, &tenant, &filters)?;

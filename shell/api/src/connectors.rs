@@ -8,8 +8,8 @@ use axum::Extension;
 use axum::http::Method;
 use axum::response::Response;
 use mast_admin::connectors::{
-    ActivationError, ConnectorObject, activate, backlog, client_id, dead_letters::collector_id,
-    discard_session, session_backlog,
+    ActivationError, ConnectorName, ConnectorObject, activate, backlog, client_id,
+    dead_letters::collector_id, discard_session, session_backlog,
 };
 use mast_admin::ownership::Lockable;
 use mast_admin::{Admin, drops};
@@ -230,7 +230,7 @@ async fn complete_views(
 ) -> Result<BTreeMap<String, ConnectorView>, Problem> {
     let (id, mut all) = (caller.tenant(tenant)?, BTreeMap::new());
     for (target, status) in
-        caller.admin.connectors.list(|(of, own)| of == tenant && name.is_none_or(|name| name == own))
+        caller.admin.connectors.list(|own| own.tenant == tenant && name.is_none_or(|name| name == own.name))
     {
         all.insert(target.connector.name.clone(), view(caller, id, &target, status).await);
     }
@@ -394,19 +394,19 @@ pub(super) fn room(caller: &Caller, tenant: &str) -> Option<usize> {
 /// Checks the change and returns the object to store.
 pub(super) fn prepare(
     caller: &Caller,
-    (tenant, name): (String, String),
+    connector: ConnectorName,
     change: Settings,
     merge: bool,
     decisions: Decisions,
 ) -> Result<ConnectorObject, Problem> {
-    let stored = caller.admin.state().get::<ConnectorObject>(&[&tenant, &name]).cloned();
+    let stored = caller.admin.state().get::<ConnectorObject>(&[&connector.tenant, &connector.name]).cloned();
     let former = stored.as_ref().map(|stored| &stored.value);
     if let Some(former) = former {
         ownership::check(caller, former)?;
     }
     // Before validation, which would judge a stale change against settings that its sender has not seen.
     caller.check_match(stored.as_ref().map_or(0, |stored| stored.revision))?;
-    let mut object = validated(caller, (tenant, name), former, change, merge, decisions.approved)?;
+    let mut object = validated(caller, connector, former, change, merge, decisions.approved)?;
     ownership::decide_lock(caller, former, &mut object, decisions.locked)?;
     Ok(object)
 }
@@ -414,7 +414,7 @@ pub(super) fn prepare(
 /// The object after a change, without its lock.
 fn validated(
     caller: &Caller,
-    (tenant, name): (String, String),
+    ConnectorName { tenant, name }: ConnectorName,
     former: Option<&ConnectorObject>,
     change: Settings,
     merge: bool,
@@ -487,7 +487,7 @@ fn validated(
 
 pub(super) async fn write(
     caller: Caller,
-    (tenant, name): (String, String),
+    ConnectorName { tenant, name }: ConnectorName,
     change: Settings,
     merge: bool,
     decisions: Decisions,
@@ -495,15 +495,17 @@ pub(super) async fn write(
     caller.tenant(&tenant)?;
     check_name(&caller, &tenant, &name)?;
     // Outside the change, because a name lookup can take long.
-    let object = prepare(&caller, (tenant.clone(), name.clone()), change.clone(), merge, decisions)?;
+    let object = prepare(&caller, ConnectorName::new(&tenant, &name), change.clone(), merge, decisions)?;
     check_destinations(&caller, &object).await?;
     super::connector_checks::check_leftover_sessions(&caller, &object).await?;
     let sent: BTreeSet<String> = change.keys().cloned().collect();
-    let names = (tenant.clone(), name.clone());
+    let names = ConnectorName::new(&tenant, &name);
     let stored = caller.requester().change(|admin| async move {
-        caller.tenant(&names.0)?;
-        let former =
-            admin.state().get::<ConnectorObject>(&[&names.0, &names.1]).map(|stored| stored.value.clone());
+        caller.tenant(&names.tenant)?;
+        let former = admin
+            .state()
+            .get::<ConnectorObject>(&[&names.tenant, &names.name])
+            .map(|stored| stored.value.clone());
         let object = prepare(&caller, names, change, merge, decisions)?;
         super::connector_checks::check_local(&admin, &object)?;
         if former.is_none() && room(&caller, &object.tenant) == Some(0) {
@@ -547,7 +549,8 @@ impl Replaced {
     }
 
     async fn activate_or_undo(self, caller: &Caller) -> Result<(), Problem> {
-        let (admin, name) = (&caller.admin, (self.object.tenant.clone(), self.object.name.clone()));
+        let admin = &caller.admin;
+        let name = ConnectorName::new(&self.object.tenant, &self.object.name);
         match activate(admin, &name, self.revision).await {
             Ok(()) => Ok(()),
             // It must be possible to disable a connector that cannot start.
@@ -607,7 +610,7 @@ async fn put_connector(
     Names(names): Names<(String, String)>,
     Body(new): Body<ConnectorSettings>,
 ) -> Result<Response, Problem> {
-    write(caller, names, new.settings, false, Decisions::default()).await
+    write(caller, names.into(), new.settings, false, Decisions::default()).await
 }
 
 /// Changes some of a connector's settings.
@@ -619,7 +622,7 @@ async fn patch_connector(
     Names(names): Names<(String, String)>,
     Body(new): Body<ConnectorSettings>,
 ) -> Result<Response, Problem> {
-    write(caller, names, new.settings, true, Decisions::default()).await
+    write(caller, names.into(), new.settings, true, Decisions::default()).await
 }
 
 /// Deletes a connector with its backlog and dead letters.

@@ -63,7 +63,7 @@ pub(super) fn routes() -> Routes {
 fn tenant_of(caller: &Caller, tenant: &str, name: &str) -> Result<TenantId, Problem> {
     let id = caller.tenant(tenant)?;
     super::ownership::check_connector(caller, tenant, name)?;
-    let found = caller.admin.connectors.list(|(of, own)| of == tenant && own == name);
+    let found = caller.admin.connectors.list(|connector| connector.is(tenant, name));
     if found.is_empty() { Err(Problem::missing("connector")) } else { Ok(id) }
 }
 

@@ -266,7 +266,7 @@ async fn erase(
             Some(counted.await.map_err(|_| Problem::slow())?.0.map_err(|_| super::queue::unreadable_log())?);
     } else {
         let stored = store(caller, object).await?;
-        admin.connectors.ready(|(tenant, _)| *tenant == stored.tenant).await;
+        admin.connectors.ready(|connector| connector.tenant == stored.tenant).await;
         result.erasure = Some(stored);
     }
     Ok(answer(200, &result))

@@ -12,6 +12,7 @@ use axum::middleware::Next;
 use axum::response::Response;
 use hyper::service::Service;
 use hyper_util::service::TowerToHyperService;
+use mast_admin::connectors::ConnectorName;
 use mast_admin::edge::Edge;
 use mast_admin::{Admin, propagation, tenant_deletion};
 use mast_base::model::problem::Problem;
@@ -352,7 +353,8 @@ pub async fn reply(edge: &Edge, router: Router, admin: &Weak<Admin>, question: Q
             // This edge is shutting down.
             None => reply_of(&Problem::slow()),
         },
-        Question::Connectors(names) => {
+        Question::Connectors(pairs) => {
+            let names = Vec::from_iter(pairs.into_iter().map(ConnectorName::from));
             let owned = admin
                 .upgrade()
                 .map(|admin| admin.connectors.note_announcement(&edge.members.me.name, &names));

@@ -1,6 +1,6 @@
 //! Waits until a connector that was just stored or restarted has subscribed, on whichever edge runs it.
 
-use super::Name;
+use super::ConnectorName;
 use crate::{Admin, propagation};
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
@@ -36,7 +36,11 @@ pub enum ActivationError {
 }
 
 /// Returns once the connector has subscribed with the settings of `revision`, or of a later one.
-pub async fn activate(admin: &Arc<Admin>, name: &Name, revision: u64) -> Result<(), ActivationError> {
+pub async fn activate(
+    admin: &Arc<Admin>,
+    name: &ConnectorName,
+    revision: u64,
+) -> Result<(), ActivationError> {
     let deadline = Instant::now() + TIMEOUT;
     // The first failure may predate the request, so this node makes one attempt of its own.
     let (mut restarted, mut created_session) = (false, false);
@@ -67,7 +71,7 @@ pub async fn activate(admin: &Arc<Admin>, name: &Name, revision: u64) -> Result<
 /// Returns once the change with `revision` has restarted a tenant's connectors, and each has subscribed or failed. The
 /// caller must set a timeout.
 pub(crate) async fn await_restarts(admin: &Admin, tenant: &str, revision: u64) {
-    let connectors = admin.connectors.list(|name| name.0 == tenant);
+    let connectors = admin.connectors.list(|name| name.tenant == tenant);
     if connectors.is_empty() {
         return;
     }
@@ -78,7 +82,7 @@ pub(crate) async fn await_restarts(admin: &Admin, tenant: &str, revision: u64) {
         drop(admin.lock_changes().await);
     }
     for (target, _) in connectors {
-        let name = (tenant.to_owned(), target.connector.name.clone());
+        let name = ConnectorName::of(&target.connector);
         loop {
             let others = propagation::confirm(admin, revision..=revision, Some(&name)).await;
             if admin.connectors.start_of(&name) != Start::Pending && !others.starts.contains(&Start::Pending)

@@ -4,6 +4,7 @@ mod activation;
 pub mod dead_letters;
 mod identity;
 mod metrics;
+mod name;
 mod own_tenant;
 mod owner;
 pub mod rewind;
@@ -12,6 +13,7 @@ mod task;
 
 pub(crate) use activation::await_restarts;
 pub use activation::{ActivationError, Start, activate};
+pub use name::ConnectorName;
 pub use own_tenant::require_local_support;
 pub use owner::{Connectors, supervise};
 pub use task::{backlog, client_id, discard_session, session_backlog};
@@ -35,9 +37,6 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::sync::Arc;
-
-/// A tenant and a connector's name.
-pub(crate) type Name = (String, String);
 
 /// A connector that was created through the API.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -123,11 +122,11 @@ pub fn identity_prefix(config: &Config) -> String {
 }
 
 /// Every connector that should run. The file's take precedence over stored ones of the same name.
-fn wanted(admin: &Admin) -> BTreeMap<Name, Target> {
+fn wanted(admin: &Admin) -> BTreeMap<ConnectorName, Target> {
     let (config, mut all) = (admin.control.config(), BTreeMap::new());
     for object in admin.state().connectors.values().map(|stored| &stored.value) {
         match object.target(&config) {
-            Ok(target) => drop(all.insert((object.tenant.clone(), object.name.clone()), target)),
+            Ok(target) => drop(all.insert(ConnectorName::new(&object.tenant, &object.name), target)),
             Err(error) => {
                 mast_base::error!(tenant = object.tenant, connector = object.name, %error, "invalid stored connector; it does not run")
             }
@@ -135,7 +134,7 @@ fn wanted(admin: &Admin) -> BTreeMap<Name, Target> {
     }
     for connector in &config.connectors {
         all.insert(
-            (connector.tenant.clone(), connector.name.clone()),
+            ConnectorName::of(connector),
             target(&config, connector.clone(), Reach::Anywhere, ConnectorOwner::File),
         );
     }
@@ -167,7 +166,7 @@ impl Resource for ConnectorObject {
 fn session_identity(admin: &Admin, tenant: TenantId, name: &str, client_type: ClientType) -> Identity {
     let registry = admin.control.registry();
     let tenant_name = registry.name(tenant).unwrap_or_default();
-    let found = admin.connectors.list(|(of, own)| of == tenant_name && own == name).pop();
+    let found = admin.connectors.list(|connector| connector.is(tenant_name, name)).pop();
     connector_identity(tenant, client_type, found.map_or(ConnectorOwner::Tenant, |(target, _)| target.owner))
 }
 

@@ -1,6 +1,6 @@
 //! Gives a connector access to its tenant.
 
-use super::Name;
+use super::ConnectorName;
 use super::task::client_id;
 use crate::Admin;
 use crate::drops::DropEntry;
@@ -45,7 +45,7 @@ pub(super) struct TenantAccess {
     admin: Arc<Admin>,
     tenant: TenantId,
     owner: ConnectorOwner,
-    connector: Name,
+    connector: ConnectorName,
 }
 
 impl TenantAccess {
@@ -55,7 +55,7 @@ impl TenantAccess {
         connector: &Connector,
         owner: ConnectorOwner,
     ) -> TenantAccess {
-        let connector = (connector.tenant.clone(), connector.name.clone());
+        let connector = ConnectorName::of(connector);
         TenantAccess { admin: Arc::clone(admin), tenant, owner, connector }
     }
 }
@@ -81,7 +81,7 @@ impl OwnTenant for TenantAccess {
         let entry = DropEntry {
             reason: reason.to_owned(),
             role: Role::Receiver.as_str().to_owned(),
-            client: client_id(&self.connector.1),
+            client: client_id(&self.connector.name),
             topic: String::new(),
             qos: Some(0),
             count,

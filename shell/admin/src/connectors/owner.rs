@@ -3,7 +3,7 @@
 //! In a cluster, the edge that holds a connector's session owns it, and a session takeover settles competing claims. The
 //! owner announces its connectors every second. Another edge claims one after it has not heard of it for a while.
 
-use super::{Name, Start, task};
+use super::{ConnectorName, Start, task};
 use crate::Admin;
 use mast_base::sync::lock;
 use mast_cluster::members::{Question, Recipients};
@@ -101,7 +101,7 @@ impl Entry {
 
 #[derive(Default)]
 pub struct Connectors {
-    entries: Mutex<BTreeMap<Name, Entry>>,
+    entries: Mutex<BTreeMap<ConnectorName, Entry>>,
     started: AtomicBool,
     resources: OnceLock<Arc<Resources>>,
     collector_turns: Mutex<BTreeMap<TenantId, Weak<tokio::sync::Mutex<()>>>>,
@@ -140,7 +140,12 @@ impl Connectors {
     }
 
     /// Stops the connectors that were changed or removed. With `claim`, it starts new ones without waiting for an owner.
-    pub(super) async fn apply(&self, admin: &Arc<Admin>, wanted: BTreeMap<Name, Target>, claim: bool) {
+    pub(super) async fn apply(
+        &self,
+        admin: &Arc<Admin>,
+        wanted: BTreeMap<ConnectorName, Target>,
+        claim: bool,
+    ) {
         self.reconfigure(admin);
         let node = admin.control.config().node_name.clone();
         {
@@ -182,8 +187,8 @@ impl Connectors {
     }
 
     /// Waits until the chosen connectors that run here have subscribed or failed.
-    pub async fn ready(&self, chosen: impl Fn(&Name) -> bool) {
-        let running = |(name, entry): (&Name, &Entry)| {
+    pub async fn ready(&self, chosen: impl Fn(&ConnectorName) -> bool) {
+        let running = |(name, entry): (&ConnectorName, &Entry)| {
             Some(entry.running.as_ref().filter(|_| chosen(name))?.start.clone())
         };
         let waiting: Vec<_> = lock(&self.entries).iter().filter_map(running).collect();
@@ -195,19 +200,19 @@ impl Connectors {
         tokio::time::timeout(READY_TIMEOUT, all).await.unwrap_or_default();
     }
 
-    pub(super) fn contains(&self, name: &Name) -> bool {
+    pub(super) fn contains(&self, name: &ConnectorName) -> bool {
         lock(&self.entries).contains_key(name)
     }
 
     /// How far the connector's current attempt to start has come on this node.
-    pub fn start_of(&self, name: &Name) -> Start {
+    pub fn start_of(&self, name: &ConnectorName) -> Start {
         let entries = lock(&self.entries);
         let running = entries.get(name).and_then(|entry| entry.running.as_ref());
         running.map_or(Start::Standby, |running| running.start.borrow().clone())
     }
 
     /// Starts the connector on this node now, even if another edge has its session.
-    pub(super) fn restart(&self, admin: &Arc<Admin>, name: &Name) {
+    pub(super) fn restart(&self, admin: &Arc<Admin>, name: &ConnectorName) {
         if let Some(entry) = lock(&self.entries).get_mut(name) {
             entry.stop(admin);
             entry.claim_at = Instant::now();
@@ -218,7 +223,7 @@ impl Connectors {
     /// Restarts a tenant's connectors that run here, which makes them forget the messages that they are retrying. All
     /// of its connectors forget their last error, which can quote a message.
     pub(crate) fn restart_running(&self, admin: &Arc<Admin>, tenant: &str) {
-        for (_, entry) in lock(&self.entries).iter_mut().filter(|(name, _)| name.0 == tenant) {
+        for (_, entry) in lock(&self.entries).iter_mut().filter(|(name, _)| name.tenant == tenant) {
             if entry.is_owner() {
                 entry.stop(admin);
                 entry.claim_at = Instant::now();
@@ -250,7 +255,7 @@ impl Connectors {
         }
     }
 
-    fn owned(&self) -> Vec<Name> {
+    fn owned(&self) -> Vec<ConnectorName> {
         lock(&self.entries)
             .iter()
             .filter(|(_, entry)| entry.is_owner() || entry.is_restarting())
@@ -259,7 +264,7 @@ impl Connectors {
     }
 
     /// Notes the connectors that another edge runs, and returns those that run here.
-    pub fn note_announcement(&self, node: &str, names: &[Name]) -> Vec<Name> {
+    pub fn note_announcement(&self, node: &str, names: &[ConnectorName]) -> Vec<ConnectorName> {
         for name in names {
             if let Some(entry) = lock(&self.entries).get_mut(name).filter(|entry| entry.running.is_none()) {
                 entry.defer(node);
@@ -270,18 +275,18 @@ impl Connectors {
 
     async fn announce(&self, admin: &Admin) {
         let Some(edge) = admin.edge.get() else { return };
-        let responses =
-            edge.members.ask(Recipients::Edges, &Question::Connectors(self.owned()), ANNOUNCE_INTERVAL).await;
+        let question = Question::Connectors(self.owned().into_iter().map(Into::into).collect());
+        let responses = edge.members.ask(Recipients::Edges, &question, ANNOUNCE_INTERVAL).await;
         for reply in responses.replies.into_values() {
             self.note_announcement(
                 &edge.members.me.name,
-                &serde_json::from_value::<Vec<Name>>(reply.body).unwrap_or_default(),
+                &serde_json::from_value::<Vec<ConnectorName>>(reply.body).unwrap_or_default(),
             );
         }
     }
 
     /// Each connector that `chosen` selects, with its status on this node.
-    pub fn list(&self, chosen: impl Fn(&Name) -> bool) -> Vec<(Arc<Target>, Snapshot)> {
+    pub fn list(&self, chosen: impl Fn(&ConnectorName) -> bool) -> Vec<(Arc<Target>, Snapshot)> {
         let entries = lock(&self.entries);
         entries
             .iter()

@@ -7,7 +7,7 @@ use crate::ownership::{self, Decisions};
 use crate::wire::{Caller, Names};
 use crate::{connectors, declared, groups, streams, tenant_identity};
 use mast_admin::Admin;
-use mast_admin::connectors::ConnectorObject;
+use mast_admin::connectors::{ConnectorName, ConnectorObject};
 use mast_admin::declared::Declaration;
 use mast_admin::ownership::Lockable;
 use mast_admin::tenant_identity::IdentityObject;
@@ -91,8 +91,13 @@ impl Declarable for ConnectorObject {
         clear.remove(LOCKED);
         given::connector(&tenant, &name, &clear)
             .map_err(|errors| Mistakes::of_settings(errors, &format!("tenant.{tenant}.connector.{name}.")))?;
-        let object =
-            connectors::prepare(caller, (tenant, name), replacing(settings, former), false, decisions)?;
+        let object = connectors::prepare(
+            caller,
+            ConnectorName { tenant, name },
+            replacing(settings, former),
+            false,
+            decisions,
+        )?;
         if former.is_none_or(|former| former.spec() != object.spec()) {
             connectors::check_destinations(caller, &object).await?;
         }
@@ -130,7 +135,7 @@ impl Declarable for ConnectorObject {
             let ConnectorObject { tenant, name, settings, .. } = object;
             connectors::write(
                 caller.duplicate(),
-                (tenant, name),
+                ConnectorName { tenant, name },
                 replacing(settings.expose().clone(), former.as_ref()),
                 false,
                 decisions,
