@@ -11,7 +11,6 @@ use crate::context::Context;
 use crate::delivery::discards;
 use crate::effect::Effect;
 use crate::group::{Finished, Group, Groups};
-use crate::history::Replay;
 use crate::ids::{OpId, TenantId};
 use crate::message::QoS;
 use crate::pending::ops::{GroupRead, Op};
@@ -78,8 +77,8 @@ impl Group {
     /// Whether a backlog of these messages and bytes exceeds a limit.
     fn is_over(&self, backlog: (u64, u64)) -> bool {
         let (count, bytes) = backlog;
-        self.managed
-            .as_ref()
+        self.kind
+            .managed()
             .is_some_and(|managed| count > managed.policy.max_messages || bytes > managed.policy.max_bytes)
     }
 
@@ -156,9 +155,10 @@ impl Group {
             return;
         }
         let now = cx.clients.now.mono;
-        let Some(managed) = self.managed.as_mut().filter(|managed| managed.replay_since.is_none()) else {
+        if !self.kind.is_declared() {
             return;
-        };
+        }
+        let Some(managed) = self.kind.managed_mut() else { return };
         if !self.rewinds.is_empty() && self.rewinds.is_repeating(&self.feed.floor(&cx.clients.head)) {
             return;
         }
@@ -180,8 +180,8 @@ impl Group {
     }
 
     fn replace_estimate(&mut self, estimate: Estimate) -> Estimate {
-        self.managed
-            .as_mut()
+        self.kind
+            .managed_mut()
             .map(|managed| core::mem::replace(&mut managed.backlog, estimate))
             .unwrap_or_default()
     }
@@ -225,10 +225,10 @@ impl Group {
     /// Counts the backlog of a group that is ending. The rest of a replay or rewind stays in its history.
     pub(super) fn count_discarded(&mut self, cx: &mut Context, id: (u32, u32)) {
         self.finish_rewinds();
-        let purpose = if self.was_declared {
+        let purpose = if self.kind.was_declared() {
             note_discarded(cx, self.tenant, &self.name, self.waiting());
             GroupRead::Discarded(self.tenant, self.name.clone())
-        } else if Replay::of_group(&self.name).is_none() {
+        } else if !self.kind.is_replay() {
             discards::note(cx, Cause::Unsubscribed, &self.party(), self.waiting());
             GroupRead::Unsubscribed(self.tenant, self.name.clone())
         } else {

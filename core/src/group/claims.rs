@@ -89,7 +89,7 @@ impl Group {
         let has_others = self.members.len() > 1 || self.is_declared();
         let member = &mut self.members[index];
         member.held += 1;
-        if self.managed.is_some() {
+        if self.kind.is_managed() {
             member.progress.at = cx.clients.now.mono;
         }
         let to = member.at;
@@ -123,8 +123,7 @@ impl Groups {
     pub(crate) fn claim(&mut self, cx: &mut Context, at: GroupRef, member: MemberRef, seq: Seq) {
         let id = (at.idx, at.generation);
         let Some(group) = self.get(id) else { return };
-        let is_replay = group.managed.is_some() && !group.is_declared();
-        if !is_replay && group.finished.unfinished.binary_search(&seq).is_ok() {
+        if !group.kind.is_replay() && group.finished.unfinished.binary_search(&seq).is_ok() {
             group.claims.members.insert(seq, member.uid);
             self.read_next(cx, id);
         }

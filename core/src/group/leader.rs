@@ -160,7 +160,7 @@ impl Groups {
             && !group.start.is_stored()
             && !crate::planted::ClusterBug::GroupStartNotStored.is_injected();
         // A backlog must not reach the session before it knows of its membership. It then reports its window.
-        let window = if group.managed.is_some() { 0 } else { join.window };
+        let window = if group.kind.is_managed() { 0 } else { join.window };
         let member = Member {
             at: join.member,
             qos: join.qos,
@@ -277,8 +277,7 @@ impl Groups {
             moved: false,
             inherited: None,
             start,
-            managed: Default::default(),
-            was_declared: false,
+            kind: Default::default(),
             assigned: Default::default(),
             withheld: Default::default(),
             claims: Default::default(),
@@ -288,7 +287,7 @@ impl Groups {
             reservation: Default::default(),
         };
         group.follow(&cx.options, cx.hash_seed);
-        if group.managed.is_some() {
+        if group.kind.is_managed() {
             managed::arm_check(cx);
         }
         let id = self.slab.insert(group);
@@ -484,7 +483,7 @@ impl Groups {
             cx.clients.counters.canary += 1;
             return;
         }
-        if let Some(managed) = group.managed.as_mut() {
+        if let Some(managed) = group.kind.managed_mut() {
             managed.backlog.add(item.parts.size());
         }
         let source = if item.pos.is_some() { Source::Log } else { Source::Live };
@@ -640,7 +639,7 @@ impl Groups {
             if member.persistent {
                 member.holds.extend(kept);
             }
-            if group.managed.is_some() {
+            if group.kind.is_managed() {
                 member.progress.at = cx.clients.now.mono;
                 member.progress.acknowledged += u64::from(!is_returned);
                 member.progress.is_draining |= is_ordered && is_returned;
@@ -683,7 +682,7 @@ impl Group {
         }
         let member = &mut self.members[chosen];
         let (qos, to, seq) = (queued.qos.min(member.qos), member.at, queued.pos);
-        let starts_run = self.managed.is_some() && member.held == 0;
+        let starts_run = self.kind.is_managed() && member.held == 0;
         let order = match (is_ordered, starts_run) {
             (false, _) => Order::Any,
             (true, true) => Order::StartsRun,
@@ -698,7 +697,7 @@ impl Group {
             crate::erasure::erase_in_group(erasures, &mut message);
         }
         // A backlog would flood a member with QoS 0 unless its window applied.
-        let is_tracked = qos > QoS::AtMostOnce || self.managed.is_some();
+        let is_tracked = qos > QoS::AtMostOnce || self.kind.is_managed();
         let delivery = Delivery::new(number, order, is_tracked && has_others);
         let delivery = if has_others && !is_tracked { delivery.bouncing() } else { delivery };
         let delivery = delivery.encode();

@@ -50,7 +50,7 @@ impl Group {
         if self.leavers.is_empty() {
             return;
         }
-        let ordered = self.managed.as_ref().filter(|managed| managed.keys.is_some());
+        let ordered = self.kind.managed().filter(|managed| managed.keys.is_some());
         let timeout_ms = ordered.map_or(u64::MAX, |managed| managed.policy.ack_timeout_ms);
         let has_successor = self.members.iter().any(|member| member.window > 0);
         let mut unseen = core::mem::take(&mut self.leavers.0);

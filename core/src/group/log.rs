@@ -131,11 +131,12 @@ impl Group {
     /// The read of the next page. A replay or a rewind can go back into the history of a stream.
     pub(super) fn next_page(&self, cx: &Context) -> Read {
         let reader = self.reader(&cx.clients);
-        match self.managed.as_ref().map(|managed| managed.replay_since) {
-            Some(since) if since.is_some() || cx.options.is_in_stream(self.tenant, &self.filter) => {
-                reader.history(since, HistoryReader::Group)
-            }
-            _ => reader.page(),
+        if self.kind.is_replay()
+            || (self.kind.is_declared() && cx.options.is_in_stream(self.tenant, &self.filter))
+        {
+            reader.history(self.kind.replay_since(), HistoryReader::Group)
+        } else {
+            reader.page()
         }
     }
 }
@@ -160,7 +161,7 @@ impl Groups {
     pub(crate) fn count_trimmed(&mut self, cx: &mut Context, tenant: crate::ids::TenantId, end: Seq) {
         let awaits_claims = self.awaits_claims(cx);
         let is_overtaken = |group: &Group| {
-            let is_rereading = group.managed.is_some() && cx.options.is_in_stream(tenant, &group.filter);
+            let is_rereading = group.kind.is_managed() && cx.options.is_in_stream(tenant, &group.filter);
             group.tenant == tenant
                 && group.feed.is_behind()
                 && !group.feed.read_pos().covers(EMBEDDED, end)
@@ -284,11 +285,9 @@ impl Groups {
         }
         // A single node's store reports only that its limits have trimmed past the group's position.
         let has_gap =
-            group.managed.is_some() && page.uncounted.extends_past(group.feed.read_pos().get(EMBEDDED));
+            group.kind.is_managed() && page.uncounted.extends_past(group.feed.read_pos().get(EMBEDDED));
         group.feed.page_ended(&page.upto);
-        if ClusterBug::ReplayGoesLiveEarly.is_injected()
-            && group.managed.iter().any(|managed| managed.replay_since.is_some())
-        {
+        if ClusterBug::ReplayGoesLiveEarly.is_injected() && group.kind.is_replay() {
             group.feed.skip_to(&head);
         }
         cx.clients.dropped(

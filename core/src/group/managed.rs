@@ -3,6 +3,7 @@
 
 use crate::context::Context;
 use crate::declared::GroupPolicy;
+use crate::group::kind::Managed;
 use crate::group::leader::group_ref;
 use crate::group::order::{Keys, Next};
 use crate::group::{Group, Groups, Member};
@@ -17,8 +18,7 @@ use crate::session::feed::Queued;
 use crate::store::position::{Partition, Seq};
 use crate::sys::Drop;
 use crate::sys::drops::Lost;
-use crate::time::{Mono, Wall};
-use alloc::boxed::Box;
+use crate::time::Mono;
 use alloc::vec::Vec;
 
 const CHECK_INTERVAL_MS: u64 = 1000;
@@ -28,27 +28,6 @@ const OFFLINE_MS: u64 = 2000;
 const CURSOR_REFRESH_MS: u64 = 60_000;
 /// How long a node that shuts down waits for its groups' deliveries to be settled.
 const DRAIN_MS: u64 = 3000;
-
-#[derive(Debug)]
-pub(crate) struct Managed {
-    pub(super) policy: GroupPolicy,
-    /// Set for a replay, which skips earlier messages.
-    pub(super) replay_since: Option<Wall>,
-    /// Set if the policy has an order.
-    pub(super) keys: Option<Keys>,
-    pub(super) backlog: super::backlog::Estimate,
-
-    refreshed: Mono,
-}
-
-crate::field::fields! { Managed { policy, replay_since, keys, backlog, refreshed } }
-
-/// Only whether a group has this state is ever compared.
-impl PartialEq for Managed {
-    fn eq(&self, other: &Managed) -> bool {
-        core::ptr::eq(self, other)
-    }
-}
 
 /// A member's progress in a managed group.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -65,15 +44,15 @@ crate::field::fields! { Progress { at, is_draining, acknowledged } }
 impl Group {
     /// Whether it is declared, so that one of its members is the anchor.
     pub(crate) fn is_declared(&self) -> bool {
-        self.managed.as_ref().is_some_and(|managed| managed.replay_since.is_none())
+        self.kind.is_declared()
     }
 
     pub(super) fn keys(&self) -> Option<&Keys> {
-        self.managed.as_ref()?.keys.as_ref()
+        self.kind.managed()?.keys.as_ref()
     }
 
     pub(super) fn keys_mut(&mut self) -> Option<&mut Keys> {
-        self.managed.as_mut()?.keys.as_mut()
+        self.kind.keys_mut()
     }
 
     /// The messages that have left the feed and wait for their key's holder, or for a member that may receive them.
@@ -88,14 +67,14 @@ impl Group {
 
     /// Notes a message that is skipped because a member may have started its QoS 2 delivery.
     pub(super) fn inherit(&mut self, at: (Partition, Seq), message: &Message) {
-        if let Some(keys) = self.managed.as_mut().and_then(|managed| managed.keys.as_mut()) {
+        if let Some(keys) = self.kind.keys_mut() {
             keys.inherit(at, message, &self.members);
         }
     }
 
     /// Asks the connected members whether they have completed their inherited messages.
     fn check_inherited(&mut self, cx: &mut Context, id: (u32, u32)) {
-        let Some(keys) = self.managed.as_mut().and_then(|managed| managed.keys.as_mut()) else { return };
+        let Some(keys) = self.kind.keys_mut() else { return };
         keys.release_inherited(&self.members);
         for member in
             self.members.iter().filter(|member| member.window > 0 && keys.has_inherited_from(member))
@@ -107,7 +86,7 @@ impl Group {
     /// Returns parked messages to the feed.
     pub(super) fn unpark(&mut self) {
         self.withheld.return_to(&mut self.feed);
-        if let Some(keys) = self.managed.as_mut().and_then(|managed| managed.keys.as_mut()) {
+        if let Some(keys) = self.kind.keys_mut() {
             keys.unpark(&mut self.feed, false);
         }
     }
@@ -120,22 +99,26 @@ impl Group {
             Some(_) => Some(GroupPolicy { single_active: true, ..GroupPolicy::new(&self.filter) }),
             None => declared.filter(|policy| policy.filter == self.filter).cloned(),
         };
-        if policy.as_ref() == self.managed.as_ref().map(|managed| &managed.policy) {
+        if policy.as_ref() == self.kind.managed().map(|managed| &managed.policy) {
             return;
         }
         self.withheld.return_to(&mut self.feed);
-        let mut former = self.managed.take();
-        if let Some(keys) = former.as_mut().and_then(|managed| managed.keys.as_mut()) {
+        if let Some(keys) = self.kind.keys_mut() {
             keys.unpark(&mut self.feed, true);
         }
-        let Some(policy) = policy else { return };
-        self.was_declared = replay_since.is_none();
+        let Some(policy) = policy else {
+            self.kind.delete_declaration();
+            return;
+        };
         let mut keys = policy.is_ordered().then(|| Keys::new(&policy, seed));
         if let Some(keys) = &mut keys {
             self.outstanding.values().for_each(|sent| keys.hold(&sent.queued.message, sent.to.uid));
         }
-        let (backlog, refreshed) = Default::default();
-        *self.managed = Some(Box::new(Managed { policy, replay_since, keys, backlog, refreshed }));
+        let managed = Managed::new(policy, keys);
+        match replay_since {
+            Some(since) => self.kind.begin_replay(since, managed),
+            None => self.kind.declare(managed),
+        }
     }
 
     /// Drops the oldest message of the feed.
@@ -147,8 +130,7 @@ impl Group {
 
     fn count_drop(&mut self, cx: &mut Context, reason: Drop, queued: &Queued) {
         // A replay skips expired messages, as its reads of the log do. Only its session knows which ones were owed.
-        let is_replay = self.managed.is_some() && !self.is_declared();
-        if !is_replay || reason != Drop::Expired {
+        if !self.kind.is_replay() || reason != Drop::Expired {
             cx.clients.dropped(reason, &self.party(), &Lost::message(&queued.message, queued.qos));
         }
         if let Some((partition, seq)) = queued.pos {
@@ -162,7 +144,7 @@ impl Group {
 
     /// Takes keys back from the members that are offline or stalled, if another member can have them.
     fn recall_keys(&mut self, cx: &mut Context, id: (u32, u32)) {
-        let Some(managed) = self.managed.as_ref().filter(|managed| managed.keys.is_some()) else { return };
+        let Some(managed) = self.kind.managed().filter(|managed| managed.keys.is_some()) else { return };
         let (now, timeout_ms) = (cx.clients.now.mono, managed.policy.ack_timeout_ms);
         let receiving = self.members.iter().filter(|member| member.window > 0).count();
         for member in self.members.iter_mut().filter(|member| member.held > 0) {
@@ -209,7 +191,7 @@ impl Groups {
                 }
                 return;
             }
-            let Some(keys) = group.managed.as_mut().and_then(|managed| managed.keys.as_mut()) else { return };
+            let Some(keys) = group.kind.keys_mut() else { return };
             match keys.next(&mut group.feed, &group.members, group.turn, may_park) {
                 Next::Deliver(member, queued) => {
                     keys.hold(&queued.message, group.members[member].at.uid);
@@ -227,7 +209,7 @@ impl Groups {
 
     /// Applies changed declarations.
     pub(crate) fn follow_declarations(&mut self, cx: &mut Context) {
-        for id in self.ids(|group| group.managed.is_some() || cx.options.declared(group.tenant).is_some()) {
+        for id in self.ids(|group| group.kind.is_managed() || cx.options.declared(group.tenant).is_some()) {
             let Some(group) = self.live(id) else { continue };
             group.follow(&cx.options, cx.hash_seed);
             arm_check(cx);
@@ -238,7 +220,7 @@ impl Groups {
     /// Handles [`Timer::GroupCheck`].
     pub(crate) fn check_managed(&mut self, cx: &mut Context) {
         let now = cx.clients.now.mono;
-        for id in self.ids(|group| group.managed.is_some() || !group.leavers.is_empty()) {
+        for id in self.ids(|group| group.kind.is_managed() || !group.leavers.is_empty()) {
             arm_check(cx);
             let Some(group) = self.live(id) else { continue };
             group.recall_from_leavers(cx, id);
@@ -248,7 +230,7 @@ impl Groups {
             if group.keys().is_some() {
                 group.retry_withheld();
             }
-            let Some(managed) = group.managed.as_mut() else { continue };
+            let Some(managed) = group.kind.managed_mut() else { continue };
             if group.stores_cursor && now >= managed.refreshed.after_millis(CURSOR_REFRESH_MS) {
                 (managed.refreshed, group.moved) = (now, true);
                 cx.arm_flush();

@@ -16,6 +16,7 @@ pub(crate) mod election;
 pub(crate) mod ended_replays;
 mod first_cursor;
 mod inspect;
+mod kind;
 mod leader;
 mod leavers;
 mod log;
@@ -27,6 +28,7 @@ mod refusals;
 mod rejoin;
 mod requeue;
 mod reservation;
+mod snapshot;
 
 use crate::context::Context;
 use crate::erasure::{Erasure, erase_in_group};
@@ -144,10 +146,7 @@ pub(crate) struct Group {
     pub inherited: Option<Mono>,
     /// Whether the group's cursor has been stored yet, and the joins that wait for that.
     pub start: first_cursor::FirstCursor,
-    /// Set for a declared group or a replay.
-    pub managed: Added<Option<Box<managed::Managed>>>,
-    /// It stays set after the declaration is deleted.
-    pub was_declared: bool,
+    kind: kind::Kind,
     /// Covers every message that was assigned to a member or dropped.
     pub assigned: Position,
     pub withheld: refusals::Withheld,
@@ -189,7 +188,7 @@ impl Group {
 
     /// Ends the delivery with this number. With `is_returned`, its message is assigned again.
     fn end_delivery(&mut self, number: u64, queued: Queued, is_returned: bool) {
-        match self.managed.as_mut().and_then(|managed| managed.keys.as_mut()) {
+        match self.kind.keys_mut() {
             Some(keys) => keys.release(number, queued, is_returned),
             None if is_returned => self.feed.put_back(queued),
             None => {}

@@ -60,8 +60,7 @@ pub(super) fn is_history_only(queued: &Queued) -> bool {
 impl Group {
     /// A replay or a rewind must leave no gap, and in a cluster each reservation would be a replicated write.
     pub(super) fn uses_reservations(&self, cx: &Context) -> bool {
-        let is_replay = self.managed.is_some() && !self.is_declared();
-        self.stores_cursor && !is_replay && self.rewinds.is_empty() && !cx.is_clustered()
+        self.stores_cursor && !self.kind.is_replay() && self.rewinds.is_empty() && !cx.is_clustered()
     }
 
     pub(super) fn needs_reservation(&self, cx: &Context, queued: &Queued) -> bool {

@@ -10,7 +10,7 @@ use crate::conn::handshake::Admission;
 use crate::conn::quota::RetainDecision;
 use crate::field::{Field, Sink, Source, fields, newtypes, put_skipped, take_default, variants};
 use crate::group::election::LeaderRecord;
-use crate::group::{Finished, Group, Member, Outstanding, Waiting};
+use crate::group::{Finished, Member, Outstanding, Waiting};
 use crate::pending::ops::{AdminCommit, Connecting, InboundId, Op};
 use crate::pending::timer::Timer;
 use crate::quota::retained::Retaining;
@@ -65,10 +65,6 @@ fields! {
     Member { at, qos, progress, persistent, window, held, away_since, unreachable_since, since, holds, refused }
     Outstanding { queued, to, unsure }
     Finished { base, unfinished }
-    Group {
-        tenant, name, filter, uid, members, feed, outstanding, next_delivery, turn, managed, durable, finished, moved, inherited,
-        start, stores_cursor, assigned, withheld, leavers, rewinds, confirmations, reservation, claims, was_declared,
-    }
     Waiting { left, to, reply }
     RemoteSession { owner, uid, revision, offline, seen }
     LeaderRecord { leader, shard, revision, cursor, writing }
