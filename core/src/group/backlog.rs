@@ -124,7 +124,7 @@ impl Group {
     }
 
     fn note_drop(&mut self) {
-        if self.stores_cursor && self.keys().is_some() {
+        if self.cursor.is_needed() && self.keys().is_some() {
             self.confirmations.note_drop();
         }
     }
@@ -288,7 +288,7 @@ impl Group {
 impl Groups {
     /// Responds to a purge or rewind once it is stored.
     pub(super) fn confirm(&mut self, cx: &mut Context, id: (u32, u32), token: u64, change: Change) {
-        match self.get(id).filter(|group| group.stores_cursor) {
+        match self.get(id).filter(|group| group.cursor.is_needed()) {
             Some(group) => {
                 group.confirmations.wait(token, change);
                 self.write_cursor(cx, id);
@@ -331,8 +331,7 @@ impl Groups {
                     && let Some(measured) = reads::measured(result)
                 {
                     group.limits_measured(cx, &measured, &arrived);
-                    group.moved = true;
-                    cx.arm_flush();
+                    group.cursor.request_flush(cx);
                 }
             }
             GroupRead::Purge(token) => match reads::measured(result) {

@@ -9,17 +9,6 @@ use crate::group::{Group, Groups};
 use crate::peer::MemberRef;
 use crate::session::feed::Feed;
 use crate::store::position::Position;
-use alloc::vec::Vec;
-
-/// Whether a group's cursor has reached the store, and the joins that wait for it.
-#[derive(Debug, Default)]
-pub(crate) struct FirstCursor {
-    stored: bool,
-    /// At most one per member and SUBSCRIBE. Empty once `stored` is set.
-    held: Vec<HeldJoin>,
-}
-
-crate::field::fields! { FirstCursor { stored, held } }
 
 /// A join whose response is held back.
 #[derive(Debug)]
@@ -36,37 +25,12 @@ pub(super) struct HeldJoin {
 
 crate::field::fields! { HeldJoin { response, token, member, window } }
 
-impl FirstCursor {
-    pub(super) fn new(stored: bool) -> FirstCursor {
-        FirstCursor { stored, held: Vec::new() }
-    }
-
-    pub(super) fn is_stored(&self) -> bool {
-        self.stored
-    }
-
-    pub(super) fn is_awaited(&self) -> bool {
-        !self.held.is_empty()
-    }
-
-    pub(super) fn holds(&self, member: MemberRef, token: u64) -> bool {
-        self.held.iter().any(|join| (join.member, join.token) == (member, token))
-    }
-
-    /// Returns true for the first join, which has to start the cursor write.
-    pub(super) fn hold(&mut self, join: HeldJoin) -> bool {
-        debug_assert!(!self.stored);
-        self.held.push(join);
-        self.held.len() == 1
-    }
-}
-
 impl Group {
     /// Goes back to the start of a restored subscription, if a QoS 0 member has just recreated the group at the end of
     /// the log. An imported subscription, for example, has no cursor before the first flush.
     pub(super) fn resume_without_cursor(&mut self, start: &Position) {
         let is_unused = self.next_delivery == 1 && self.feed.pending().is_empty() && !self.feed.is_behind();
-        if is_unused && !self.stores_cursor {
+        if is_unused && !self.cursor.is_needed() {
             self.feed = Feed::reading_from(start.clone());
         }
     }
@@ -76,7 +40,7 @@ impl Groups {
     /// Responds to the held joins, because the cursor is stored or the group is ending.
     pub(super) fn release_joins(&mut self, cx: &mut Context, id: (u32, u32)) {
         let Some(group) = self.get(id) else { return };
-        let held = core::mem::replace(&mut group.start, FirstCursor::new(true)).held;
+        let held = group.cursor.end_first_write();
         for join in &held {
             let present = group.members.iter_mut().find(|m| m.at == join.member && m.away_since.is_none());
             if let Some(member) = present {
@@ -88,10 +52,10 @@ impl Groups {
         }
     }
 
-    /// Drops the held joins of a group that has another leader. Their sessions resend them.
+    /// Drops the held joins of a group that is ending because it has another leader. Their sessions resend them.
     pub(super) fn discard_joins(&mut self, id: (u32, u32)) {
         let Some(group) = self.get(id) else { return };
-        for join in core::mem::take(&mut group.start.held) {
+        for join in group.cursor.end_first_write() {
             self.waiting.remove(&join.response);
         }
     }

@@ -8,8 +8,9 @@
 use super::refusals::{self, Obstacle};
 use crate::codec::SubOptions;
 use crate::context::Context;
+use crate::group::cursor::Cursor;
 use crate::group::deliveries::Deliveries;
-use crate::group::first_cursor::{FirstCursor, HeldJoin};
+use crate::group::first_cursor::HeldJoin;
 use crate::group::{Finished, Group, Groups, Member, Outstanding, Waiting, election, managed, rejoin};
 use crate::history::Replay;
 use crate::ids::{SessionUid, ShardIx, TenantId};
@@ -145,7 +146,7 @@ impl Groups {
         }
         let now = cx.clients.now.mono;
         let Some(group) = self.live(id) else { return };
-        if group.start.holds(join.member, join.token) {
+        if group.cursor.holds_join(join.member, join.token) {
             return;
         }
         if let Some(start) = &join.start
@@ -157,7 +158,7 @@ impl Groups {
         let is_member = group.members.iter().any(|m| m.at.uid == join.member.uid);
         let waits = join.start.is_none()
             && needs_cursor(cx.is_clustered(), join.persistent, join.qos)
-            && !group.start.is_stored()
+            && !group.cursor.is_stored()
             && !crate::planted::ClusterBug::GroupStartNotStored.is_injected();
         // A backlog must not reach the session before it knows of its membership. It then reports its window.
         let window = if group.kind.is_managed() { 0 } else { join.window };
@@ -199,7 +200,7 @@ impl Groups {
         let group = group_ref(cx.me, id);
         let reply = PeerMsg::Joined { token: join.token, member: join.member.session, group, ok };
         let announced = cx.announce(changes);
-        let waits = waits && ok && self.get(id).is_some_and(|group| group.stores_cursor);
+        let waits = waits && ok && self.get(id).is_some_and(|group| group.cursor.is_needed());
         let left = announced.map_or(0, |_| u32::from(cx.shards) - 1) + u32::from(waits);
         if left == 0 {
             cx.send(from, reply);
@@ -207,7 +208,7 @@ impl Groups {
             let response = announced.unwrap_or_else(|| cx.new_token());
             self.waiting.insert(response, Waiting { left, to: from, reply });
             let held = HeldJoin { response, token: join.token, member: join.member, window };
-            if waits && self.get(id).is_some_and(|group| group.start.hold(held)) {
+            if waits && self.get(id).is_some_and(|group| group.cursor.hold_join(held)) {
                 self.write_cursor(cx, id);
             }
         }
@@ -224,7 +225,7 @@ impl Groups {
         taken_over: bool,
     ) -> (u32, u32) {
         let key = (join.tenant, join.group.clone(), join.filter.clone());
-        let start = FirstCursor::new(self.restored.contains_key(&key));
+        let cursor = Cursor::new(self.restored.contains_key(&key));
         let mut feed = Feed::default();
         let mut finished = Finished::default();
         let mut rewinds = Rewinds::default();
@@ -272,11 +273,9 @@ impl Groups {
             next_delivery: 1,
             turn: 0,
             durable: false,
-            stores_cursor: false,
+            cursor,
             finished,
-            moved: false,
             inherited: None,
-            start,
             kind: Default::default(),
             assigned: Default::default(),
             withheld: Default::default(),
@@ -306,15 +305,10 @@ impl Groups {
     fn refresh_durable(&mut self, cx: &mut Context, id: (u32, u32)) -> Option<crate::peer::InterestChange> {
         let group = self.get(id)?;
         // A restart resumes from a stored cursor, so it has to stay current even if no member needs it any more.
-        let has_cursor = !cx.is_clustered() && (group.stores_cursor || group.start.is_stored());
-        let stores_cursor =
+        let has_cursor = !cx.is_clustered() && (group.cursor.is_needed() || group.cursor.is_stored());
+        let is_needed =
             group.members.iter().any(|m| has_cursor || needs_cursor(cx.is_clustered(), m.persistent, m.qos));
-        if stores_cursor != group.stores_cursor {
-            (group.stores_cursor, group.moved) = (stores_cursor, stores_cursor || group.start.is_awaited());
-            if stores_cursor {
-                cx.arm_flush();
-            }
-        }
+        group.cursor.set_needed(cx, is_needed);
         let durable = group.members.iter().any(|m| m.persistent && m.qos > QoS::AtMostOnce);
         if durable == group.durable {
             return None;
@@ -366,7 +360,7 @@ impl Groups {
         }
         group.remove_members(cx, leaves);
         group.retry_withheld();
-        group.cursor_moved(cx);
+        group.cursor.note_moved(cx);
         let changes: Vec<_> = self.refresh_durable(cx, id).into_iter().collect();
         cx.announce(changes);
         self.end_if_empty(cx, quotas, id);
@@ -527,7 +521,7 @@ impl Groups {
         }
         if let Some(pos) = item.pos {
             group.feed.mark_offered(pos);
-            group.cursor_moved(cx);
+            group.cursor.note_moved(cx);
         }
         let queued = Queued {
             message: item.message(),
@@ -658,7 +652,7 @@ impl Groups {
         }
         kept.into_iter().for_each(|at| group.inherit(at, &outstanding.message));
         group.end_delivery(number, outstanding, is_returned);
-        group.cursor_moved(cx);
+        group.cursor.note_moved(cx);
         self.assign(cx, id);
     }
 
@@ -705,7 +699,7 @@ impl Group {
             member.held += 1;
             self.outstanding.push(number, Outstanding { queued, to, unsure: false });
         } else if seq.is_some() {
-            self.cursor_moved(cx);
+            self.cursor.note_moved(cx);
         }
         cx.send(
             to.shard,

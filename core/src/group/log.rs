@@ -193,9 +193,8 @@ impl Groups {
     /// would count everything after an idle group's old cursor as lost.
     pub(crate) fn refresh_cursors(&mut self, cx: &mut Context) {
         for id in self.by_name.values().copied().collect::<Vec<_>>() {
-            if let Some(group) = self.get(id).filter(|group| group.stores_cursor && !group.durable) {
-                group.moved = true;
-                cx.arm_flush();
+            if let Some(group) = self.get(id).filter(|group| !group.durable) {
+                group.cursor.note_moved(cx);
             }
         }
     }
@@ -231,8 +230,7 @@ impl Groups {
         }
         let Some(mut page) = reads::page(result) else {
             // The next flush retries the read.
-            group.moved = true;
-            cx.arm_flush();
+            group.cursor.request_flush(cx);
             return;
         };
         let mut replayed = 0;
@@ -296,9 +294,8 @@ impl Groups {
             &Lost::unseen(page.trimmed + u64::from(has_gap), None),
         );
         group.feed.catch_up(&head);
-        if page.trimmed > 0 && group.stores_cursor {
-            group.moved = true;
-            cx.arm_flush();
+        if page.trimmed > 0 {
+            group.cursor.note_moved(cx);
         }
         cx.clients.counters.replayed += replayed;
         cx.clients.dropped(Drop::StoreDamaged, &group.party(), &Lost::unseen(lost as u64, None));
@@ -331,15 +328,13 @@ impl Groups {
 
     /// Writes the cursors of groups that moved.
     pub(crate) fn flush_cursors(&mut self, cx: &mut Context) {
-        let ids: Vec<(u32, u32)> =
-            self.slab.iter().filter(|(_, _, g)| g.moved).map(|(i, g, _)| (i, g)).collect();
-        for id in ids {
+        for id in self.ids(|group| group.cursor.is_flush_due()) {
             self.read_next(cx, id);
             let Some(group) = self.live(id) else { continue };
-            group.moved = false;
+            group.cursor.begin_flush();
             group.expire_reservation(cx);
             // Joins may still wait for the cursor after their members have left.
-            if group.stores_cursor || group.start.is_awaited() {
+            if group.cursor.is_needed() || group.cursor.is_awaited() {
                 self.write_cursor(cx, id);
             }
         }
@@ -402,10 +397,9 @@ impl Groups {
             }
             None => {
                 // The record cannot be written now, so the next flush tries again.
-                if let Some(group) = self.get(id) {
-                    group.moved = true;
+                if let Some(group) = self.live(id) {
+                    group.cursor.request_flush(cx);
                 }
-                cx.arm_flush();
             }
         }
     }
@@ -418,9 +412,8 @@ impl Groups {
         let is_reserved = group.reservation.end_write();
         group.confirmations.end_write(is_stored, &mut cx.effects);
         if !is_stored {
-            group.moved = true;
-            cx.arm_flush();
-        } else if !group.start.is_stored() {
+            group.cursor.request_flush(cx);
+        } else if !group.cursor.is_stored() {
             self.release_joins(cx, id);
             self.assign(cx, id);
         } else if !group.confirmations.is_empty() {

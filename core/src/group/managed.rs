@@ -136,10 +136,7 @@ impl Group {
         if let Some((partition, seq)) = queued.pos {
             self.assigned.raise(partition, seq);
         }
-        if self.stores_cursor {
-            self.moved = true;
-            cx.arm_flush();
-        }
+        self.cursor.note_moved(cx);
     }
 
     /// Takes keys back from the members that are offline or stalled, if another member can have them.
@@ -231,9 +228,9 @@ impl Groups {
                 group.retry_withheld();
             }
             let Some(managed) = group.kind.managed_mut() else { continue };
-            if group.stores_cursor && now >= managed.refreshed.after_millis(CURSOR_REFRESH_MS) {
-                (managed.refreshed, group.moved) = (now, true);
-                cx.arm_flush();
+            if group.cursor.is_needed() && now >= managed.refreshed.after_millis(CURSOR_REFRESH_MS) {
+                managed.refreshed = now;
+                group.cursor.note_moved(cx);
             }
             self.assign(cx, id);
         }
@@ -271,7 +268,7 @@ impl Groups {
             } else {
                 group.shares_messages_with_leavers()
             };
-            has_unsettled || group.moved && group.stores_cursor
+            has_unsettled || group.cursor.is_changed()
         };
         cx.clients.now.mono < *cx.drain_ends && self.slab.iter().any(|(_, _, group)| is_awaited(group))
     }

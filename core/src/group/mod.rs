@@ -11,6 +11,7 @@
 mod backlog;
 mod claims;
 mod confirmations;
+mod cursor;
 mod deliveries;
 pub(crate) mod election;
 pub(crate) mod ended_replays;
@@ -134,18 +135,12 @@ pub(crate) struct Group {
     pub turn: usize,
     /// A persistent member has QoS 1 or 2, so the log keeps the group's messages.
     pub durable: bool,
-    /// A member needs the group's position to survive a crash of this node. On a single node, it stays set after
-    /// that member has left.
-    pub stores_cursor: bool,
+    cursor: cursor::Cursor,
     /// What the stored cursor showed as delivered when the group was restored. Reads of the log skip these
     /// messages.
     pub finished: Finished,
-    /// The cursor moved since it was stored.
-    pub moved: bool,
     /// When this shard took the group over from another leader's record.
     pub inherited: Option<Mono>,
-    /// Whether the group's cursor has been stored yet, and the joins that wait for that.
-    pub start: first_cursor::FirstCursor,
     kind: kind::Kind,
     /// Covers every message that was assigned to a member or dropped.
     pub assigned: Position,
@@ -171,14 +166,6 @@ impl Group {
             floor.lower(partition, Seq(seq.0.saturating_sub(1)));
         }
         floor
-    }
-
-    /// Has the next flush store the cursor, if the group keeps one.
-    fn cursor_moved(&mut self, cx: &mut Context) {
-        if self.stores_cursor {
-            self.moved = true;
-            cx.arm_flush();
-        }
     }
 
     /// The messages that have left the feed and are not acknowledged.
@@ -236,7 +223,7 @@ impl Group {
         let of: Vec<u64> =
             self.outstanding.iter().filter(|(_, o)| which(o)).map(|(number, _)| number).collect();
         if !of.is_empty() {
-            self.cursor_moved(cx);
+            self.cursor.note_moved(cx);
         }
         for number in of.into_iter().rev() {
             let Some(outstanding) =
@@ -524,7 +511,7 @@ mod tests {
         let (mut groups, mut cx, at) = group();
         let id = (at.idx, at.generation);
         let group = groups.get(id).expect("the group exists");
-        group.stores_cursor = true;
+        group.cursor.set_needed(&mut cx, true);
         for member in &mut group.members {
             member.qos = QoS::AtMostOnce;
             member.window = 0;
@@ -535,7 +522,7 @@ mod tests {
         groups.set_window(&mut cx, at, member(1), 1);
 
         assert_eq!(deliveries(&mut cx).len(), 1);
-        assert!(groups.get(id).expect("the group exists").moved);
+        assert!(groups.get(id).expect("the group exists").cursor.is_changed());
     }
 
     #[test]
@@ -567,7 +554,7 @@ mod tests {
         use crate::store::port::Durability;
         let (mut groups, mut cx, group) = group();
         let id = (group.idx, group.generation);
-        groups.get(id).expect("the group exists").stores_cursor = true;
+        groups.get(id).expect("the group exists").cursor.set_needed(&mut cx, true);
         groups.write_cursor(&mut cx, id);
         assert!(matches!(cx.effects.pop(), Some(Effect::Commit { class: Durability::Stored, .. })));
         groups.confirm(&mut cx, id, 1, confirmations::Change::Rewind);

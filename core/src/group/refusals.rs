@@ -123,7 +123,7 @@ impl Group {
 
     /// Offers the withheld messages again, because the members or their permissions may have changed.
     pub(super) fn retry_withheld(&mut self) {
-        if self.stores_cursor {
+        if self.cursor.is_needed() {
             self.confirmations.await_denials();
         }
         if !self.withheld.messages.is_empty() || self.keys().is_some_and(super::order::Keys::withholds) {
@@ -151,7 +151,7 @@ impl Groups {
             let qos = message.qos;
             let retain = message.retain;
             group.feed.put_back(Queued { message, pos, source, qos, retain, sub_ids: SmallVec::new() });
-            group.cursor_moved(cx);
+            group.cursor.note_moved(cx);
             self.assign(cx, id);
         } else {
             let party = Party { tenant: message.tenant, role: Role::Group, name: "" };

@@ -60,7 +60,7 @@ pub(super) fn is_history_only(queued: &Queued) -> bool {
 impl Group {
     /// A replay or a rewind must leave no gap, and in a cluster each reservation would be a replicated write.
     pub(super) fn uses_reservations(&self, cx: &Context) -> bool {
-        self.stores_cursor && !self.kind.is_replay() && self.rewinds.is_empty() && !cx.is_clustered()
+        self.cursor.is_needed() && !self.kind.is_replay() && self.rewinds.is_empty() && !cx.is_clustered()
     }
 
     pub(super) fn needs_reservation(&self, cx: &Context, queued: &Queued) -> bool {
@@ -77,8 +77,7 @@ impl Group {
         if cx.draining || !self.uses_reservations(cx) || (self.reservation.writes_left == 0 && is_passed) {
             self.reservation.cancel();
         } else {
-            self.moved = true;
-            cx.arm_flush();
+            self.cursor.request_flush(cx);
         }
     }
 }
@@ -100,8 +99,7 @@ impl Groups {
             let due = cx.clients.now.mono.after_millis(pause_ms);
             cx.set_timer(due, Timer::GroupReservation(id));
         }
-        group.moved = true;
-        cx.arm_flush();
+        group.cursor.request_flush(cx);
         self.write_cursor(cx, id);
     }
 
@@ -132,7 +130,7 @@ mod tests {
     fn reserving_group() -> (Groups, Context, (u32, u32)) {
         let (mut groups, mut cx, at) = group();
         let id = (at.idx, at.generation);
-        groups.get(id).expect("the group exists").stores_cursor = true;
+        groups.get(id).expect("the group exists").cursor.set_needed(&mut cx, true);
         groups.release_joins(&mut cx, id);
         let mut props = Vec::new();
         let mut origin = Origin::new(Wall(1), "p", None);

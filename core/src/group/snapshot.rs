@@ -2,6 +2,7 @@
 //! adjacent.
 
 use super::Group;
+use super::cursor::Cursor;
 use super::kind::Kind;
 use crate::field::{Field, Sink, Source};
 
@@ -20,10 +21,8 @@ impl Field for Group {
             kind,
             durable,
             finished,
-            moved,
             inherited,
-            start,
-            stores_cursor,
+            cursor,
             assigned,
             withheld,
             leavers,
@@ -44,10 +43,9 @@ impl Field for Group {
         kind.encode(out);
         durable.put(out);
         finished.put(out);
-        moved.put(out);
+        cursor.is_flush_due().put(out);
         inherited.put(out);
-        start.put(out);
-        stores_cursor.put(out);
+        cursor.encode(out);
         assigned.put(out);
         withheld.put(out);
         leavers.put(out);
@@ -59,33 +57,51 @@ impl Field for Group {
     }
 
     fn take(from: &mut Source<'_>) -> Option<Group> {
-        // The fields are read in the order in which they are listed.
-        let mut group = Group {
-            tenant: Field::take(from)?,
-            name: Field::take(from)?,
-            filter: Field::take(from)?,
-            uid: Field::take(from)?,
-            members: Field::take(from)?,
-            feed: Field::take(from)?,
-            outstanding: Field::take(from)?,
-            next_delivery: Field::take(from)?,
-            turn: Field::take(from)?,
-            kind: Kind::decode(from)?,
-            durable: Field::take(from)?,
-            finished: Field::take(from)?,
-            moved: Field::take(from)?,
-            inherited: Field::take(from)?,
-            start: Field::take(from)?,
-            stores_cursor: Field::take(from)?,
-            assigned: Field::take(from)?,
-            withheld: Field::take(from)?,
-            leavers: Field::take(from)?,
-            rewinds: Field::take(from)?,
-            confirmations: Field::take(from)?,
-            reservation: Field::take(from)?,
-            claims: Field::take(from)?,
-        };
-        group.kind.decode_was_declared(from)?;
-        Some(group)
+        let tenant = Field::take(from)?;
+        let name = Field::take(from)?;
+        let filter = Field::take(from)?;
+        let uid = Field::take(from)?;
+        let members = Field::take(from)?;
+        let feed = Field::take(from)?;
+        let outstanding = Field::take(from)?;
+        let next_delivery = Field::take(from)?;
+        let turn = Field::take(from)?;
+        let mut kind = Kind::decode(from)?;
+        let durable = Field::take(from)?;
+        let finished = Field::take(from)?;
+        let is_flush_due = Field::take(from)?;
+        let inherited = Field::take(from)?;
+        let cursor = Cursor::decode(from, is_flush_due)?;
+        let assigned = Field::take(from)?;
+        let withheld = Field::take(from)?;
+        let leavers = Field::take(from)?;
+        let rewinds = Field::take(from)?;
+        let confirmations = Field::take(from)?;
+        let reservation = Field::take(from)?;
+        let claims = Field::take(from)?;
+        kind.decode_was_declared(from)?;
+        Some(Group {
+            tenant,
+            name,
+            filter,
+            uid,
+            members,
+            feed,
+            outstanding,
+            next_delivery,
+            turn,
+            kind,
+            durable,
+            finished,
+            inherited,
+            cursor,
+            assigned,
+            withheld,
+            leavers,
+            rewinds,
+            confirmations,
+            reservation,
+            claims,
+        })
     }
 }
