@@ -10,6 +10,7 @@
 use crate::cluster::membership::Membership;
 use crate::context::Context;
 use crate::effect::LogEvent;
+use crate::group::leadership::WonElection;
 use crate::group::{Groups, leader};
 use crate::ids::{NodeId, SessionUid, ShardIx, TenantId};
 use crate::peer::{GroupJoin, GroupName, MemberRef, PeerMsg};
@@ -28,32 +29,11 @@ use alloc::vec::Vec;
 /// Delay before retrying the deletion of a group's record, in ms.
 const RETRY_MS: u64 = 1000;
 
-/// The last known state of a group's record.
-#[derive(Clone, Debug)]
-pub(crate) struct LeaderRecord {
-    pub leader: NodeId,
-    pub shard: ShardIx,
-    pub revision: Seq,
-    pub cursor: GroupCursor,
-    /// This shard has a write of the record in flight.
-    pub writing: bool,
-}
-
-/// Joins that wait for this shard to become a group's leader.
-#[derive(Debug, Default)]
-pub(crate) struct Candidacy {
-    joins: Vec<GroupJoin>,
-    /// The write that would make this shard the leader is in flight.
-    campaigning: bool,
-}
-
-crate::field::fields! { Candidacy { joins, campaigning } }
-
 impl Groups {
     /// The shard that leads a group, if its node holds a lease.
     fn live_leader(&self, membership: Option<&Membership>, name: &GroupName) -> Option<(NodeId, ShardIx)> {
-        let known = self.records.get(name)?;
-        membership?.is_live(known.leader).then_some((known.leader, known.shard))
+        let known = self.leadership.record(name)?;
+        membership?.is_live(known.leader()).then_some(known.place())
     }
 
     /// Handles a local session's join for a group that this shard does not lead: forwards it to the live leader, or starts
@@ -72,27 +52,24 @@ impl Groups {
             cx.send(to, PeerMsg::GroupJoin(Box::new(join)));
             return;
         }
-        let joins = &mut self.candidacies.entry(name.clone()).or_default().joins;
-        joins.retain(|j| (j.token, j.member) != (join.token, join.member));
-        joins.push(join);
-        self.campaign(cx, name);
+        if self.leadership.campaign(name.clone(), join) {
+            self.write_election(cx, name);
+        }
     }
 
     /// Tries to become a group's leader with a conditional write of its record.
-    fn campaign(&mut self, cx: &mut Context, name: GroupName) {
+    fn write_election(&self, cx: &mut Context, name: GroupName) {
         let shard = cx.me;
-        let Some(candidacy) = self.candidacies.get_mut(&name).filter(|c| !c.campaigning) else { return };
-        candidacy.campaigning = true;
-        let known = self.records.get(&name);
-        let expect = known.map_or(Expect::Absent, |known| Expect::Revision(known.revision));
-        let cursor = known.map(|known| known.cursor.clone()).unwrap_or_default();
+        let known = self.leadership.record(&name);
+        let expect = known.map_or(Expect::Absent, |known| Expect::Revision(known.revision()));
+        let cursor = known.map(|known| known.cursor().clone()).unwrap_or_default();
         let value = GroupRecord { leader: cx.node().unwrap_or_default(), shard, cursor }.encode();
         let key = cx.tenants.key(name.0, Space::Group, &[name.1.as_bytes(), name.2.as_bytes()]);
         let durability = cx.durability();
         cx.commit(Op::Lead { name }, alloc::vec![Write::Put { key, value, expect }], durability);
     }
 
-    /// Handles the result of `campaign`. The winner creates the group from the record's cursor and adds the
+    /// Handles the result of `write_election`. The winner creates the group from the record's cursor and adds the
     /// waiting members. Otherwise the joins go to the node that won, or are retried later.
     pub(crate) fn election_stored(
         &mut self,
@@ -103,24 +80,16 @@ impl Groups {
     ) {
         let (me, own) = (cx.me, cx.node().unwrap_or_default());
         if let CommitResult::Done { last } = result {
-            let joins = self.candidacies.remove(&name).map(|c| c.joins).unwrap_or_default();
-            let before = self.records.remove(&name);
-            let cursor = before.as_ref().map(|known| known.cursor.clone()).unwrap_or_default();
-            let known = LeaderRecord {
-                leader: own,
-                shard: me,
-                revision: *last,
-                cursor: cursor.clone(),
-                writing: false,
-            };
-            self.records.insert(name.clone(), known);
-            let inherited = before.is_some();
-            let before = before.filter(|known| known.cursor != GroupCursor::default());
+            let WonElection { joins, former } = self.leadership.win_election(&name, own, me, *last);
+            let inherited = former.is_some();
+            let former = former.filter(|known| *known.cursor() != GroupCursor::default());
             // A join that arrives during an election starts another, after which the group already exists here.
-            if before.is_some() && !self.by_name.contains_key(&name) {
-                self.restored.insert(name.clone(), cursor);
+            if let Some(known) = &former
+                && !self.leadership.leads(&name)
+            {
+                self.restored.insert(name.clone(), known.cursor().clone());
             }
-            let taken_over = before.is_some_and(|known| known.leader != own);
+            let taken_over = former.is_some_and(|known| known.leader() != own);
             for join in joins {
                 // The first join may be a new subscriber's. Refusing it for the limit on groups would delete the cursor.
                 if taken_over {
@@ -130,19 +99,17 @@ impl Groups {
                 }
             }
             let now = cx.clients.now.mono;
-            if let Some(id) = self.by_name.get(&name).copied().filter(|_| inherited)
+            if let Some(id) = self.leadership.id_of(&name).filter(|_| inherited)
                 && let Some(group) = self.get(id)
             {
                 group.inherited = Some(now);
             }
             return;
         }
-        if let Some(candidacy) = self.candidacies.get_mut(&name) {
-            candidacy.campaigning = false;
-        }
+        self.leadership.lose_election(&name);
         // If another node won, join it now; otherwise its members would get the whole backlog.
         if self.live_leader(cx.membership.as_ref(), &name).is_some_and(|(node, _)| node != own) {
-            for join in self.candidacies.remove(&name).map(|c| c.joins).unwrap_or_default() {
+            for join in self.leadership.withdraw(&name) {
                 self.forward_or_elect(cx, join);
             }
         }
@@ -152,11 +119,8 @@ impl Groups {
 
     /// Retries the joins that are waiting for a leader.
     pub(crate) fn retry_elections(&mut self, cx: &mut Context) {
-        let idle: Vec<GroupName> =
-            self.candidacies.iter().filter(|(_, c)| !c.campaigning).map(|(name, _)| name.clone()).collect();
-        for name in idle {
-            let candidacy = self.candidacies.remove(&name);
-            for join in candidacy.map(|c| c.joins).unwrap_or_default() {
+        for name in self.leadership.idle_candidacies() {
+            for join in self.leadership.withdraw(&name) {
                 self.forward_or_elect(cx, join);
             }
         }
@@ -173,64 +137,48 @@ impl Groups {
         let (shard, key) =
             (cx.me, cx.tenants.key(name.0, Space::Group, &[name.1.as_bytes(), name.2.as_bytes()]));
         let leader = cx.node()?;
-        let known = self.records.get_mut(name).filter(|known| !known.writing && known.leader == leader)?;
-        known.writing = true;
-        known.cursor = cursor.clone();
+        let revision = self.leadership.begin_cursor_write(name, leader, &cursor)?;
         let value = GroupRecord { leader, shard, cursor }.encode();
-        Some(Write::Put { key, value, expect: Expect::Revision(known.revision) })
+        Some(Write::Put { key, value, expect: Expect::Revision(revision) })
     }
 
     /// Handles the result of the leader's cursor write. Returns false if the group now has another leader.
     pub(crate) fn leader_cursor_stored(&mut self, name: &GroupName, result: &CommitResult) -> bool {
-        let Some(known) = self.records.get_mut(name) else { return true };
-        known.writing = false;
-        match result {
-            CommitResult::Done { last } => known.revision = known.revision.max(*last),
-            // An earlier write with an unknown outcome was applied.
-            CommitResult::Refused(Refusal::Conflict { current: Some(current), .. })
-                if *current == known.revision => {}
-            CommitResult::Refused(Refusal::Conflict { .. }) => return false,
-            CommitResult::Refused(_) | CommitResult::Unknown => {}
-        }
-        true
+        self.leadership.end_cursor_write(name, result)
     }
 
     /// Deletes a group's record after its last member has left.
     pub(super) fn resign(&mut self, cx: &mut Context, name: GroupName) {
         let key = cx.tenants.key(name.0, Space::Group, &[name.1.as_bytes(), name.2.as_bytes()]);
-        let Some(known) = self.records.get(&name) else { return };
-        let expect = Expect::Revision(known.revision);
+        let Some(known) = self.leadership.record(&name) else { return };
+        let expect = Expect::Revision(known.revision());
         let durability = cx.durability();
         cx.commit(Op::Resign { name }, alloc::vec![Write::Delete { key, expect }], durability);
     }
 
     /// Handles the result of deleting a group's record, and repeats a failed deletion if it is still needed.
     pub(crate) fn resignation_stored(&mut self, cx: &mut Context, name: GroupName, result: &CommitResult) {
-        let (own, here) = (cx.node(), self.by_name.contains_key(&name));
-        let Some(known) = self.records.get_mut(&name) else { return };
-        if matches!(result, CommitResult::Done { .. }) || here || Some(known.leader) != own {
+        let (own, here) = (cx.node(), self.leadership.leads(&name));
+        let Some(known) = self.leadership.record(&name) else { return };
+        if matches!(result, CommitResult::Done { .. }) || here || Some(known.leader()) != own {
             // The record is deleted, in use again or owned by another node.
             return;
         }
         if let CommitResult::Refused(Refusal::Conflict { current: Some(current), .. }) = result {
             // The last cursor write was still in flight.
-            known.revision = known.revision.max(*current);
+            self.leadership.raise_revision(&name, *current);
             self.resign(cx, name);
             return;
         }
-        self.resigning.push(name);
-        if self.resigning.len() == 1 {
+        if self.leadership.postpone_resignation(name) {
             cx.set_timer(cx.clients.now.mono.after_millis(RETRY_MS), Timer::Resign);
         }
     }
 
     /// Retries record deletions that failed because of a store error.
     pub(crate) fn retry_resignations(&mut self, cx: &mut Context) {
-        let names = core::mem::take(&mut self.resigning);
-        for name in names {
-            if !self.by_name.contains_key(&name) {
-                self.resign(cx, name);
-            }
+        for name in self.leadership.take_resignations() {
+            self.resign(cx, name);
         }
     }
 
@@ -252,27 +200,26 @@ impl Groups {
         };
         let name: GroupName = (tenant, Box::from(group), Box::from(filter));
         let (me, own) = (cx.me, cx.node());
-        let before = self.records.get(&name);
-        if before.is_some_and(|known| known.revision >= seq) {
+        let before = self.leadership.record(&name);
+        if before.is_some_and(|known| known.revision() >= seq) {
             return;
         }
-        let former = before.map(|known| (known.leader, known.shard));
+        let former = before.map(|known| known.place());
         let Some(value) = value else {
-            self.records.remove(&name);
+            self.leadership.remove_record(&name);
             return;
         };
         let Some(record) = GroupRecord::decode(value) else {
             cx.log(LogEvent::BadRecord { space: "group" });
             return;
         };
-        let GroupRecord { leader, shard, cursor } = record;
-        let writing = before.is_some_and(|known| known.writing);
-        self.records.insert(name.clone(), LeaderRecord { leader, shard, revision: seq, cursor, writing });
+        let GroupRecord { leader, shard, .. } = record;
+        self.leadership.update_record(name.clone(), record, seq);
         if former == Some((leader, shard)) {
             return;
         }
         if (Some(leader), shard) != (own, me)
-            && let Some(id) = self.by_name.get(&name).copied()
+            && let Some(id) = self.leadership.id_of(&name)
         {
             self.step_down(cx, quotas, id);
         }
@@ -321,7 +268,7 @@ impl Groups {
         let settled = membership.is_stable(now, cx.clients.settings.gate_deadline_ms);
         let last = membership.first_grace_end().is_none();
 
-        let known = self.records.iter().filter(|(_, known)| membership.is_gone(known.leader));
+        let known = self.leadership.records().filter(|(_, known)| membership.is_gone(known.leader()));
         let names: Vec<GroupName> = known.map(|(name, _)| name.clone()).collect();
         self.drop_lost_members(cx, quotas);
         if last && !names.is_empty() {

@@ -79,7 +79,7 @@ impl Groups {
         name: &GroupName,
         action: GroupAction,
     ) -> Option<Answer> {
-        let Some(id) = self.by_name.get(name).copied() else { return Some(Answer::Missing) };
+        let Some(id) = self.leadership.id_of(name) else { return Some(Answer::Missing) };
         let Some(group) = self.live(id) else { return Some(Answer::Missing) };
         let (purpose, read) = match action {
             GroupAction::Show => return Some(Answer::Inspected(Inspected::Group(group.state()))),

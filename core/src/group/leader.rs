@@ -41,7 +41,7 @@ impl Groups {
     /// Handles a session's request to join a group.
     pub(crate) fn join(&mut self, cx: &mut Context, quotas: &mut Quotas, join: GroupJoin) {
         let key = (join.tenant, join.group.clone(), join.filter.clone());
-        if cx.is_clustered() && !self.by_name.contains_key(&key) {
+        if cx.is_clustered() && !self.leadership.leads(&key) {
             self.forward_or_elect(cx, join);
             return;
         }
@@ -51,7 +51,7 @@ impl Groups {
     /// Whether a join is a new subscription to a group that this shard does not have.
     pub(crate) fn is_new(&self, join: &GroupJoin) -> bool {
         let key = (join.tenant, join.group.clone(), join.filter.clone());
-        join.start.is_none() && !self.by_name.contains_key(&key)
+        join.start.is_none() && !self.leadership.leads(&key)
     }
 
     /// Handles a join for a group that this shard leads. Only a new group needs quota; a stored one was counted when it was
@@ -81,7 +81,7 @@ impl Groups {
         let (token, member) = (join.token, join.member.session);
         cx.send(from, PeerMsg::Joined { token, member, group, ok: false });
         let name = (join.tenant, join.group.clone(), join.filter.clone());
-        if cx.is_clustered() && !self.by_name.contains_key(&name) {
+        if cx.is_clustered() && !self.leadership.leads(&name) {
             // This shard has won the election for a group that it may not create.
             self.resign(cx, name);
         }
@@ -101,7 +101,7 @@ impl Groups {
         let key = (join.tenant, join.group.clone(), join.filter.clone());
         if !current {
             self.join_local(cx, quotas, from, join);
-        } else if self.by_name.contains_key(&key) {
+        } else if self.leadership.leads(&key) {
             // Another join has created the group meanwhile.
             quotas.release(cx, join.tenant, Row::SharedGroups, u64::from(granted));
             self.add_member(cx, quotas, from, join, false);
@@ -123,7 +123,7 @@ impl Groups {
     ) {
         let max = cx.clients.settings.max_group_members as usize;
         let key = (join.tenant, join.group.clone(), join.filter.clone());
-        let known = self.by_name.get(&key).copied();
+        let known = self.leadership.id_of(&key);
         let id = known.unwrap_or_else(|| self.create(cx, quotas, &join, taken_over));
         let mut changes = Vec::new();
         if known.is_none()
@@ -290,7 +290,7 @@ impl Groups {
             managed::arm_check(cx);
         }
         let id = self.slab.insert(group);
-        self.by_name.insert(key, id);
+        self.leadership.begin_leading(key, id);
         if let Some(tenant) = cx.tenants.state_mut(join.tenant) {
             tenant.usage.shared_groups += 1;
         }
@@ -392,7 +392,7 @@ impl Groups {
         }
         let Group { tenant, name, filter, .. } = group;
         let full_name = (tenant, name, filter);
-        self.by_name.remove(&full_name);
+        self.leadership.end_leading(&full_name);
         quotas.release(cx, tenant, Row::SharedGroups, 1);
         if let Some(state) = cx.tenants.state_mut(tenant) {
             state.usage.shared_groups = state.usage.shared_groups.saturating_sub(1);

@@ -145,7 +145,7 @@ impl Groups {
     /// Makes all groups read from the log, after this node was cut off and missed the announcements of some
     /// messages. A group that is not durable counts one message as lost, because the real number is unknown.
     pub(crate) fn read_missed(&mut self, cx: &mut Context) {
-        for id in self.by_name.values().copied().collect::<Vec<_>>() {
+        for id in self.leadership.led_ids() {
             let Some(group) = self.live(id) else { continue };
             group.feed.fall_behind(&cx.clients.head);
             cx.clients.dropped(
@@ -192,7 +192,7 @@ impl Groups {
     /// Advances the cursors of groups of clean sessions before the log is trimmed. They have no offline queue, so a new leader
     /// would count everything after an idle group's old cursor as lost.
     pub(crate) fn refresh_cursors(&mut self, cx: &mut Context) {
-        for id in self.by_name.values().copied().collect::<Vec<_>>() {
+        for id in self.leadership.led_ids() {
             if let Some(group) = self.get(id).filter(|group| !group.durable) {
                 group.cursor.note_moved(cx);
             }
@@ -432,9 +432,9 @@ impl Groups {
         }
         if let Some(own) = cx.node() {
             // Here the cursors come from elections, and a record is deleted only by its leader's conditional write.
-            let (records, me) = (&self.records, cx.me);
+            let place = (own, cx.me);
             self.restored
-                .retain(|name, _| records.get(name).is_some_and(|r| (r.leader, r.shard) == (own, me)));
+                .retain(|name, _| self.leadership.record(name).is_some_and(|known| known.place() == place));
             return;
         }
         let restored = core::mem::take(&mut self.restored);

@@ -13,12 +13,13 @@ mod claims;
 mod confirmations;
 mod cursor;
 mod deliveries;
-pub(crate) mod election;
+mod election;
 pub(crate) mod ended_replays;
 mod first_cursor;
 mod inspect;
 mod kind;
 mod leader;
+mod leadership;
 mod leavers;
 mod log;
 mod managed;
@@ -279,25 +280,17 @@ pub(crate) struct Waiting {
 #[derive(Debug, Default)]
 pub(crate) struct Groups {
     slab: Slab<Group>,
-    by_name: BTreeMap<GroupName, (u32, u32)>,
+    leadership: leadership::Leadership,
     /// Joins of groups led here whose responses are held back, by token.
     waiting: BTreeMap<u64, Waiting>,
     /// Stored cursors of groups that no member has joined since startup.
     restored: BTreeMap<GroupName, GroupCursor>,
     /// Filters of existing subscriptions that are joining again, by token.
     rejoining: BTreeMap<u64, Box<str>>,
-    /// The records of all groups in the cluster.
-    records: BTreeMap<GroupName, election::LeaderRecord>,
-    /// The groups that this shard is trying to become the leader of.
-    candidacies: BTreeMap<GroupName, election::Candidacy>,
-    /// Empty groups whose record could not be deleted yet.
-    resigning: Vec<GroupName>,
     /// Joins without a response, by token. They are repeated in a cluster.
     joins: BTreeMap<u64, GroupJoin>,
     orphans: orphans::Orphans,
 }
-
-crate::field::fields! { Groups { slab, by_name, waiting, restored, rejoining, records, candidacies, resigning, joins, orphans } }
 
 impl Groups {
     /// Replaces the messages that their tenant's erasures cover with blanks.
@@ -329,23 +322,24 @@ impl Groups {
     }
 
     pub fn count(&self, tenant: TenantId) -> usize {
-        self.by_name.keys().filter(|name| name.0 == tenant).count()
+        self.leadership.led_names().filter(|name| name.0 == tenant).count()
     }
 
     /// The number of table entries for groups, and of requests in progress. Both return to zero unless state leaks.
     pub fn census(&self) -> (usize, usize) {
-        let requests = self.rejoining.len() + self.waiting.len() + self.candidacies.len() + self.joins.len();
-        (self.slab.len() + self.by_name.len(), requests)
+        let requests =
+            self.rejoining.len() + self.waiting.len() + self.leadership.candidacy_count() + self.joins.len();
+        (self.slab.len() + self.leadership.led_names().len(), requests)
     }
 
     /// The nodes that group records name as leaders.
     pub fn leaders(&self) -> impl Iterator<Item = NodeId> {
-        self.records.values().map(|record| record.leader)
+        self.leadership.records().map(|(_, record)| record.leader())
     }
 
     /// The filters of the groups led here.
     pub fn filters(&self) -> impl Iterator<Item = (TenantId, &str)> {
-        self.by_name.keys().map(|(tenant, _, filter)| (*tenant, &**filter))
+        self.leadership.led_names().map(|(tenant, _, filter)| (*tenant, &**filter))
     }
 
     pub fn restore_cursor(&mut self, name: GroupName, cursor: GroupCursor) {
@@ -385,11 +379,8 @@ impl Groups {
             self.release_joins(cx, (idx, generation));
             self.slab.remove(idx, generation);
         }
-        self.by_name.retain(|name, _| name.0 != tenant);
+        self.leadership.forget_tenant(tenant);
         self.restored.retain(|name, _| name.0 != tenant);
-        self.records.retain(|name, _| name.0 != tenant);
-        self.candidacies.retain(|name, _| name.0 != tenant);
-        self.resigning.retain(|name| name.0 != tenant);
         self.joins.retain(|_, join| join.tenant != tenant);
         self.orphans.forget_tenant(tenant);
     }

@@ -1,9 +1,10 @@
 //! The encoding of groups in a shard's snapshot. It keeps the released order of fields, in which the parts of one state are not
 //! adjacent.
 
-use super::Group;
 use super::cursor::Cursor;
 use super::kind::Kind;
+use super::leadership::Leadership;
+use super::{Group, Groups};
 use crate::field::{Field, Sink, Source};
 
 impl Field for Group {
@@ -103,5 +104,31 @@ impl Field for Group {
             reservation,
             claims,
         })
+    }
+}
+
+impl Field for Groups {
+    fn put(&self, out: &mut Sink) {
+        let Groups { slab, leadership, waiting, restored, rejoining, joins, orphans } = self;
+        slab.put(out);
+        leadership.encode_led(out);
+        waiting.put(out);
+        restored.put(out);
+        rejoining.put(out);
+        leadership.encode_elections(out);
+        joins.put(out);
+        orphans.put(out);
+    }
+
+    fn take(from: &mut Source<'_>) -> Option<Groups> {
+        let slab = Field::take(from)?;
+        let led = Field::take(from)?;
+        let waiting = Field::take(from)?;
+        let restored = Field::take(from)?;
+        let rejoining = Field::take(from)?;
+        let leadership = Leadership::decode(from, led)?;
+        let joins = Field::take(from)?;
+        let orphans = Field::take(from)?;
+        Some(Groups { slab, leadership, waiting, restored, rejoining, joins, orphans })
     }
 }

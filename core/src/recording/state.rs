@@ -9,7 +9,6 @@ use crate::conn::acks::{AckState, PendingAck};
 use crate::conn::handshake::Admission;
 use crate::conn::quota::RetainDecision;
 use crate::field::{Field, Sink, Source, fields, newtypes, put_skipped, take_default, variants};
-use crate::group::election::LeaderRecord;
 use crate::group::{Finished, Member, Outstanding, Waiting};
 use crate::pending::ops::{AdminCommit, Connecting, InboundId, Op};
 use crate::pending::timer::Timer;
@@ -67,7 +66,6 @@ fields! {
     Finished { base, unfinished }
     Waiting { left, to, reply }
     RemoteSession { owner, uid, revision, offline, seen }
-    LeaderRecord { leader, shard, revision, cursor, writing }
     Connecting { conn, session, owes_event, present, admission, fallback, previous }
     InboundId { session, packet_id, again }
     PendingSubAck { kind, conn, session, packet_id, codes, why, pending, scans, stored, joins }
