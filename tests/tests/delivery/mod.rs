@@ -7,6 +7,7 @@ mod declared_groups;
 mod discards;
 mod drops;
 mod drops_after_crash;
+mod held_keys;
 mod history;
 mod home_automation;
 mod load;
