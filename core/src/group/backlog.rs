@@ -189,7 +189,9 @@ impl Group {
     /// Returns how many of the skipped messages were [`Group::unread`].
     fn skip_to(&mut self, position: &crate::store::position::Position) -> u64 {
         let skipped = self.unread().filter(|seq| position.covers(seq.partition(), *seq)).count();
+        self.want_skipped_keys(position);
         self.feed.skip_to(position);
+        self.key_lookup.forget_passed(&self.feed);
         skipped as u64
     }
 
@@ -317,7 +319,7 @@ impl Groups {
                     let party = Party { tenant, role: Role::Group, name: &name };
                     discards::note(cx, Cause::Unsubscribed, &party, count);
                 }
-                GroupRead::Limits => {}
+                GroupRead::Limits | GroupRead::Keys(_) => {}
             }
             return;
         };
@@ -331,12 +333,14 @@ impl Groups {
                     && let Some(measured) = reads::measured(result)
                 {
                     group.limits_measured(cx, &measured, &arrived);
+                    group.look_up_keys(cx, id);
                     group.cursor.request_flush(cx);
                 }
             }
             GroupRead::Purge(token) => match reads::measured(result) {
                 Some(measured) if is_current => {
                     let purged = group.purge_measured(cx, &measured);
+                    group.look_up_keys(cx, id);
                     self.confirm(cx, id, token, Change::Purge { dropped: purged });
                 }
                 _ => cx.effects.push(Effect::Answer { token, answer: failed }),
@@ -351,6 +355,7 @@ impl Groups {
             GroupRead::Discarded(..) | GroupRead::Unsubscribed(..) => {
                 debug_assert!(false, "the group has ended")
             }
+            GroupRead::Keys(positions) => group.keys_read(&positions, result),
             GroupRead::Peek(token) => {
                 let answer = reads::page(result).map_or(failed, |page| group.oldest(cx, &page.entries));
                 cx.effects.push(Effect::Answer { token, answer });

@@ -11,6 +11,7 @@ use crate::context::Context;
 use crate::group::cursor::Cursor;
 use crate::group::deliveries::Deliveries;
 use crate::group::first_cursor::HeldJoin;
+use crate::group::key_lookup::KeyLookup;
 use crate::group::{Finished, Group, Groups, Member, Outstanding, Waiting, election, managed, rejoin};
 use crate::history::Replay;
 use crate::ids::{SessionUid, ShardIx, TenantId};
@@ -229,6 +230,7 @@ impl Groups {
         let mut feed = Feed::default();
         let mut finished = Finished::default();
         let mut rewinds = Rewinds::default();
+        let mut key_lookup = KeyLookup::default();
         let mut uid = SessionUid::from_random(cx.rng.next_u64());
         if let Some(record) = self.restored.remove(&key) {
             uid = record.restored_uid.unwrap_or(uid);
@@ -240,6 +242,9 @@ impl Groups {
             feed = Feed::reading_from(at);
             let mut unfinished = Vec::from_iter(record.to_repeat());
             unfinished.sort_unstable();
+            if Replay::of_group(&join.group).is_none() {
+                key_lookup = KeyLookup::restored(&record);
+            }
             rewinds = record.rewinds;
             finished = Finished { base: record.base, unfinished };
         } else if let Some(replay) = Replay::of_group(&join.group) {
@@ -284,6 +289,7 @@ impl Groups {
             rewinds,
             confirmations: Default::default(),
             reservation: Default::default(),
+            key_lookup: key_lookup.into(),
         };
         group.follow(&cx.options, cx.hash_seed);
         if group.kind.is_managed() {

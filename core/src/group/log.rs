@@ -294,6 +294,7 @@ impl Groups {
             &Lost::unseen(page.trimmed + u64::from(has_gap), None),
         );
         group.feed.catch_up(&head);
+        group.key_lookup.forget_passed(&group.feed);
         if page.trimmed > 0 {
             group.cursor.note_moved(cx);
         }

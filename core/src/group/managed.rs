@@ -62,7 +62,7 @@ impl Group {
 
     /// The log positions of the messages that only hold their key. The next leader has to read them to learn those keys.
     pub(super) fn inherited_messages(&self) -> impl Iterator<Item = (Partition, Seq)> {
-        self.keys().into_iter().flat_map(Keys::inherited)
+        self.keys().into_iter().flat_map(Keys::inherited).chain(self.key_lookup.positions())
     }
 
     /// Notes a message that is skipped because a member may have started its QoS 2 delivery.
@@ -105,6 +105,10 @@ impl Group {
         self.withheld.return_to(&mut self.feed);
         if let Some(keys) = self.kind.keys_mut() {
             keys.unpark(&mut self.feed, true);
+            self.key_lookup.want(keys.inherited());
+        }
+        if !policy.as_ref().is_some_and(GroupPolicy::is_ordered) {
+            self.key_lookup.cancel();
         }
         let Some(policy) = policy else {
             self.kind.delete_declaration();
@@ -175,6 +179,9 @@ impl Groups {
     /// Like the assignment in `leader.rs`, for an ordered group.
     pub(super) fn assign_in_order(&mut self, cx: &mut Context, id: (u32, u32)) {
         let Some(group) = self.live(id) else { return };
+        if group.key_lookup.blocks_assignment() {
+            return;
+        }
         let (wall, may_park) = (cx.clients.now.wall, cx.restrictions.of(group.tenant).is_none());
         loop {
             if group.feed.pending().front().is_some_and(|queued| queued.message.is_expired(wall)) {
@@ -209,6 +216,7 @@ impl Groups {
         for id in self.ids(|group| group.kind.is_managed() || cx.options.declared(group.tenant).is_some()) {
             let Some(group) = self.live(id) else { continue };
             group.follow(&cx.options, cx.hash_seed);
+            group.look_up_keys(cx, id);
             arm_check(cx);
             self.assign(cx, id);
         }
@@ -217,13 +225,18 @@ impl Groups {
     /// Handles [`Timer::GroupCheck`].
     pub(crate) fn check_managed(&mut self, cx: &mut Context) {
         let now = cx.clients.now.mono;
+        let awaits_members = self.awaits_claims(cx);
         for id in self.ids(|group| group.kind.is_managed() || !group.leavers.is_empty()) {
             arm_check(cx);
             let Some(group) = self.live(id) else { continue };
             group.recall_from_leavers(cx, id);
             group.recall_keys(cx, id);
             group.check_inherited(cx, id);
-            group.apply_limits(cx, id);
+            group.look_up_keys(cx, id);
+            // A limit must not skip the inherited messages of a member that has yet to report them.
+            if !awaits_members || group.keys().is_none() {
+                group.apply_limits(cx, id);
+            }
             if group.keys().is_some() {
                 group.retry_withheld();
             }

@@ -17,6 +17,7 @@ mod election;
 pub(crate) mod ended_replays;
 mod first_cursor;
 mod inspect;
+mod key_lookup;
 mod kind;
 mod leader;
 mod leadership;
@@ -151,6 +152,7 @@ pub(crate) struct Group {
     pub rewinds: crate::session::rewinds::Rewinds,
     pub confirmations: confirmations::Confirmations,
     pub reservation: Added<reservation::Reservation, 3>,
+    key_lookup: Added<key_lookup::KeyLookup, 4>,
 }
 
 impl Group {

@@ -29,6 +29,7 @@ impl Field for Group {
             leavers,
             rewinds,
             confirmations,
+            key_lookup,
             reservation,
             claims,
         } = self;
@@ -52,6 +53,7 @@ impl Field for Group {
         leavers.put(out);
         rewinds.put(out);
         confirmations.put(out);
+        key_lookup.put(out);
         reservation.put(out);
         claims.put(out);
         kind.was_declared().put(out);
@@ -78,6 +80,7 @@ impl Field for Group {
         let leavers = Field::take(from)?;
         let rewinds = Field::take(from)?;
         let confirmations = Field::take(from)?;
+        let key_lookup = Field::take(from)?;
         let reservation = Field::take(from)?;
         let claims = Field::take(from)?;
         kind.decode_was_declared(from)?;
@@ -101,6 +104,7 @@ impl Field for Group {
             leavers,
             rewinds,
             confirmations,
+            key_lookup,
             reservation,
             claims,
         })

@@ -11,7 +11,7 @@ use crate::session::ClientKey;
 use crate::session::will::Will;
 use crate::slab::Slab;
 use crate::store::port::LogEntry;
-use crate::store::position::Position;
+use crate::store::position::{Partition, Position, Seq};
 use crate::time::Mono;
 use alloc::boxed::Box;
 use alloc::string::String;
@@ -305,6 +305,8 @@ pub(crate) enum GroupRead {
     Discarded(TenantId, Box<str>),
     /// The same for an undeclared group, whose last member has left.
     Unsubscribed(TenantId, Box<str>),
+    /// Reads the messages at these log positions, for their keys.
+    Keys(Vec<(Partition, Seq)>),
 }
 
 crate::field::variants! {
@@ -314,6 +316,6 @@ crate::field::variants! {
     }
     GroupRead {
         0 Limits, 1 Purge(token), 2 Peek(token), 3 Rewind(token, since), 4 Discarded(tenant, name),
-        5 Unsubscribed(tenant, name)
+        5 Unsubscribed(tenant, name), 6 Keys(positions)
     }
 }
