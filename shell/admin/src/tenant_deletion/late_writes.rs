@@ -17,7 +17,7 @@ impl Batch {
         let mut conditions = BTreeMap::new();
         self.entries.retain(|entry| {
             // A tenant of the configuration file has no record.
-            let Some(tenant) = entry.owner.as_deref().and_then(|name| state.get::<TenantObject>(&[name]))
+            let Some(tenant) = entry.tenant.as_deref().and_then(|name| state.get::<TenantObject>(&[name]))
             else {
                 return true;
             };
