@@ -1,14 +1,28 @@
 //! Merges the admin objects of one tenant's backup with those of the target's other tenants.
 
 use mast_admin::audit::surplus;
-use mast_admin::state::{State, Stored};
+use mast_admin::rotations::RotationObject;
+use mast_admin::state::{Kind, State, Stored};
 use mast_base::model::records::{AuditObject, Object, UserObject, key_of};
 use mast_core::store::key::Key;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// If users of several tenants have the same name, the oldest owns it on shared listeners. A restored user therefore keeps
-/// its creation time in the target, or else becomes the newest.
+/// its creation time in the target, or else becomes the newest. A rotation refers to its user by that time, so it follows.
 pub(super) fn keep_name_holders(restored: &mut State, target: &State, tenant: &str) {
+    let rotations = RotationObject::table(restored).values().map(|stored| &stored.value);
+    let mut rotations = Vec::from_iter(rotations.cloned());
+    rotations.retain(|rotation| rotation.is_active(restored, rotation.started));
+    set_creation_times(restored, target, tenant);
+    RotationObject::table_mut(restored).clear();
+    for mut rotation in rotations {
+        let Some(user) = restored.get::<UserObject>(&[&rotation.tenant, &rotation.user]) else { continue };
+        rotation.user_created = user.value.created;
+        RotationObject::table_mut(restored).insert(rotation.name(), Stored { value: rotation, revision: 0 });
+    }
+}
+
+fn set_creation_times(restored: &mut State, target: &State, tenant: &str) {
     let mut newest: BTreeMap<&str, u64> = BTreeMap::new();
     // `Stored` wraps a stored object (`value`) with the revision of its record.
     for user in target.users.values().map(|kept| &kept.value).filter(|user| user.tenant != tenant) {

@@ -282,3 +282,30 @@ fn a_stopped_node_can_be_backed_up_and_restoring_over_data_requires_force() {
     device.subscribe("t", 1);
     device.assert_quiet();
 }
+
+#[test]
+fn a_restored_rotation_continues_if_another_tenant_has_a_user_of_the_same_name() {
+    const CREATE: &str = "mast tenant create acme; echo old | mast user create -t acme ann";
+    let source = Broker::start();
+    sh(&source, &format!("{CREATE}; echo new | mast user rotate -t acme ann; mast backup -t acme backup"));
+    let servers = Servers::start(1);
+    for (config, has_tenant) in
+        [(String::new(), false), (String::new(), true), (edge_config(&servers, ""), false)]
+    {
+        let mut target = Broker::with(&config);
+        sh(&target, "mast tenant create bolt; echo other | mast user create -t bolt ann");
+        if has_tenant {
+            sh(&target, CREATE);
+        }
+        assert!(target.terminate().success());
+        sh(&target, &format!("{RESTORE} --force {}/backup", source.dir().display()));
+        target.launch();
+        assert_eq!(
+            ["old", "new", "other"].map(|password| login(&target, "acme:ann", password)),
+            [0, 0, 0x86]
+        );
+        assert_eq!(login(&target, "ann", "other"), 0);
+        sh(&target, "mast user rotate -t acme ann --finish");
+        assert_eq!(["old", "new"].map(|password| login(&target, "acme:ann", password)), [0x86, 0]);
+    }
+}
