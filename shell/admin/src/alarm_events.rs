@@ -90,7 +90,8 @@ impl AlarmEvents {
     /// Queues the events of these changes, after those that failed earlier.
     #[doc(hidden)]
     pub fn enqueue(&mut self, admin: &Admin, changes: &[PastAlarm]) {
-        if changes.is_empty() && self.waiting.is_empty() {
+        let of_deleted = admin.past_alarms.clear_deleted(admin.now());
+        if changes.is_empty() && of_deleted.is_empty() && self.waiting.is_empty() {
             return;
         }
         let mut connectors = admin.connectors.list(|_| true);
@@ -100,6 +101,14 @@ impl AlarmEvents {
         );
         let operator = operator_tenant(admin);
         let is_configured = admin.control.config().settings().alarms.tenant.is_some();
+        // Only the operator gets these, because a new tenant may have the same name.
+        if is_configured && let Some(tenant) = operator.as_deref().and_then(|name| admin.control.tenant(name))
+        {
+            for past in of_deleted {
+                let payload = payload(&past, &[], admin.control.node().as_deref());
+                self.waiting.entry(tenant).or_default().push_back(Event { past, payload });
+            }
+        }
         for (index, past) in changes.iter().enumerate() {
             // The last tenant must not learn about those that were deleted.
             let operator =
@@ -142,21 +151,26 @@ async fn send(admin: &Admin, tenant: TenantId, events: &mut VecDeque<Event>) -> 
     let client_id = format!("{ALARM_CLIENT}{}", admin.control.node().unwrap_or_default());
     let identity = internal_client::identity(tenant, ClientType::Application);
     let mut client = InternalClient::open(admin, identity, &Session::connect_packet(&client_id, 1, true))?;
-    client.receive().await?;
+    let qos = client.publish_qos().await?;
+    let is_acknowledged = qos != QoS::AtMostOnce;
     let mut props = PropsBuf::new();
     props.push(&Property::ContentType("application/json")).unwrap_or_default();
     while let Some(event) = events.front() {
         let publish = Publish {
             dup: false,
-            qos: QoS::AtLeastOnce,
+            qos,
             retain: false,
             topic: ALARM_TOPIC,
-            packet_id: 1,
+            packet_id: u16::from(is_acknowledged),
             props: props.as_props(),
             payload: event.payload.as_bytes(),
         };
         client.send(Packet::Publish(publish)).await?;
-        client.receive().await?;
+        if is_acknowledged {
+            client.receive().await?;
+        } else {
+            client.ping().await?;
+        }
         events.pop_front();
     }
     Ok(())

@@ -130,6 +130,8 @@ struct Records {
     unsaved: BTreeSet<Option<String>>,
     /// The ended alarms whose `cleared` event is not published yet.
     unannounced: BTreeSet<PastAlarm>,
+    /// The alarms that were open when their tenant was deleted.
+    of_deleted: Vec<PastAlarm>,
     /// False until the first evaluation after the start.
     is_evaluated: bool,
 }
@@ -147,10 +149,19 @@ impl AlarmHistory {
         AlarmHistory { node, records: Mutex::new(Records { by_tenant, ..Records::default() }) }
     }
 
+    /// Removes a deleted tenant's history. The next evaluation announces the end of its open alarms.
     pub fn forget(&self, tenant: &str) {
-        let (mut records, tenant) = (lock(&self.records), Some(tenant.to_owned()));
-        records.by_tenant.remove(&tenant);
+        let tenant = Some(tenant.to_owned());
+        let mut records = lock(&self.records);
+        let entries = records.by_tenant.remove(&tenant).unwrap_or_default();
+        records.of_deleted.extend(entries.into_iter().filter(|entry| entry.until.is_none()));
         records.unsaved.remove(&tenant);
+    }
+
+    /// Ends the open alarms of the tenants that were deleted since the last call, and returns them.
+    pub(crate) fn clear_deleted(&self, now: u64) -> Vec<PastAlarm> {
+        let open = std::mem::take(&mut lock(&self.records).of_deleted);
+        open.into_iter().map(|entry| PastAlarm { until: Some(now), ..entry }).collect()
     }
 
     /// Removes the connectors' errors from a tenant's entries on this node.

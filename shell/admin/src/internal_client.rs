@@ -87,8 +87,20 @@ impl InternalClient {
         Ok(())
     }
 
-    /// Waits until the broker has handled everything sent so far.
+    /// Waits for CONNACK, and returns QoS 1 unless the broker or the tenant allows only QoS 0.
+    pub async fn publish_qos(&mut self) -> Result<QoS, ClientError> {
+        let packet = self.receive().await?;
+        let is_limited = matches!(local::decode(&packet), Some(Packet::ConnAck(ack)) if ack.props.maximum_qos() == Some(0));
+        Ok(if is_limited { QoS::AtMostOnce } else { QoS::AtLeastOnce })
+    }
+
+    /// Ends the connection once the broker has handled everything sent so far.
     pub async fn close(mut self) -> Result<(), ClientError> {
+        self.ping().await
+    }
+
+    /// Waits until the broker has handled everything sent so far.
+    pub async fn ping(&mut self) -> Result<(), ClientError> {
         self.send(Packet::PingReq).await?;
         while local::decode(&self.receive().await?) != Some(Packet::PingResp) {}
         Ok(())

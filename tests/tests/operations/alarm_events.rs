@@ -45,6 +45,39 @@ fn a_cluster_sends_each_tenant_only_its_own_alarms() {
     each_tenant_gets_only_its_own_alarms(Broker::of_cluster);
 }
 
+fn the_operator_learns_that_a_deleted_tenants_alarm_has_ended(start: fn(&str) -> Broker) {
+    let chat = Server::start(|_| Response::ok(""));
+    let broker = start("[alarms]\ntenant = \"default\"\n");
+    let connector = |tenant: &str| {
+        let url = chat.url(&format!("/{tenant}"));
+        format!("mast connector create -t {tenant} chat url={url} format=raw 'topics=$SYS-alarms'")
+    };
+    let has_event = |tenant: &str, event: &str| {
+        let own = chat.seen().into_iter().filter(|request| request.line.contains(tenant));
+        own.map(|request| serde_json::from_str::<Value>(&request.body).expect("JSON"))
+            .any(|body| body["subject"] == "acme/retained_messages" && body["event"] == event)
+    };
+    let create = format!("mast tenant create acme; mast limit set -t acme max_qos 0; {}", connector("acme"));
+    sh(&broker, &connector("default"));
+    sh(&broker, &create);
+    sh(&broker, "mast publish -t acme -q 0 --retain state full; mast limit set -t acme retained_messages 1");
+    for tenant in ["default", "acme"] {
+        broker.until("the raised alarm", || has_event(tenant, "raised"));
+    }
+    sh(&broker, &format!("mast tenant delete acme --wait; {create}"));
+    broker.until("the cleared alarm", || has_event("default", "cleared"));
+}
+
+#[test]
+fn a_node_sends_alarms_at_qos_0_and_clears_those_of_a_deleted_tenant() {
+    the_operator_learns_that_a_deleted_tenants_alarm_has_ended(Broker::with);
+}
+
+#[test]
+fn a_cluster_sends_alarms_at_qos_0_and_clears_those_of_a_deleted_tenant() {
+    the_operator_learns_that_a_deleted_tenants_alarm_has_ended(Broker::of_cluster);
+}
+
 #[test]
 fn alarm_events_that_wait_during_a_restart_arrive_after_it() {
     let chat = Server::start(|_| Response::ok(""));
