@@ -278,7 +278,7 @@ pub(crate) async fn erase_stored_errors(admin: &Arc<Admin>, tenant: &str) -> Res
         let erased = admin.change(|admin| async move {
             let record = admin.state().alarms.get(&name).map(|stored| stored.value.clone());
             let Some(mut record) = record else { return Ok(()) };
-            let has_tenant = record.tenant().is_some_and(|tenant| admin.control.tenant(tenant).is_some());
+            let has_tenant = record.tenant().is_some_and(|tenant| admin.control.id_of(tenant).is_some());
             if !has_tenant || !remove_errors(&mut record.alarms) {
                 return Ok(());
             }

@@ -2,6 +2,9 @@
 //! deletes the retained ones, has the store blank the others, and marks the erasure as finished. Each step can be repeated.
 //!
 //! Tenants take turns at deleting retained messages. Meanwhile, the store works in rounds on the erasures that have none left.
+//!
+//! An erasure outlasts the deletion of its tenant. A single node needs the record to find the data in its journal, so the
+//! deletion waits for it. A cluster takes minutes and needs no record, so the deletion leaves a [`successor`] instead.
 
 use super::alarm_history::erase_stored_errors;
 use super::connectors::await_restarts;
@@ -19,6 +22,7 @@ use mast_core::erasure::{Erasure, is_covered, retained_deletion};
 use mast_core::ids::TenantId;
 use mast_core::store::port::{Append, CommitResult, Refusal};
 use mast_core::store::position::Partition;
+use mast_core::tenant::registry::OWN;
 use mast_core::time::Wall;
 use mast_core::topic::RetainedCursor;
 use std::collections::{BTreeMap, BTreeSet};
@@ -75,6 +79,8 @@ pub fn rewrite_seconds(admin: &Admin) -> u64 {
 #[derive(Default)]
 pub struct Progress {
     changed: Notify,
+    /// Ends the pause after a round, because a tenant's deletion waits for the next one.
+    awaited: Notify,
     /// The names of the unfinished erasures whose retained messages this node has deleted.
     ready: Mutex<BTreeSet<Vec<String>>>,
     cooldowns: Mutex<Cooldowns>,
@@ -101,6 +107,37 @@ pub(super) fn unfinished(state: &State) -> impl Iterator<Item = &ErasureObject> 
 pub fn active_in(state: &State, tenant: &str) -> Vec<Erasure> {
     let all = state.of_tenant::<ErasureObject>(tenant).map(|stored| &stored.value);
     all.filter(|object| object.finished.is_none()).map(ErasureObject::erasure).collect()
+}
+
+/// Finishes a tenant's erasures on a single node. The tenant's deletion must have removed its retained messages.
+pub(super) async fn finish_before_deletion(admin: &Admin, tenant: &str) {
+    let names = Vec::from_iter(
+        unfinished(&admin.state()).filter(|object| object.tenant == tenant).map(ErasureObject::name),
+    );
+    if names.is_empty() {
+        return;
+    }
+    lock(&admin.erasures.ready).extend(names);
+    admin.erasures.awaited.notify_one();
+    while !active_in(&admin.state(), tenant).is_empty() {
+        sleep(POLL_INTERVAL).await;
+    }
+}
+
+/// The erasure that replaces the unfinished ones of a purged tenant. It selects nothing and belongs to the broker, so a new
+/// tenant of that name does not inherit it. Its round empties the files that still hold the purged data.
+pub(super) fn successor(state: &State, tenant: &str) -> Option<ErasureObject> {
+    let former = unfinished(state).find(|object| object.tenant == tenant)?;
+    Some(ErasureObject {
+        tenant: OWN.to_owned(),
+        id: former.id.clone(),
+        client: None,
+        filter: None,
+        number: None,
+        requested: former.requested,
+        clock_ahead: Vec::new(),
+        finished: None,
+    })
 }
 
 impl Resource for ErasureObject {
@@ -230,7 +267,10 @@ struct Deletion {
 impl Deletion {
     /// Works for one turn. Returns true if no message is left.
     async fn advance(&mut self, admin: &Arc<Admin>, name: &str) -> Result<bool, String> {
-        let Some(tenant) = admin.control.tenant(name) else { return Ok(true) };
+        let Some(tenant) = admin.control.tenant(name) else {
+            // A tenant that is being deleted has retained messages until its deletion has removed them.
+            return Ok(admin.control.id_of(name).is_none());
+        };
         // The name may belong to a new tenant by now.
         self.objects.retain(|object| ErasureObject::table(&admin.state()).contains_key(&object.name()));
         let erasures = &Vec::from_iter(self.objects.iter().map(ErasureObject::erasure));
@@ -386,9 +426,14 @@ async fn round(admin: &Arc<Admin>, objects: Vec<ErasureObject>) -> Result<(), St
         let mut batch = admin.batch(SELF);
         for object in objects {
             let state = admin.state();
-            if ErasureObject::table(&state).contains_key(&object.name())
-                && admin.control.tenant(&object.tenant).is_some()
-            {
+            if !ErasureObject::table(&state).contains_key(&object.name()) {
+                continue;
+            }
+            // In a cluster, a purge may have hidden the tenant's data from this round, so a successor has to follow.
+            let is_awaited = !admin.is_shared() && admin.control.id_of(&object.tenant).is_some();
+            if object.tenant == OWN {
+                batch.delete_unaudited::<ErasureObject>(object.name());
+            } else if is_awaited || admin.control.tenant(&object.tenant).is_some() {
                 batch.put(&state, ErasureObject { finished: Some(admin.now()), ..object })?;
             }
         }
@@ -427,7 +472,7 @@ async fn finish_all(admin: &Arc<Admin>) {
         }
         pause = next_pause(pause, result.is_err());
         *lock(&admin.erasures.round_failure) = result.err();
-        sleep(pause).await;
+        timeout(pause, admin.erasures.awaited.notified()).await.unwrap_or_default();
     }
 }
 

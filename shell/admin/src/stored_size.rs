@@ -9,6 +9,7 @@ use mast_base::model::problem::Problem;
 use mast_base::model::records::{LimitObject, Object, TenantObject, encode, kind_of};
 use mast_base::shares::{Charge, Pool, Shares};
 use mast_core::store::port::Write;
+use mast_core::tenant::registry::OWN;
 use mast_obs::budget::Budget;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -82,7 +83,7 @@ impl Visitor for Total {
 
 impl Admin {
     /// Checks that the tenants have room for what a batch adds. A tenant's own record, limits, drop statistics and
-    /// first console logins are charged, but never refused.
+    /// first console logins are charged, but never refused. Neither are the broker's own objects.
     pub(super) fn check_growth(&self, batch: &Batch) -> Result<(), Problem> {
         let (state, mut tenants) = (self.state(), BTreeMap::<&str, (u64, Total)>::new());
         for entry in &batch.entries {
@@ -92,7 +93,7 @@ impl Admin {
             let is_assured = match kind_of(key).unwrap_or_default() {
                 TenantObject::KIND | LimitObject::KIND => true,
                 LoginObject::KIND => self.catalog().count(LoginObject::KIND, tenant) < ASSURED_LOGINS,
-                kind => is_statistics(kind),
+                kind => is_statistics(kind) || tenant.as_str() == OWN,
             };
             if !is_assured {
                 let (written, replaced) = tenants.entry(tenant).or_insert((0, Total(0)));

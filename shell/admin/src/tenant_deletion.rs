@@ -6,7 +6,7 @@ mod late_writes;
 
 use super::listeners::ListenerObject;
 use super::reconcile::Cause;
-use super::{Admin, SELF};
+use super::{Admin, SELF, erasures};
 use mast_base::model::problem::Problem;
 use mast_base::model::records::TenantObject;
 use mast_base::task;
@@ -60,6 +60,7 @@ async fn delete_tenant(admin: &Arc<Admin>, name: &str) -> Result<(), Problem> {
         }
     }
     remove_keys(admin, name).await?;
+    erasures::finish_before_deletion(admin, name).await;
     remove_records(admin, name).await
 }
 
@@ -96,6 +97,9 @@ async fn remove_batch(admin: Arc<Admin>, name: String) -> Result<bool, Problem> 
             admin.listeners().close(&listener).await;
         }
         let state = admin.state();
+        if let Some(successor) = erasures::successor(&state, &name) {
+            batch.put_unaudited(successor)?;
+        }
         batch.delete_owned(&state, &admin.catalog(), &name, RECORDS_PER_COMMIT + 1);
         if batch.entries.len() <= RECORDS_PER_COMMIT
             && let Some(tenant) = state.get::<TenantObject>(&[&name])

@@ -290,6 +290,55 @@ fn erased_data_leaves_the_files_of_three_core_nodes() {
     assert_queues_work(&cluster.edges[0], &apis[0], &target);
 }
 
+/// Erases a device of the new tenant `acme` and deletes that tenant. Returns the time in which the data must leave the disk.
+fn erase_and_delete_tenant(broker: &Broker, api: &Api, disk: &Broker) -> Duration {
+    api.run(&["tenant", "create", "acme"]);
+    api.run(&["stream", "create", "-t", "acme", "s", "dev/#"]);
+    api.run(&["publish", "-t", "acme", "--retain", "dev/gone", MARKER]);
+    broker.until("the message", || !files_with_marker(disk).is_empty());
+    let result = api.post("/api/v1/tenants/acme/erasures", &json!({ "filter": "dev/gone" })).ok();
+    api.delete("/api/v1/tenants/acme").ok();
+    Duration::from_secs(result["leaves_disk_in_seconds"].as_u64().expect("a time"))
+}
+
+/// Waits until `acme` is deleted, and creates a tenant of that name with a message on the erased topic.
+fn recreate_tenant(broker: &Broker, api: &Api) {
+    broker.until("the deletion", || api.get("/api/v1/tenants/acme").status == 404);
+    api.run(&["tenant", "create", "acme"]);
+    api.run(&["publish", "-t", "acme", "--retain", "dev/gone", "later"]);
+    assert!(api.get("/api/v1/tenants/acme/erasures").items("id").is_empty());
+}
+
+#[test]
+fn erased_data_leaves_the_files_of_a_node_whose_tenant_is_deleted() {
+    for crashes in [false, true] {
+        let mut broker = Broker::with("");
+        let api = Api::bootstrap(&broker);
+        // The pause after the first erasure keeps the second one unfinished.
+        wait_until_finished(&api, &erase(&api));
+        erase_and_delete_tenant(&broker, &api, &broker);
+        if crashes {
+            broker.crash();
+        }
+        recreate_tenant(&broker, &api);
+        assert_eq!(files_with_marker(&broker), "");
+        assert_eq!(api.get("/api/v1/tenants/acme/retained").items("topic"), ["dev/gone"]);
+    }
+}
+
+#[test]
+fn erased_data_leaves_the_files_of_three_core_nodes_whose_tenant_is_deleted() {
+    let cluster = Cluster::with("trim_interval = \"2s\"");
+    let [api, _] = cluster.apis();
+    let deadline = Instant::now() + erase_and_delete_tenant(&cluster.edges[0], &api, &cluster.cores[0]);
+    recreate_tenant(&cluster.edges[0], &api);
+    while cluster.cores.iter().any(|core| !files_with_marker(core).is_empty()) {
+        assert!(Instant::now() < deadline, "the stated time has passed");
+        std::thread::sleep(Duration::from_secs(2));
+    }
+    assert_eq!(api.get("/api/v1/tenants/acme/retained").items("topic"), ["dev/gone"]);
+}
+
 fn assert_queue_leaves_the_files(broker: &Broker) {
     let api = Api::bootstrap(broker);
     subscribe_and_leave(broker, "gone", "commands/gone");
