@@ -190,6 +190,7 @@ def connector(world, route):
         tenant.former_routes.add(former)
     else:
         world.target_path = f"/{instant()}"
+        world.note_earlier_drops()
     with world:
         account.may_drop("purged", [each for each in account.owed if not matches(route, each.topic)])
     url = f"http://{world.target.address}{world.target_path}"

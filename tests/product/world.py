@@ -49,6 +49,11 @@ def password_hash(password="secret"):
     return f"$7$101${base64.b64encode(salt).decode()}${base64.b64encode(digest).decode()}"
 
 
+def drop_key(item: dict) -> tuple:
+    """Identifies an entry of the drop statistics. It has another `first` if the statistics have started anew."""
+    return tuple(item.get(field) for field in ("reason", "role", "client", "topic", "qos", "first"))
+
+
 class World:
     """`with world:` locks the model, and passes a violation that any thread finds on to `settle`."""
 
@@ -70,6 +75,8 @@ class World:
         self.position = None
         # By reason, the drops that are only in the totals, because the list is sampled at high rates.
         self.unlisted = Counter()
+        # The entries of the drop statistics when the connector was created. Its own figure leaves them out.
+        self.earlier_drops = Counter()
         self.target = webhook(self.on_request)
         self.target_path = None
         self.is_target_up = True
@@ -318,6 +325,9 @@ class World:
                     items[name] = item
         return {"totals": totals, "items": items.values()}
 
+    def note_earlier_drops(self) -> None:
+        self.earlier_drops = Counter({drop_key(item): item["count"] for item in self.drop_statistics()["items"]})
+
     def drops(self):
         """What the broker has counted for each account."""
         counted = {name: Counter() for name in self.tenant.accounts}
@@ -328,6 +338,7 @@ class World:
         self.unlisted.update(response["totals"])
         for item in response["items"]:
             self.unlisted[item["reason"]] -= item["count"]
+            earlier = self.earlier_drops[drop_key(item)]
             name = READER if item["client"].startswith("$since") else WORKERS.get(item["client"], item["client"])
             if (name, item["reason"]) == (f"{CONNECTOR}/dead", "offline_limit"):
                 item["reason"] = "too many dead letters"
@@ -335,7 +346,7 @@ class World:
             if name in counted and item.get("qos") != 0:
                 counted[name][item["reason"]] += item["count"]
             if name == CONNECTOR and item["reason"] != "session_deleted":
-                by_connector -= item["count"]
+                by_connector -= item["count"] - earlier
         if self.tenant.route:
             counted[CONNECTOR]["by the connector"] = max(by_connector, 0)
         with self:

@@ -8,7 +8,7 @@ use axum::Extension;
 use axum::http::Method;
 use axum::response::Response;
 use mast_admin::connectors::{
-    ActivationError, ConnectorName, ConnectorObject, activate, backlog, client_id,
+    ActivationError, ConnectorName, ConnectorObject, EarlierDrops, activate, backlog, client_id, count_drops,
     dead_letters::collector_id, discard_session, session_backlog,
 };
 use mast_admin::ownership::Lockable;
@@ -22,7 +22,6 @@ use mast_config::secret::{self, SecretSettings};
 use mast_config::{Config, ConfigErrors};
 use mast_connector::{Snapshot, State, Target, side_queue};
 use mast_core::ids::TenantId;
-use mast_core::sys::discards;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
@@ -251,18 +250,14 @@ async fn complete_views(
             None => drop(all.insert(other.name.clone(), other)),
         }
     }
-    for entry in drops::of(&caller.admin, tenant, id).await?.entries {
-        let owner = entry
-            .client
-            .strip_prefix(mast_core::connector::CONNECTOR_PREFIX)
-            .and_then(|rest| rest.split('/').next());
-        // A deleted session belonged to an earlier connector of this name.
-        if entry.role == "receiver"
-            && entry.reason != discards::Cause::SessionDeleted.as_str()
-            && let Some(view) = owner.and_then(|name| all.get_mut(name))
-        {
-            view.dropped += entry.count;
-        }
+    let entries = drops::of(&caller.admin, tenant, id).await?.entries;
+    for (name, view) in &mut all {
+        let earlier = caller
+            .admin
+            .state()
+            .get::<ConnectorObject>(&[tenant, name.as_str()])
+            .and_then(|stored| stored.value.earlier_drops);
+        view.dropped += count_drops(&entries, name, earlier);
     }
     Ok(all)
 }
@@ -441,6 +436,7 @@ fn validated(
         trusted: trusted.unwrap_or(caller.tenant.is_none()),
         unifies_numbers: false,
         locked: None,
+        earlier_drops: former.and_then(|former| former.earlier_drops),
     };
     let mut target =
         object.target(&config).map_err(|errors| invalid_settings(&errors, &object.tenant, &object.name))?;
@@ -501,18 +497,22 @@ pub(super) async fn write(
     let sent: BTreeSet<String> = change.keys().cloned().collect();
     let names = ConnectorName::new(&tenant, &name);
     let stored = caller.requester().change(|admin| async move {
-        caller.tenant(&names.tenant)?;
+        let id = caller.tenant(&names.tenant)?;
         let former = admin
             .state()
             .get::<ConnectorObject>(&[&names.tenant, &names.name])
             .map(|stored| stored.value.clone());
-        let object = prepare(&caller, names, change, merge, decisions)?;
+        let mut object = prepare(&caller, names, change, merge, decisions)?;
         super::connector_checks::check_local(&admin, &object)?;
         if former.is_none() && room(&caller, &object.tenant) == Some(0) {
             return Err(Problem::invalid(
                 "this tenant has reached connectors.max_per_tenant",
                 "delete a connector first",
             ));
+        }
+        if former.is_none() {
+            let entries = drops::of(&admin, &object.tenant, id).await?.entries;
+            object.earlier_drops = EarlierDrops::of(&entries, &object.name, admin.now());
         }
         let revision = caller.store(&admin, object.clone()).await?;
         Ok((caller, Replaced { former, object, revision }))

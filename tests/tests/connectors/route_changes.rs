@@ -97,3 +97,23 @@ fn the_qos0_messages_of_a_changed_or_deleted_connector_are_in_the_stored_drop_st
     broker.restart();
     assert_eq!(totals(&Api::bootstrap(&broker)), expected);
 }
+
+#[test]
+fn a_connector_does_not_inherit_the_drops_of_a_deleted_one() {
+    let server = Server::start(|_| Response::with(503, ""));
+    let settings = json!({ "settings": { "url": [server.url("/")], "topics": ["t"], "rate": 1000 } });
+    for broker in node_and_cluster("") {
+        let api = Api::bootstrap(&broker);
+        let dropped = || api.get(PATH).ok()["dropped"].as_u64().expect("a count");
+        for _ in 0..3 {
+            assert_eq!(api.put(PATH, &settings).ok()["dropped"], 0);
+            api.run(&["publish", "-q", "0", "t", "x"]);
+            broker.until("the waiting message", || api.get(PATH).ok()["oldest"].is_u64());
+            api.run(&["connector", "set", "c", "batch=7"]);
+            broker.until("the drop", || dropped() > 0);
+            assert_eq!(dropped(), 1);
+            api.delete(PATH).ok();
+        }
+        assert_eq!(api.get("/api/v1/tenants/default/drops").ok()["totals"]["offline_qos0"], 3);
+    }
+}

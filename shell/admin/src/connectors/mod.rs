@@ -2,6 +2,7 @@
 
 mod activation;
 pub mod dead_letters;
+mod drop_count;
 mod identity;
 mod metrics;
 mod name;
@@ -13,6 +14,7 @@ mod task;
 
 pub(crate) use activation::await_restarts;
 pub use activation::{ActivationError, Start, activate};
+pub use drop_count::{EarlierDrops, count_drops};
 pub use name::ConnectorName;
 pub use own_tenant::require_local_support;
 pub use owner::{Connectors, supervise};
@@ -55,6 +57,10 @@ pub struct ConnectorObject {
     #[doc(hidden)]
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub locked: Option<bool>,
+    /// Set if it has replaced a deleted connector that had dropped messages.
+    #[doc(hidden)]
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub earlier_drops: Option<EarlierDrops>,
 }
 
 impl Object for ConnectorObject {
