@@ -115,6 +115,21 @@ fn a_deleted_tenant_leaves_almost_no_memory_on_the_shards() {
 }
 
 #[test]
+fn a_shard_stops_reporting_the_low_water_mark_of_a_deleted_tenant() {
+    let mut node = Node::new(1, Settings::default());
+    node.tenancy.registry = node.tenancy.registry.with("brief").expect("a valid name");
+    let tenant = node.tenancy.registry.id("brief").expect("the new tenant");
+    node.reconfigure(Settings::default());
+    node.tenancy.registry = node.tenancy.registry.without(tenant);
+    node.reconfigure(Settings::default());
+    node.ask(0, Ask::ForgetTenant { tenant });
+    node.floors.clear();
+    node.advance_ms(60_000);
+    assert!(node.floors.contains_key(&(0, TenantId(0))));
+    assert!(!node.floors.contains_key(&(0, tenant)));
+}
+
+#[test]
 fn the_work_of_a_subscribe_is_linear_in_its_replays() {
     let [few, many] = [200, 2000].map(|count| {
         let mut node = Node::new(1, Settings::default());

@@ -51,7 +51,9 @@ impl MemorySweep {
     {
         let (from, to) = (self.next, self.next.saturating_add(rows));
         self.next = to;
-        for (id, tenant) in (from..to).map_while(|id| Some((id, cx.tenants.get(id as usize)?))) {
+        for (id, tenant) in
+            (from..to.min(cx.tenants.len() as u32)).filter_map(|id| Some((id, cx.tenants.get(id as usize)?)))
+        {
             if tenant.usage.retained_messages + tenant.presence_usage.0 > 0 {
                 let footprint = self.of(TenantId(id));
                 footprint.retained += tenant.retained.heap_bytes() as u64 + tenant.retained_resident;
@@ -140,6 +142,19 @@ mod tests {
         let (whole, _) = measure(&cx, 100);
         assert!(whole.clients > 10 * TRANSPORT_BYTES as u64);
         assert_eq!(measure(&cx, 3), (whole, 4));
+    }
+
+    #[test]
+    fn a_deleted_tenant_does_not_hide_the_retained_messages_of_later_ones() {
+        let mut cx = context(1);
+        let mut later = crate::tenant_state::TenantState::new("later", 1, 1);
+        later.usage.retained_messages = 1;
+        later.usage.retained_bytes = 7;
+        cx.tenants.push(later);
+        cx.tenants.remove(TENANT);
+        let mut sweep = MemorySweep::default();
+        assert!(sweep.step(&cx, |_| core::iter::empty(), 100));
+        assert_eq!(sweep.finish()[&TenantId(1)].retained_in_store, 7);
     }
 
     #[test]

@@ -4,6 +4,7 @@
 //! nodes.
 
 use crate::codec::Reason;
+use crate::effect::Effect;
 use crate::ids::{SessionId, TenantId};
 use crate::peer::GroupRef;
 use crate::pending::ops::AdminCommit;
@@ -120,5 +121,8 @@ impl Shard {
             cluster.forget_tenant(tenant);
         }
         self.cx.tenants.remove(tenant);
+        // The tenant's last report: this shard needs none of its messages.
+        let floor = self.cx.clients.head.clone();
+        self.cx.effects.push(Effect::Floor { tenant, floor });
     }
 }

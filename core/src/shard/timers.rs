@@ -207,7 +207,10 @@ impl Shard {
             }
         }
         for (index, floor) in floors.into_iter().enumerate() {
-            self.cx.effects.push(Effect::Floor { tenant: TenantId(index as u32), floor });
+            // Drivers start a round of reports at ID 0, even if that tenant was deleted.
+            if index == 0 || self.cx.tenants.get(index).is_some() {
+                self.cx.effects.push(Effect::Floor { tenant: TenantId(index as u32), floor });
+            }
         }
     }
 }
