@@ -25,6 +25,7 @@ mod load_shedding;
 mod match_budget;
 mod offline_refuse_new;
 mod reconnect_churn;
+mod repeat_equivalence;
 mod repeated_publishes;
 mod retained_replay;
 mod runtime_tenants;

@@ -129,6 +129,7 @@ pub struct Shard {
     parts: Added<Parts, 3>,
     schedule: Added<Schedule>,
     fanout_load: FanoutLoad,
+    repeats: repeats::Probe,
     /// The route cache of the connection whose PUBLISH is being handled.
     pub(crate) publisher_cache: Option<Box<RouteCache>>,
     /// The route cache for messages from other shards and from the log.
@@ -142,7 +143,7 @@ crate::field::fields! {
     Shard {
         cx, quotas, groups, scans, persistence, expiry, deadlines, redirects, discards, owner_checks, ended_replays, takeover_turns, claims, cluster, pending_acks, tokens, work, commits,
         restored, parts, schedule, publisher_cache, routes, started;
-        fired(put_skipped, take_default), fanout_load(put_skipped, take_default)
+        fired(put_skipped, take_default), fanout_load(put_skipped, take_default), repeats(put_skipped, take_default)
     }
 }
 
@@ -173,6 +174,7 @@ impl Shard {
             parts: Added::default(),
             schedule: Added::default(),
             fanout_load: FanoutLoad::default(),
+            repeats: repeats::Probe::default(),
             publisher_cache: None,
             routes: RouteTable::new(cx.hash_seed),
             started: now.mono,

@@ -2,9 +2,11 @@
 //! Neither time nor settings change within an input, so the first packet's validation and authorization hold for all.
 //!
 //! The result must equal that of `publish.rs`. Any packet that needs a further decision is left to it.
+//! `core/tests/repeat_equivalence.rs` compares the two.
 
 use crate::codec::{self, Frame, Publish};
 use crate::conn::Conn;
+use crate::conn::outbuf::SHARE_FROM;
 use crate::delivery::offline::is_offline_full;
 use crate::identity::RESERVED_PREFIX;
 use crate::ids::{ConnId, SessionId, SessionUid};
@@ -17,6 +19,28 @@ use crate::shard::Shard;
 use crate::shard::fanout::LocalRoute;
 use crate::shard::publish::sample_publish;
 use crate::tenant::mount::{Content, MountedMessage, TenantTopic};
+
+/// Lets tests compare this path with `publish.rs`. It has no influence on a shard's output, so snapshots omit it.
+#[derive(Debug, Default)]
+pub(super) struct Probe {
+    is_disabled: bool,
+    handled: u64,
+}
+
+impl Shard {
+    /// For tests: makes every PUBLISH take the general path.
+    #[doc(hidden)]
+    pub const fn disable_repeats(&mut self) {
+        self.repeats.is_disabled = true;
+    }
+
+    /// For tests: the number of PUBLISH packets that took the fast path for repeats.
+    #[doc(hidden)]
+    #[must_use]
+    pub const fn repeats_handled(&self) -> u64 {
+        self.repeats.handled
+    }
+}
 
 /// What the repeats have in common with the first packet.
 struct Pattern<'a> {
@@ -94,6 +118,11 @@ impl DirectRoute {
     /// Returns false, and changes nothing, if this message needs `Shard::accept`.
     #[inline(always)]
     fn send(&self, shard: &mut Shard, item: &mut Outgoing<'_>) -> bool {
+        // `Shard::route` serves other shards first. That can make a large payload shared, and a subscriber's largest shared
+        // payload does not count towards its high-water mark.
+        if !self.peers.is_empty() && item.parts.payload.len() >= SHARE_FROM {
+            return false;
+        }
         if !self.local.deliver(&mut shard.cx, item) {
             return false;
         }
@@ -130,7 +159,8 @@ pub(super) fn handle(
         is_v5: conn.version().is_v5(),
         max_packet: conn.max_packet_in(),
     };
-    if conn.quota().limits_packets()
+    if shard.repeats.is_disabled
+        || conn.quota().limits_packets()
         || !is_repeatable(first)
         || shard.cx.decisions.get(id).is_some()
         || pattern.read(input).is_none()
@@ -222,6 +252,7 @@ fn accept_all(
         }
         shard.accept(id, session_id, packet_id, message());
     }
+    shard.repeats.handled += messages;
     shard.cx.clients.counters.publish_in += messages;
     if let Some(tenant) = shard.cx.tenants.state_mut(topic.tenant()) {
         tenant.counters.publish_in += messages;
