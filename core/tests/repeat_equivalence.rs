@@ -475,7 +475,62 @@ fn both_publish_paths_agree_under_local_rules() {
 
 #[test]
 fn both_publish_paths_agree_under_an_authorization_service() {
-    assert_eq!(compare_paths(true), 0, "connections with decisions take the general path");
+    let exercised = compare_paths(true);
+    assert!(exercised >= SEEDS / 3, "only {exercised} seeds exercised the fast path");
+}
+
+/// What happened to the publishes of one read.
+#[derive(Debug, PartialEq)]
+struct Burst {
+    requests: usize,
+    denied: usize,
+    repeats: u64,
+}
+
+/// Sends five QoS 1 publishes to `t` in one read.
+fn send_burst(scenario: &mut Scenario, client: Client) -> Burst {
+    let repeats_before = repeats_handled(&scenario.node);
+    let packets = [1, 2, 3, 4, 5].map(|id: u8| packet(0x32, &[&text("t"), &[0, id, 0], b"x"]));
+    scenario.node.send(client, &packets.concat());
+    let requests = scenario.serve_requests().len();
+    let acks = scenario.node.take(client);
+    assert_eq!(acks.len(), packets.len());
+    Burst {
+        requests,
+        denied: acks.iter().filter(|ack| ack.last() == Some(&0x87)).count(),
+        repeats: repeats_handled(&scenario.node) - repeats_before,
+    }
+}
+
+#[test]
+fn repeats_share_a_cached_decision_until_it_expires_or_the_service_settings_change() {
+    let service = |revision, denied_topic| {
+        Some(Service { revision, cache_ttl_ms: 300, denied_topic, denied_from: QoS::AtMostOnce })
+    };
+    let mut scenario = Scenario {
+        rng: Rng::new(0),
+        node: Node::new(1, Settings::default()),
+        options: ShardOptions::default(),
+        service: service(1, "u"),
+        actors: Vec::new(),
+        last_packet_id: 0,
+    };
+    scenario.apply_options();
+    let client = scenario.node.connect(Version::V5, "p", 0);
+    assert_eq!(send_burst(&mut scenario, client), Burst { requests: 1, denied: 0, repeats: 3 });
+
+    scenario.service = service(1, "t");
+    scenario.node.stall(299);
+    assert_eq!(send_burst(&mut scenario, client), Burst { requests: 0, denied: 0, repeats: 4 });
+    scenario.node.stall(1);
+    assert_eq!(send_burst(&mut scenario, client), Burst { requests: 1, denied: 5, repeats: 0 });
+
+    scenario.service = service(2, "u");
+    scenario.apply_options();
+    assert_eq!(send_burst(&mut scenario, client), Burst { requests: 1, denied: 0, repeats: 3 });
+    scenario.service = service(3, "t");
+    scenario.apply_options();
+    assert_eq!(send_burst(&mut scenario, client), Burst { requests: 1, denied: 5, repeats: 0 });
 }
 
 #[test]

@@ -151,6 +151,7 @@ pub(super) fn handle(
     first: &Publish<'_>,
     input: &[u8],
 ) -> usize {
+    let now = shard.cx.clients.now.mono;
     let Some(conn) = shard.cx.clients.conn(id) else { return 0 };
     let pattern = Pattern {
         first_byte: frame.first,
@@ -162,9 +163,13 @@ pub(super) fn handle(
     if shard.repeats.is_disabled
         || conn.quota().limits_packets()
         || !is_repeatable(first)
-        || shard.cx.decisions.get(id).is_some()
         || pattern.read(input).is_none()
     {
+        return 0;
+    }
+    // The repeats have the topic and flags of `first`, so its cached decision is theirs. If `first` had to be examined, the
+    // next packet takes the general path and can start a run.
+    if shard.cx.decisions.get(id).is_some_and(|decisions| !decisions.allows_publish(frame, now)) {
         return 0;
     }
     let session = conn.session();
