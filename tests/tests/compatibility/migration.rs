@@ -34,12 +34,18 @@ fn an_edge_retries_when_the_server_fails_to_seal_the_retired_stream() {
     let mut edge = Broker::prepared();
     edge.until("a stream", || servers.tell(0, "STREAM.CREATE.MAST_0", config).is_some());
     // The server reports the same error when another edge deletes the stream during the update.
-    let obstacle = servers.dir().join("store-0/jetstream/$G/streams/MAST_0/meta.inf.tmp");
-    std::fs::create_dir(&obstacle).expect("an obstacle");
+    // The name of its temporary file depends on its version.
+    let stream = servers.dir().join("store-0/jetstream/$G/streams/MAST_0");
+    let obstacles = ["meta.inf.tmp", "meta.inf.new"].map(|name| stream.join(name));
+    for obstacle in &obstacles {
+        std::fs::create_dir(obstacle).expect("an obstacle");
+    }
     edge.configure(&format!("[cluster]\nrole = 'edge'\nnats = '{}'\nreplicas = 1", servers.urls()[0]));
     edge.spawn();
     edge.until("the failed update", || edge.log().contains("(10069)"));
-    std::fs::remove_dir(&obstacle).expect("no obstacle");
+    for obstacle in &obstacles {
+        std::fs::remove_dir(obstacle).expect("no obstacle");
+    }
     edge.wait_ready();
     assert_eq!(servers.ask(0, "STREAM.INFO.MAST_0").expect("info")["config"]["sealed"], true);
 }
