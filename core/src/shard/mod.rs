@@ -391,6 +391,19 @@ impl Shard {
         self.cx.clients.sessions.get(session.idx, session.generation)?.conn()
     }
 
+    /// For tests: makes every PUBLISH take the general path.
+    #[doc(hidden)]
+    pub const fn disable_repeats(&mut self) {
+        self.repeats.disable();
+    }
+
+    /// For tests: the number of PUBLISH packets that took the fast path for repeats.
+    #[doc(hidden)]
+    #[must_use]
+    pub const fn repeats_handled(&self) -> u64 {
+        self.repeats.handled()
+    }
+
     /// The tenant and client ID of the session that a connection is attached to.
     #[doc(hidden)]
     #[must_use]

@@ -27,18 +27,13 @@ pub(super) struct Probe {
     handled: u64,
 }
 
-impl Shard {
-    /// For tests: makes every PUBLISH take the general path.
-    #[doc(hidden)]
-    pub const fn disable_repeats(&mut self) {
-        self.repeats.is_disabled = true;
+impl Probe {
+    pub const fn disable(&mut self) {
+        self.is_disabled = true;
     }
 
-    /// For tests: the number of PUBLISH packets that took the fast path for repeats.
-    #[doc(hidden)]
-    #[must_use]
-    pub const fn repeats_handled(&self) -> u64 {
-        self.repeats.handled
+    pub const fn handled(&self) -> u64 {
+        self.handled
     }
 }
 
