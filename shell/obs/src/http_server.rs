@@ -237,7 +237,10 @@ impl Service<Request<Incoming>> for TimedRouter {
                 Ok(()) = async { is_stopping.wait_for(|is_stopping| *is_stopping).await.map(drop) } => Err(stopping()),
             };
             match response.iter().find_map(|response| response.extensions().get::<Streaming>()) {
-                Some(body) => streaming.lock().unwrap_or_else(PoisonError::into_inner).clone_from(body),
+                Some(body) => {
+                    slot.stream(body.0.clone());
+                    streaming.lock().unwrap_or_else(PoisonError::into_inner).clone_from(body);
+                }
                 None => slot.end_request(),
             }
             let close = [(CONNECTION, "close")];

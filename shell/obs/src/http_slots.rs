@@ -7,7 +7,7 @@ use mast_base::task;
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::net::IpAddr;
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, Weak};
 use tokio::task::AbortHandle;
 
 /// Requests that wait for a device leave one of this many connections to other requests.
@@ -30,11 +30,12 @@ struct State {
     open: BTreeMap<u64, Connection>,
 }
 
-#[derive(Clone, Copy, PartialEq, Eq)]
 enum Activity {
     Idle,
     Request,
     ProtectedRequest,
+    /// A response's body is being produced, for as long as this is alive. Its tenant is charged for no longer.
+    Streaming(Weak<()>),
 }
 
 struct Connection {
@@ -74,7 +75,7 @@ impl Slots {
     }
 
     pub fn has_requests(&self) -> bool {
-        lock(&self.state).count(|connection| connection.activity != Activity::Idle) > 0
+        lock(&self.state).count(Connection::has_request) > 0
     }
 
     /// Spawns the task of a new connection. Returns whether another connection has to leave to make room.
@@ -119,7 +120,15 @@ impl Slots {
 
 impl Connection {
     fn is_protected(&self) -> bool {
-        self.activity == Activity::ProtectedRequest
+        match &self.activity {
+            Activity::Idle | Activity::Request => false,
+            Activity::ProtectedRequest => true,
+            Activity::Streaming(producer) => producer.strong_count() > 0,
+        }
+    }
+
+    fn has_request(&self) -> bool {
+        matches!(self.activity, Activity::Request) || self.is_protected()
     }
 }
 
@@ -176,6 +185,11 @@ impl Slot {
 
     pub(super) fn start_request(&self) {
         lock(&self.slots.state).set_activity(self.number, Activity::Request);
+    }
+
+    /// Keeps the connection protected while its response's `producer` is alive.
+    pub(super) fn stream(&self, producer: Weak<()>) {
+        lock(&self.slots.state).set_activity(self.number, Activity::Streaming(producer));
     }
 
     pub(super) fn end_request(&self) {

@@ -104,3 +104,26 @@ fn a_request_that_takes_too_long_is_told_that_it_may_still_be_applied() {
     start_publish(&broker, &mut stream);
     assert_contains(&read_until_closed(&mut stream), &["HTTP/1.1 503", "\"code\":\"slow\""]);
 }
+
+#[test]
+fn a_tenants_idle_connections_after_streamed_responses_do_not_use_up_the_requests() {
+    let broker = Broker::with("[limits]\nadmin_timeout = \"5m\"\nmax_admin_connections = 8\n");
+    let global = Api::bootstrap(&broker);
+    let token = global.for_tenant("default").token().to_owned();
+    let mut idle = Vec::new();
+    for _ in 0..24 {
+        let mut stream = open(&broker);
+        let request =
+            format!("GET /api/v1/usage.csv HTTP/1.1\r\nHost: test\r\nAuthorization: Bearer {token}\r\n\r\n");
+        stream.write_all(request.as_bytes()).expect("the broker reads");
+        let mut response = Vec::new();
+        while !response.ends_with(b"\r\n0\r\n\r\n") {
+            let mut byte = [0];
+            stream.read_exact(&mut byte).expect("a chunked response");
+            response.push(byte[0]);
+            assert!(!response.starts_with(b"HTTP/1.1 4"), "request {} was refused", idle.len());
+        }
+        idle.push(stream);
+    }
+    global.get("/api/v1/tenants").ok();
+}
