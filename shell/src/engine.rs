@@ -318,13 +318,17 @@ impl AllInOne {
         self.context.store_was_healthy = healthy;
     }
 
-    /// The reason why the broker cannot continue, if a task or shard has ended or an older node has its name.
+    /// The reason why the broker cannot continue, if a task or shard has ended, an older node has its name or the cluster's data has been replaced.
     fn fatal_error(&mut self) -> Option<String> {
         if self.loops.iter().any(JoinHandle::is_finished) {
             return Some("a task that accepts connections ended".to_owned());
         }
         if let Some(elder) = self.context.admin.edge.get().and_then(|edge| edge.members.elder()) {
             return Some(elder);
+        }
+        let log = self.context.admin.control.shared_store().and_then(|store| store.log());
+        if let Some(replacement) = log.and_then(|log| log.replacement()) {
+            return Some(replacement.to_owned());
         }
         self.dead_shard()
     }

@@ -332,6 +332,19 @@ fn an_edge_waits_for_its_own_data_or_a_restore() {
 }
 
 #[test]
+fn a_running_edge_exits_if_its_data_is_replaced_by_another_clusters() {
+    let servers = Servers::start(1);
+    let mut edge = external_edge(&servers, "e1", 2, "");
+    servers.kill(0);
+    std::fs::remove_dir_all(servers.dir().join("store-0")).unwrap();
+    servers.run(0);
+    let _newcomer = external_edge(&servers, "e2", 2, "");
+    assert_eq!(edge.wait_exit().code(), Some(1), "{}", edge.log());
+    assert_contains(&edge.log(), &["now has the data of cluster"]);
+    assert_stays_unready(&mut edge, &["the data of cluster", "mast restore"]);
+}
+
+#[test]
 fn an_edge_of_an_external_nats_creates_no_streams_under_another_name() {
     let servers = Servers::start(1);
     let mut edge = external_edge(&servers, "e1", 2, "");

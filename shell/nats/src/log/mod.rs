@@ -201,6 +201,8 @@ struct Catalog {
     level: std::sync::atomic::AtomicU64,
     /// The [ID](crate::cluster_id) of the cluster that this node has joined.
     cluster_id: std::sync::OnceLock<String>,
+    /// Set once JetStream has the data of another cluster. It describes that.
+    replacement: std::sync::OnceLock<String>,
 }
 
 /// The commits on their way to the log.
@@ -459,9 +461,15 @@ impl Log {
         if joined == found {
             return Ok(());
         }
-        Err(ApiError::local(format!(
-            "this node joined cluster {joined}, but JetStream now has the data of cluster {found}; restart it"
-        )))
+        let replacement = self.catalog.replacement.get_or_init(|| {
+            format!("this node joined cluster {joined}, but JetStream now has the data of cluster {found}; restart it")
+        });
+        Err(ApiError::local(replacement))
+    }
+
+    /// Why this node cannot continue, if the store has been replaced by that of another cluster.
+    pub fn replacement(&self) -> Option<&str> {
+        self.catalog.replacement.get().map(String::as_str)
     }
 
     /// Notes that a whole backup was restored, which lets the edges of a lost cluster join this one.
