@@ -109,6 +109,8 @@ fn a_deleted_tenant_leaves_almost_no_memory_on_the_shards() {
         for shard in 0..8 {
             node.ask(shard, Ask::ForgetTenant { tenant });
         }
+        // The test node records each shard's last report. That is not the shards' memory.
+        node.floors.clear();
     }
     let each = (HEAP.get() - before) / 500;
     assert!(each < 500, "{each} bytes for each deleted tenant");
