@@ -1,7 +1,7 @@
 //! An MQTT connection through which the admin layer creates, uses and ends the broker's own sessions.
 
 use super::Admin;
-use mast_core::codec::{Ack, FiltersBuf, Packet, Props, Reason, SubOptions, Subscribe};
+use mast_core::codec::{Ack, Disconnect, FiltersBuf, Packet, Props, Reason, SubOptions, Subscribe};
 use mast_core::connector::Session;
 use mast_core::identity::{CONNECTOR_USER, Claims, ClientType, ConnectorOwner, Identity};
 use mast_core::ids::TenantId;
@@ -55,8 +55,19 @@ impl InternalClient {
         let connect = Session::connect_packet(client_id, 1, true);
         let mut client = InternalClient::open(admin, identity(tenant, ClientType::Application), &connect)?;
         // A session on an unresponsive edge is taken over only after that edge's lease.
-        let packet = client.0.receive().await?;
-        checked(packet).map(drop)
+        checked(client.0.receive().await?)?;
+        // The session that has replaced it is listed until the broker closes this connection. It holds nothing and
+        // ends by itself, so a slow end is no failure.
+        timeout(RESPONSE_TIMEOUT, client.disconnect()).await.unwrap_or_default();
+        Ok(())
+    }
+
+    /// Returns once the broker has closed the connection.
+    async fn disconnect(mut self) {
+        let packet = Packet::Disconnect(Disconnect { reason: Reason::SUCCESS, props: Props::EMPTY });
+        if self.send(packet).await.is_ok() {
+            while self.0.receive().await.is_ok() {}
+        }
     }
 
     pub async fn send(&mut self, packet: Packet<'_>) -> io::Result<()> {
