@@ -4,15 +4,15 @@
 use crate::serve::{Context, Engine, LivenessCheck};
 use arc_swap::ArcSwap;
 use mast_admin::Admin;
-use mast_admin::connectors;
-use mast_admin::control::Control;
-use mast_admin::declared;
-use mast_admin::drops;
-use mast_admin::handover;
-use mast_admin::reconcile::Cause;
-use mast_admin::remote_changes::PendingChanges;
-use mast_admin::shard_rpc::{PendingRequests, ShardRpc};
-use mast_admin::write::{CommitSink, PendingCommits, Writer};
+use mast_admin::changes::reconcile::Cause;
+use mast_admin::changes::remote_changes::PendingChanges;
+use mast_admin::changes::write::{CommitSink, PendingCommits, Writer};
+use mast_admin::jobs::handover;
+use mast_admin::node::control::Control;
+use mast_admin::node::shard_rpc::{PendingRequests, ShardRpc};
+use mast_admin::resources::connectors;
+use mast_admin::resources::declared;
+use mast_admin::statistics::drops;
 use mast_api::wire::AdminHandle;
 use mast_base::clock::Clock;
 pub use mast_base::entropy::entropy;
@@ -213,7 +213,7 @@ impl AllInOne {
         let recorders = open_recordings(&config, &recordings, shards)?;
         // Once the shards run, the store trims and groups deliver.
         client.set_streams(&declared::all_streams(&records));
-        let shard_options = Arc::new(mast_admin::shard_options::initial(&config, &registry, &records));
+        let shard_options = Arc::new(mast_admin::node::shard_options::initial(&config, &registry, &records));
         mailboxes.iter().for_each(|mailbox| mailbox.set_shard_options(Arc::clone(&shard_options)));
         let handles =
             start_shards(&config, platform, &common, &registry, &auth, (&client, restored), recorders)?;
@@ -537,7 +537,7 @@ impl Engine for AllInOne {
 
     fn reload(&mut self, config: &Arc<Config>) -> Vec<String> {
         self.context.admin.control.reload(config, active_config(config));
-        mast_admin::ended_logins::apply_configuration(&self.context.admin);
+        mast_admin::access::ended_logins::apply_configuration(&self.context.admin);
         self.context.admin.reload_certificates();
         let admin = Arc::clone(&self.context.admin);
         task::spawn(async move {
@@ -552,8 +552,8 @@ impl Engine for AllInOne {
         let admin = &self.context.admin;
         [
             admin.listeners().failures(),
-            mast_admin::client_binding::further_warnings(admin),
-            mast_admin::unloaded_tenants::warnings(admin),
+            mast_admin::node::client_binding::further_warnings(admin),
+            mast_admin::jobs::unloaded_tenants::warnings(admin),
         ]
         .concat()
     }
@@ -576,7 +576,7 @@ impl Engine for AllInOne {
             (&mut shard.drained).await.unwrap_or_default();
         }
         handover::leave(&self.context.admin).await;
-        mast_admin::usage::stop(&self.context.admin).await;
+        mast_admin::statistics::usage::stop(&self.context.admin).await;
         if let Err(problem) = drops::save(&self.context.admin).await {
             tracing::warn!(problem = problem.what, "failed to store the drop statistics");
         }

@@ -39,11 +39,11 @@ impl Process {
     /// Hands this to `admin`, starts sampling the history and usage, and registers the admin metrics.
     pub fn attach(self, admin: &Arc<Admin>, metrics: &Metrics) {
         admin.process.get_or_init(|| self);
-        super::usage::start(admin);
+        crate::statistics::usage::start(admin);
         let admin = Arc::downgrade(admin);
-        task::spawn(super::history::record(admin.clone()));
-        task::spawn(super::activity::follow(admin.clone()));
-        task::spawn(super::backup_schedule::run(admin.clone()));
+        task::spawn(crate::statistics::history::record(admin.clone()));
+        task::spawn(crate::statistics::activity::follow(admin.clone()));
+        task::spawn(crate::jobs::backup_schedule::run(admin.clone()));
         metrics.register(move |out| {
             let Some(admin) = admin.upgrade() else { return };
             let registry = admin.control.registry();

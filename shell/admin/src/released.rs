@@ -3,8 +3,8 @@
 pub(crate) mod later_tables;
 
 use super::Admin;
-use super::control::Control;
-use super::listeners::ListenerObject;
+use crate::node::control::Control;
+use crate::objects::listeners::ListenerObject;
 use mast_base::model::problem::Problem;
 use mast_config::limit_table::LimitId;
 use mast_core::tenant::limits::Row;

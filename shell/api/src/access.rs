@@ -54,7 +54,7 @@ pub(super) fn login_cookie(headers: &HeaderMap) -> Option<&str> {
 }
 
 pub(super) fn csrf_token(cookie: &str) -> String {
-    mast_admin::oidc::derive("csrf", cookie)
+    mast_admin::access::oidc::derive("csrf", cookie)
 }
 
 /// Whether a request that relies on its cookie also proves that it comes from the console.

@@ -105,7 +105,7 @@ async fn backup(caller: Caller, Body(request): Body<Option<BackupRequest>>) -> R
         );
     }
     let failed = |error: io::Error| Problem::new(503, "backup_failed", error.to_string(), "try again");
-    let contents = mast_admin::backup::of_running(&caller.admin, only).map_err(failed)?;
+    let contents = mast_admin::jobs::backup::of_running(&caller.admin, only).map_err(failed)?;
     let (store, (chunks, mut body), running) =
         (control.store().clone(), channel(BUFFERED_CHUNKS), Arc::new(()));
     let streaming = Streaming(Arc::downgrade(&running));

@@ -7,9 +7,10 @@ use super::wire::{
     intern, page_of,
 };
 use axum::response::Response;
-use mast_admin::bans::BanObject;
-use mast_admin::eviction::evict;
-use mast_admin::{Admin, tokens};
+use mast_admin::Admin;
+use mast_admin::access::tokens;
+use mast_admin::node::eviction::evict;
+use mast_admin::objects::bans::BanObject;
 use mast_base::model::problem::Problem;
 use mast_base::task;
 use mast_config::bans::{Ban, Banned};
@@ -210,7 +211,7 @@ pub(super) async fn disconnect_banned(admin: Arc<Admin>, bans: Vec<Ban>) -> Resu
         let new_only = Bans::default();
         new_only.replace(BanSource::Administration, bans.clone());
         let count = evict(&admin, &new_only, tenant.as_deref()).await?;
-        mast_admin::lockout::follow_bans(&admin, &bans).await.map(|()| count)
+        mast_admin::node::lockout::follow_bans(&admin, &bans).await.map(|()| count)
     });
     evicted.await.ok().and_then(Result::ok).ok_or_else(|| {
         let what =
@@ -238,7 +239,7 @@ pub(super) fn check_new(admin: &Admin, wanted: &Ban) -> Result<(), Problem> {
 pub async fn delete(caller: Caller, Names(id): Names<String>) -> Result<Response, Problem> {
     caller.may_write()?;
     let view = find(&caller, &id)?;
-    if id.starts_with(mast_admin::bans::SUSPENSION_PREFIX) {
+    if id.starts_with(mast_admin::objects::bans::SUSPENSION_PREFIX) {
         return Err(Problem::new(
             409,
             "suspended",

@@ -7,7 +7,7 @@ use super::{Routes, nodes};
 use axum::extract::{Request, State};
 use axum::middleware::{Next, from_fn_with_state};
 use axum::response::Response;
-use mast_admin::activity;
+use mast_admin::statistics::activity;
 use mast_base::model::problem::Problem;
 use mast_core::ids::TenantId;
 use mast_core::time::Wall;

@@ -7,7 +7,7 @@ use super::sessions::{SessionView, view, with_backlogs};
 use super::wire::{AdminHandle, Caller, Names, Params, answer};
 use axum::middleware::from_fn_with_state;
 use axum::response::Response;
-use mast_admin::{backlogs, drops};
+use mast_admin::statistics::{backlogs, drops};
 use mast_base::model::client_type::ClientType;
 use mast_base::model::problem::Problem;
 use mast_core::activity::contains;

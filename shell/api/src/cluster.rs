@@ -5,7 +5,7 @@ use super::nodes::{forward_to_edge, respond};
 use super::wire::{Body, Caller, Names, answer, done};
 use axum::response::Response;
 use mast_admin::Admin;
-use mast_admin::edge::Edge;
+use mast_admin::node::edge::Edge;
 use mast_base::model::problem::Problem;
 use mast_cluster::members::{Members, Part, Question, Recipients};
 use mast_cluster::status::{NodeHealth, NodeStatus};

@@ -5,7 +5,7 @@ use super::overview::TenantQuery;
 use super::users::UserQuery;
 use super::wire::{Caller, Names, Page, Params, Part, answer, page_of};
 use axum::response::Response;
-use mast_admin::rules::RuleSpec;
+use mast_admin::objects::rules::RuleSpec;
 use mast_base::model::problem::Problem;
 use mast_base::user_file::Limit;
 use mast_config::kind::Switch;

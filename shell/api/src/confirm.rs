@@ -7,7 +7,7 @@ use axum::extract::{Request, State};
 use axum::http::{HeaderValue, header};
 use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
-use mast_admin::propagation::{self, Confirmation};
+use mast_admin::changes::propagation::{self, Confirmation};
 use mast_base::model::problem::Problem;
 use serde_json::{Value, json};
 

@@ -6,7 +6,7 @@ use super::wire::{Body, Caller, Names, answer};
 use axum::response::Response;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use mast_admin::connectors::ConnectorObject;
+use mast_admin::objects::connectors::ConnectorObject;
 use mast_base::model::problem::Problem;
 use mast_config::connector::Connector;
 use mast_config::given::{self, Settings};

@@ -7,12 +7,16 @@ use super::{Routes, nodes};
 use axum::Extension;
 use axum::http::Method;
 use axum::response::Response;
-use mast_admin::connectors::{
-    ActivationError, ConnectorName, ConnectorObject, EarlierDrops, activate, backlog, client_id, count_drops,
-    dead_letters::collector_id, discard_session, session_backlog,
+use mast_admin::Admin;
+use mast_admin::objects::connector_name::ConnectorName;
+use mast_admin::objects::connectors::ConnectorObject;
+use mast_admin::objects::drop_count::{EarlierDrops, count_drops};
+use mast_admin::objects::ownership::Lockable;
+use mast_admin::resources::connectors::dead_letters::collector_id;
+use mast_admin::resources::connectors::{
+    ActivationError, activate, backlog, client_id, discard_session, session_backlog,
 };
-use mast_admin::ownership::Lockable;
-use mast_admin::{Admin, drops};
+use mast_admin::statistics::drops;
 use mast_base::masking::mask_text;
 use mast_base::model::problem::Problem;
 use mast_config::connector::{ConnectorKeys, is_secret, is_valid_name};

@@ -3,7 +3,7 @@
 use super::Routes;
 use super::wire::{Caller, Names, Page, Params, TenantPart, answer, page_of};
 use axum::response::Response;
-use mast_admin::identity;
+use mast_admin::access::identity;
 use mast_base::model::operators::Role;
 use mast_base::model::problem::Problem;
 use serde::{Deserialize, Serialize};

@@ -9,7 +9,7 @@ use axum::http::Method;
 use axum::response::Response;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use mast_admin::connectors::dead_letters::{self, Fate, collector_id};
+use mast_admin::resources::connectors::dead_letters::{self, Fate, collector_id};
 use mast_base::model::problem::Problem;
 use mast_core::ask::inspect::{Inspected, Inspection};
 use mast_core::ask::{Answer, Ask};

@@ -2,7 +2,7 @@
 
 use super::change::describe_errors;
 use super::wire::Caller;
-use mast_admin::declared::{self, Declaration};
+use mast_admin::resources::declared::{self, Declaration};
 use mast_admin::state::Stored;
 use mast_base::model::problem::Problem;
 use mast_config::declared::{GroupKeys, StreamKeys};

@@ -11,7 +11,7 @@ use axum::http::StatusCode;
 use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
 use http_body_util::{BodyExt, Limited};
-use mast_admin::request_pools::RequestPools;
+use mast_admin::node::request_pools::RequestPools;
 use mast_base::model::problem::Problem;
 use mast_base::shares::Charge;
 use mast_obs::http_slots::{Slot, Stay};

@@ -10,7 +10,7 @@ use axum::http::Method;
 use axum::middleware::from_fn_with_state;
 use axum::response::Response;
 use mast_admin::Admin;
-use mast_admin::declared::discard_anchor;
+use mast_admin::resources::declared::discard_anchor;
 use mast_base::model::declared::GroupObject;
 use mast_base::model::problem::Problem;
 use mast_core::ask::inspect::{GroupAction, GroupState, Inspected, Inspection};

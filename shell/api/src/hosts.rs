@@ -5,7 +5,7 @@ use super::tenant_identity::{check_format_level, stored};
 use super::wire::{Body, Caller, Names, Page, Params, Part as PageQuery, answer, done, page_of};
 use axum::response::Response;
 use mast_admin::Admin;
-use mast_admin::tenant_identity::{ClaimObject, IdentityObject};
+use mast_admin::objects::tenant_identity::{ClaimObject, IdentityObject};
 use mast_base::model::problem::Problem;
 use mast_config::given::Settings;
 use mast_config::tenant_identity::{HostSettings, Part, host_name};

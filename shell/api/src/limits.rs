@@ -9,7 +9,7 @@ use axum::http::Method;
 use axum::middleware::{Next, from_fn_with_state};
 use axum::response::Response;
 use mast_admin::Admin;
-use mast_admin::limit_layers::{LimitSource, ResolvedLimit};
+use mast_admin::node::limit_layers::{LimitSource, ResolvedLimit};
 use mast_base::model::problem::Problem;
 use mast_base::model::records::LimitObject;
 use mast_config::limit_table::LimitId;

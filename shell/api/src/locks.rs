@@ -4,9 +4,10 @@ use super::Routes;
 use super::ownership::decide_lock;
 use super::wire::{Caller, Names, done};
 use axum::response::Response;
-use mast_admin::connectors::ConnectorObject;
-use mast_admin::ownership::Lockable;
-use mast_admin::tenant_identity::IdentityObject;
+use mast_admin::objects::connectors::ConnectorObject;
+use mast_admin::objects::ownership::Lockable;
+use mast_admin::objects::tenant_identity::IdentityObject;
+use mast_admin::state::Kind;
 use mast_base::model::problem::Problem;
 use utoipa_axum::routes;
 
@@ -18,7 +19,7 @@ pub(super) fn routes() -> Routes {
         .routes(routes!(unlock_identity))
 }
 
-async fn store_lock<T: Lockable>(
+async fn store_lock<T: Kind + Lockable>(
     caller: Caller,
     tenant: String,
     name: String,

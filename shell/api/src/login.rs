@@ -11,8 +11,8 @@ use axum::http::request::Parts;
 use axum::response::{AppendHeaders, Redirect};
 use axum::response::{IntoResponse, Response};
 use mast_admin::Admin;
-use mast_admin::oidc::{Attempt, OidcError, Provider};
-use mast_admin::{identity, tokens};
+use mast_admin::access::oidc::{Attempt, OidcError, Provider};
+use mast_admin::access::{identity, tokens};
 use mast_base::model::operators::LoginSource;
 use mast_base::model::problem::Problem;
 use serde::Deserialize;
@@ -155,7 +155,7 @@ fn with_oidc(handle: &AdminHandle) -> Result<Arc<Admin>, Problem> {
 
 /// Returns the browser to the login page. The details are only logged.
 fn refuse(code: &str, error: impl std::fmt::Display) -> Response {
-    mast_base::warn!(error = ?mast_admin::audit::short_name(error.to_string()), "single sign-on failed");
+    mast_base::warn!(error = ?mast_admin::state::audit::short_name(error.to_string()), "single sign-on failed");
     Redirect::to(&format!("{CONSOLE}?login_error={code}")).into_response()
 }
 

@@ -3,7 +3,7 @@
 use super::nodes;
 use super::wire::AdminHandle;
 use mast_admin::Admin;
-use mast_admin::edge::Edge;
+use mast_admin::node::edge::Edge;
 use mast_cluster::members::{Member, Members, Part, RequestHandler};
 use mast_nats::NatsClient;
 use mast_obs::Health;
@@ -35,6 +35,6 @@ pub async fn join(
     };
     let joined = Members::join(store.connection(), store.root(), me, gone_after, handler).await;
     let (members, _) = joined.map_err(|e| format!("cannot subscribe to messages from other members: {e}"))?;
-    mast_admin::handover::recover(admin, &members).await;
+    mast_admin::jobs::handover::recover(admin, &members).await;
     Ok(())
 }

@@ -35,7 +35,7 @@ impl MessageAccess {
         let registry = caller.admin.control.registry();
         let (mut principal, name) =
             principal.zip(registry.name(tenant)).ok_or_else(|| Problem::missing("tenant"))?;
-        principal.withhold(mast_admin::erasures::active_in(&caller.admin.state(), name).into());
+        principal.withhold(mast_admin::jobs::erasures::active_in(&caller.admin.state(), name).into());
         Ok(MessageAccess(principal))
     }
 
@@ -47,7 +47,7 @@ impl MessageAccess {
 
     /// The messages that a connector may be sent.
     pub fn of_connector(caller: &Caller, tenant: TenantId, name: &str) -> Result<MessageAccess, Problem> {
-        let principal = mast_admin::connectors::permissions(&caller.admin, tenant, name);
+        let principal = mast_admin::resources::connectors::permissions(&caller.admin, tenant, name);
         MessageAccess::new(caller, tenant, principal)
     }
 

@@ -5,7 +5,7 @@ use super::wire::{Body, Caller, Names, Page, Params, TenantPart, answer, answer_
 use axum::Extension;
 use axum::extract::ConnectInfo;
 use axum::response::Response;
-use mast_admin::identity;
+use mast_admin::access::identity;
 use mast_base::model::operators::{OperatorObject, Role};
 use mast_base::model::problem::Problem;
 use mast_base::model::records::Object;

@@ -7,7 +7,7 @@ use axum::extract::State;
 use axum::middleware::Next;
 use axum::middleware::from_fn_with_state;
 use axum::response::Response;
-use mast_admin::history::{self, Sample};
+use mast_admin::statistics::history::{self, Sample};
 use mast_base::model::problem::Problem;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;

@@ -2,11 +2,11 @@
 
 use super::wire::Caller;
 use mast_admin::Admin;
-use mast_admin::alarm_history::Alarm;
-use mast_admin::connectors::ConnectorObject;
-use mast_admin::ownership::{Lockable, is_locked, is_locked_after_change};
+use mast_admin::objects::alarms::Alarm;
+use mast_admin::objects::connectors::ConnectorObject;
+use mast_admin::objects::ownership::{Lockable, is_locked_after_change};
+use mast_admin::objects::tenant_identity::IdentityObject;
 use mast_admin::state::State;
-use mast_admin::tenant_identity::IdentityObject;
 use mast_base::model::excerpt::Excerpt;
 use mast_base::model::problem::Problem;
 use mast_base::model::records::{AuditObject, Object};
@@ -39,7 +39,7 @@ pub(super) fn check<T: Lockable>(caller: &Caller, object: &T) -> Result<(), Prob
 /// Whether a connector is the operator's. One of the configuration file always is.
 pub(super) fn is_connector_locked(admin: &Admin, tenant: &str, name: &str) -> bool {
     super::connectors::is_of_file(admin, tenant, name)
-        || is_locked::<ConnectorObject>(&admin.state(), tenant, name)
+        || admin.state().is_locked::<ConnectorObject>(tenant, name)
 }
 
 /// Like [`check`], for a connector of a tenant that the caller may see. It need not exist.
@@ -105,10 +105,10 @@ pub(super) fn redact_audit_record(state: &State, record: &mut AuditObject) {
     let parts = Vec::from_iter(record.object.split('/'));
     let is_locked_now = match parts[..] {
         [kind, tenant, name] if kind == ConnectorObject::KIND => {
-            is_locked::<ConnectorObject>(state, tenant, name)
+            state.is_locked::<ConnectorObject>(tenant, name)
         }
         [kind, tenant, name] if kind == IdentityObject::KIND => {
-            is_locked::<IdentityObject>(state, tenant, name)
+            state.is_locked::<IdentityObject>(tenant, name)
         }
         _ => return,
     };
@@ -126,7 +126,7 @@ pub(super) fn redact_alarm(admin: &Admin, alarm: &mut Alarm) {
             !is_stored || is_connector_locked(admin, tenant, name)
         }
         ("authorization", _) => {
-            is_locked::<IdentityObject>(&admin.state(), &alarm.subject, Part::Authorization.name())
+            admin.state().is_locked::<IdentityObject>(&alarm.subject, Part::Authorization.name())
         }
         _ => false,
     };

@@ -5,7 +5,7 @@ use super::{Routes, nodes};
 use axum::Extension;
 use axum::middleware::from_fn_with_state;
 use axum::response::Response;
-use mast_admin::reconcile::Cause;
+use mast_admin::changes::reconcile::Cause;
 use mast_base::model::problem::Problem;
 use serde::{Deserialize, Serialize};
 use utoipa_axum::router::UtoipaMethodRouterExt;
@@ -35,7 +35,7 @@ async fn reload(caller: Caller, forwarded: Option<Extension<nodes::Forwarded>>) 
     if let Ok(warnings) = &mut outcome {
         // The reload itself applies bans and connectors in the background.
         caller.admin.reconcile(Cause::Reload).await?;
-        warnings.extend(mast_admin::declared::apply_configured(&caller.admin).await);
+        warnings.extend(mast_admin::resources::declared::apply_configured(&caller.admin).await);
         caller.admin.connectors.ready(|_| true).await;
     }
     Ok(answer(

@@ -116,7 +116,7 @@ async fn send_request(
         .at("timeout"));
     }
     let response_topic = message.prepare_request(seconds)?;
-    let correlation = mast_admin::tokens::generate_id().map_err(|_| Problem::no_random())?;
+    let correlation = mast_admin::access::tokens::generate_id().map_err(|_| Problem::no_random())?;
     let command = message.packet(Some(correlation.as_bytes()))?;
     let client = publish::connect(&caller, tenant, 0).map_err(|error| publish::interrupted(&error))?;
     let mut exchange = Exchange {

@@ -6,7 +6,7 @@ use axum::extract::{Request, State};
 use axum::middleware::{Next, from_fn_with_state};
 use axum::response::Response;
 use mast_admin::Admin;
-use mast_admin::rotations::RotationObject;
+use mast_admin::objects::rotations::RotationObject;
 use mast_base::model::problem::Problem;
 use mast_core::ask::{Answer, Ask, SessionFilter};
 use mast_core::ids::{ShardIx, TenantId};

@@ -8,7 +8,8 @@ use super::wire::{
 };
 use axum::middleware::from_fn_with_state;
 use axum::response::Response;
-use mast_admin::{Admin, tenant_deletion, unloaded_tenants};
+use mast_admin::Admin;
+use mast_admin::jobs::{tenant_deletion, unloaded_tenants};
 use mast_base::model::problem::Problem;
 use mast_base::model::records::{Object, TenantObject, UserObject};
 use mast_core::ask::{Answer, Ask};

@@ -7,8 +7,8 @@ use super::wire::{Body, Caller, Names, Page, Params, Part, answer, check_descrip
 use axum::extract::State;
 use axum::http::{header::AUTHORIZATION, request::Parts};
 use axum::response::Response;
-use mast_admin::recovery;
-use mast_admin::tokens as secret;
+use mast_admin::access::recovery;
+use mast_admin::access::tokens as secret;
 use mast_admin::{Admin, Batch};
 use mast_base::model::operators::Role;
 use mast_base::model::problem::Problem;

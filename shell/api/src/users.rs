@@ -5,8 +5,9 @@ use super::wire::{
     Body, Caller, Names, Page, Params, Part, answer, answer_of, check_label, page_of, page_size,
 };
 use axum::response::Response;
+use mast_admin::Admin;
+use mast_admin::node::client_binding;
 use mast_admin::state::Stored;
-use mast_admin::{Admin, client_binding};
 use mast_base::model::client_type::ClientType;
 use mast_base::model::problem::Problem;
 use mast_base::model::records::{Object, UserObject};

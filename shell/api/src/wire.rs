@@ -9,9 +9,9 @@ use axum::extract::{FromRequest, FromRequestParts, MatchedPath, Path, Query, Req
 use axum::http::{HeaderMap, HeaderValue, StatusCode, header, request::Parts};
 use axum::response::{IntoResponse, Response};
 use mast_admin::Admin;
-use mast_admin::identity::{Principal, credential_of};
-use mast_admin::request_pools::RequestCharges;
-use mast_admin::scheduling::Requester;
+use mast_admin::access::identity::{Principal, credential_of};
+use mast_admin::changes::scheduling::Requester;
+use mast_admin::node::request_pools::RequestCharges;
 use mast_base::model::operators::Role;
 use mast_base::model::problem::Problem;
 use mast_base::model::scope::Scope;
@@ -237,7 +237,7 @@ impl Caller {
             return Err(Problem::new(409, "ending", "this tenant is being deleted", hint));
         }
         if self.admin.control.is_unloaded(name) {
-            return Err(mast_admin::unloaded_tenants::problem(name));
+            return Err(mast_admin::jobs::unloaded_tenants::problem(name));
         }
         Err(Problem::missing("tenant"))
     }

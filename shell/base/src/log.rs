@@ -7,8 +7,22 @@ pub use tracing;
 
 const MAX_TARGET_BYTES: usize = 64;
 
-/// The first matching prefix of a module path is replaced.
-const PREFIXES: [(&str, &str); 6] = [
+/// The first matching prefix of a module path is replaced. Folders that only group modules into layers are left out.
+const PREFIXES: &[(&str, &str)] = &[
+    ("mast_admin::access::", "mast::admin::"),
+    ("mast_admin::changes::", "mast::admin::"),
+    ("mast_admin::jobs::", "mast::admin::"),
+    ("mast_admin::node::", "mast::admin::"),
+    ("mast_admin::objects::", "mast::admin::"),
+    ("mast_admin::resources::", "mast::admin::"),
+    ("mast_admin::statistics::", "mast::admin::"),
+    ("mast_nats::log::format::", "mast::nats::log::"),
+    ("mast_nats::log::read::", "mast::nats::log::"),
+    ("mast_nats::log::retained::", "mast::nats::log::"),
+    ("mast_nats::log::streams::", "mast::nats::log::"),
+    ("mast_nats::log::trim::", "mast::nats::log::"),
+    ("mast_nats::log::upkeep::", "mast::nats::log::"),
+    ("mast_nats::log::write::", "mast::nats::log::"),
     ("mast_api", "mast::admin::api"),
     ("mast_base", "mast"),
     ("mast_net", "mast"),
@@ -93,7 +107,8 @@ mod tests {
     fn a_target_is_the_released_path_of_its_module() {
         for (module, target) in [
             ("mast_store", "mast::store"),
-            ("mast_nats::log::janitor", "mast::nats::log::janitor"),
+            ("mast_nats::log::trim::janitor", "mast::nats::log::janitor"),
+            ("mast_admin::resources::bans", "mast::admin::bans"),
             ("mast_net::auth::chain", "mast::auth::chain"),
             ("mast_api::users", "mast::admin::api::users"),
             ("mast::serve", "mast::serve"),

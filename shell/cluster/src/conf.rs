@@ -139,7 +139,10 @@ pub(super) fn isolated_core(config: &Config, credentials: &Credentials, dir: &Pa
 #[must_use]
 pub fn core(config: &Config, credentials: &Credentials, dir: &Path) -> String {
     let (cluster, mut text) = (&config.cluster, isolated_core(config, credentials, dir));
-    text += &format!("server_tags: [ {} ]\n", quoted(&mast_nats::log::placement::tag(&server_name(config))));
+    text += &format!(
+        "server_tags: [ {} ]\n",
+        quoted(&mast_nats::log::streams::placement::tag(&server_name(config)))
+    );
     let (bind, tls) = (cluster.members_bind(), tls(cluster));
     if crate::replicas::has_had_peers(dir) {
         text += &routes(cluster, credentials, credentials);

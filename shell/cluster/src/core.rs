@@ -20,7 +20,7 @@ use mast_base::task;
 use mast_config::Config;
 use mast_nats::NatsOptions;
 use mast_nats::api::{Api, Backoff};
-use mast_nats::log::core_janitor;
+use mast_nats::log::upkeep::core_janitor;
 use mast_nats::timeout::AdaptiveTimeout;
 use mast_net::listen::bind;
 use mast_net::listen::holder::holder_of;

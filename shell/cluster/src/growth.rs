@@ -8,7 +8,7 @@
 
 use crate::members::{Members, Part};
 use mast_nats::api::{Api, ApiError};
-use mast_nats::log::placement;
+use mast_nats::log::streams::placement;
 use mast_obs::health::Component;
 use serde_json::{Value, json};
 use std::path::{Path, PathBuf};

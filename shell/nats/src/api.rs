@@ -362,7 +362,7 @@ impl Api {
             return Ok(page);
         }
         let verified: futures_util::future::BoxFuture<'_, _> =
-            Box::pin(crate::log::gaps::verify(self, selector, page));
+            Box::pin(crate::log::streams::gaps::verify(self, selector, page));
         verified.await
     }
 

@@ -4,7 +4,7 @@
 //! assign it at once agree. Each replica has the metadata on disk, where a core node reads it before it joins.
 
 use crate::api::{Api, ApiError};
-use crate::log::setup;
+use crate::log::upkeep::setup;
 use aws_lc_rs::digest;
 use serde_json::{Value, json};
 

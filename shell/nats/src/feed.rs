@@ -5,13 +5,13 @@
 //! [`Shared::barrier`] requests a second fence for the keys that may have moved past the first.
 
 use super::api::ApiError;
-use super::log::state_moves::Repeats;
 use super::log::{Log, name_in_generation_key};
 use super::ordered::Ordered;
 use super::plan::LONG_TOMBSTONE;
 use super::shared::{Shared, empty_announcement};
 use super::subjects::Named;
 use super::wire::Stored;
+use crate::log::upkeep::state_moves::Repeats;
 use bytes::Bytes;
 use mast_base::model::records::{Object, TenantObject, decode, key_of, tenant_of};
 use mast_base::sync::lock;

@@ -70,7 +70,7 @@ pub use error::NatsError;
 pub use link::relay::serve_relay_in_memory;
 pub use link::{LinkFigures, relay::serve_relay};
 #[doc(hidden)]
-pub use log::{LogSettings, core_janitor::serve_janitor_in_memory};
+pub use log::{LogSettings, upkeep::core_janitor::serve_janitor_in_memory};
 pub use options::NatsOptions;
 #[doc(hidden)]
 pub use startup::{open_in_memory, open_on_current_runtime};

@@ -4,12 +4,13 @@
 use super::api::{Api, Backoff};
 use super::error::NatsError;
 use super::link::Link;
-use super::log::{LogSettings, is_transient, setup};
+use super::log::{LogSettings, is_transient};
 use super::options::NatsOptions;
 use super::ordered::Ordered;
 use super::subjects::Subjects;
 use super::version::check_version;
 use super::wire::{Entry, Stored, read};
+use crate::log::upkeep::setup;
 use crate::timeout::AdaptiveTimeout;
 use async_nats::{Client, Event};
 use bytes::Bytes;

@@ -41,7 +41,7 @@ fn check(args: ConfigArgs) -> Result<(), Failure> {
     let config = args.sources().load().map_err(config_failure)?;
     let checked = Checked::read(&config).map_err(config_failure)?;
     serve::load_tls(&config).map_err(config_failure)?;
-    mast_admin::oidc::check_files(&config.oidc).map_err(config_failure)?;
+    mast_admin::access::oidc::check_files(&config.oidc).map_err(config_failure)?;
     if config.cluster.role != Role::AllInOne {
         Credentials::of(&config.cluster).map_err(config_failure)?;
     }

@@ -60,7 +60,7 @@ impl Broker {
     /// The bootstrap token, for `Authorization: Bearer` at the admin API. It is created when a data directory is first used
     /// with that API, and revoked when a permanent global token replaces it.
     pub fn admin_token(&self) -> Option<String> {
-        let file = self.data_dir.join(mast_admin::tokens::BOOTSTRAP_FILE);
+        let file = self.data_dir.join(mast_admin::access::tokens::BOOTSTRAP_FILE);
         std::fs::read_to_string(file).ok().map(|token| token.trim().to_owned())
     }
 

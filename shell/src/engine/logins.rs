@@ -1,7 +1,8 @@
 //! Connects a shard to the authenticator, which runs on the main runtime.
 
 use arc_swap::ArcSwapOption;
-use mast_admin::{Admin, session_owners};
+use mast_admin::Admin;
+use mast_admin::node::session_owners;
 use mast_base::clock::Clock;
 use mast_core::conn::handshake::AuthQuestion;
 use mast_core::conn::service::{Decision, ServiceRequest};

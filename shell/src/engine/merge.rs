@@ -1,7 +1,7 @@
 //! Merges the admin objects of one tenant's backup with those of the target's other tenants.
 
-use mast_admin::audit::surplus;
-use mast_admin::rotations::RotationObject;
+use mast_admin::objects::rotations::RotationObject;
+use mast_admin::state::audit::surplus;
 use mast_admin::state::{Kind, State, Stored};
 use mast_base::model::records::{AuditObject, Object, UserObject, key_of};
 use mast_core::store::key::Key;

@@ -3,8 +3,8 @@
 use super::edge_role::stream_options;
 use super::opening::{OpenStore, open_directory};
 use super::read_only::{ReadOnly, is_short_of_space};
-use mast_admin::control::registry_of;
-use mast_admin::handover::node_id;
+use mast_admin::jobs::handover::node_id;
+use mast_admin::node::control::registry_of;
 use mast_admin::state::{State, UNFINISHED_RESTORE};
 use mast_base::clock::Clock;
 use mast_base::entropy::entropy;
@@ -189,7 +189,7 @@ pub(crate) fn back_up(config: &Config, only: Option<String>, out: impl io::Write
         return Err(io::Error::other(text));
     }
     // The store has to know where each history starts, but a backup must not evict any of it.
-    let mut streams = mast_admin::declared::all_streams(&offline.state);
+    let mut streams = mast_admin::resources::declared::all_streams(&offline.state);
     for stream in &mut streams {
         stream.keep_ms = u64::MAX;
         stream.max_bytes = u64::MAX;
@@ -198,7 +198,7 @@ pub(crate) fn back_up(config: &Config, only: Option<String>, out: impl io::Write
     let tenants = offline.registry.ids().filter_map(|id| Some((id, offline.registry.name(id)?.to_owned())));
     mast_runtime::backup::write(
         &offline.store,
-        mast_admin::backup::contents(&offline.state, tenants, only)?,
+        mast_admin::jobs::backup::contents(&offline.state, tenants, only)?,
         out,
     )
 }

@@ -1,7 +1,7 @@
 //! Opens the store: the embedded one of a single node, or the shared one of a cluster.
 
 use super::Clustered;
-use mast_admin::control::registry_of;
+use mast_admin::node::control::registry_of;
 use mast_admin::state::State;
 use mast_base::clock::Clock;
 use mast_config::Config;

@@ -4,9 +4,9 @@
 use super::merge;
 use super::offline::Offline;
 use bytes::Bytes;
-use mast_admin::rotations::RotationObject;
+use mast_admin::objects::rotations::RotationObject;
+use mast_admin::objects::tenant_identity::IdentityObject;
 use mast_admin::state::{State, Stored, StoredObject, UNFINISHED_RESTORE};
-use mast_admin::tenant_identity::IdentityObject;
 use mast_base::model::declared::PresenceObject;
 use mast_base::model::declared::SparkplugObject;
 use mast_base::model::declared::{GroupObject, StreamObject};
@@ -138,7 +138,8 @@ impl Backup {
         {
             return Err(FileError::Corrupt("it contains an invalid or foreign tenant".to_owned()));
         }
-        if let Some(foreign) = stored.iter().find(|object| !mast_admin::backup::includes(object, only)) {
+        if let Some(foreign) = stored.iter().find(|object| !mast_admin::jobs::backup::includes(object, only))
+        {
             return Err(FileError::Corrupt(format!(
                 "it contains a {} that does not belong in it",
                 foreign.kind
@@ -306,7 +307,7 @@ impl Backup {
         write().map_err(RestoreError::Incomplete)?;
         if self.manifest.tenant.is_none() {
             // The backup's tokens have replaced the bootstrap token.
-            mast_admin::tokens::remove_bootstrap_file(&config.data_dir);
+            mast_admin::access::tokens::remove_bootstrap_file(&config.data_dir);
         }
         Ok(())
     }
@@ -341,7 +342,7 @@ impl Backup {
         {
             // A tenant's backup does not contain its listeners, so they stay.
             let only = self.manifest.tenant.as_deref();
-            let stays = only.is_some() && object.kind == mast_admin::listeners::ListenerObject::KIND;
+            let stays = only.is_some() && object.kind == mast_admin::objects::listeners::ListenerObject::KIND;
             // In a cluster, deleting a tenant's object also discards the messages that are about to be restored.
             let restored = object.kind == TenantObject::KIND
                 && self.tenants.iter().any(|t| object.tenant.as_ref() == Some(t));

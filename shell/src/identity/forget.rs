@@ -2,7 +2,7 @@
 
 use super::contents::{LOCK, NATS, STORE};
 use super::file;
-use mast_admin::tokens::BOOTSTRAP_FILE;
+use mast_admin::access::tokens::BOOTSTRAP_FILE;
 use mast_base::clock::Clock;
 use std::fs::{self, File, TryLockError};
 use std::io;

@@ -3,14 +3,14 @@
 // Not checked: 39
 //   cannot be expressed: 4
 //     an impl of mast::admin::problem::Problem: `mast_config::tenant_identity::InvalidSetting` has no public path
-//     an impl of mast::admin::records::StreamObject: `mast_admin::declared::Declaration` has no public path
+//     an impl of mast::admin::records::StreamObject: `mast_admin::resources::declared::Declaration` has no public path
 //     an impl of mast::nats::NatsClient: `mast_store::export::Export` has no public path
 //     an impl of mast::store::StoreClient: `mast_store::export::Export` has no public path
 //   members of a type without a public path: 35
-//     mast_admin::alarm_history::AlarmsObject
-//     mast_admin::connectors::ConnectorObject
-//     mast_admin::tenant_identity::ClaimObject
-//     mast_admin::tenant_identity::IdentityObject
+//     mast_admin::objects::alarms::AlarmsObject
+//     mast_admin::objects::connectors::ConnectorObject
+//     mast_admin::objects::tenant_identity::ClaimObject
+//     mast_admin::objects::tenant_identity::IdentityObject
 //     mast_base::model::client_type::ClientType
 //     mast_base::model::declared::GroupObject
 //     mast_base::model::declared::PresenceObject

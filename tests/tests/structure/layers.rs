@@ -57,19 +57,26 @@ fn imports(source: &str, depth: usize) -> BTreeSet<String> {
     code.split("crate::").skip(1).flat_map(first_segments).map(str::to_owned).collect()
 }
 
+/// `directory` is a crate's `src`, or that of one of its top-level modules.
 fn check(directory: &str, heading: &str) {
     let (root, order) = (Path::new(ROOT).join(directory), documented_order(heading));
+    let module = directory.split_once("src/").map(|(_, module)| module);
     let mut forbidden = Vec::new();
     for file in sources(root.clone()) {
         let path = file.strip_prefix(&root).expect("below the root").with_extension("");
         let modules: Vec<&str> =
             path.iter().filter_map(|part| part.to_str()).filter(|part| *part != "mod").collect();
-        if matches!(modules[0], "lib" | "main" | "released") {
+        if matches!(modules[..], [] | ["lib" | "main" | "released", ..]) {
             continue;
         }
         let rank = order.iter().position(|name| name == modules[0]);
         let above = &order[..rank.unwrap_or_else(|| panic!("add {} to docs/architecture.md", modules[0]))];
-        for imported in imports(&std::fs::read_to_string(&file).expect("a source file"), modules.len()) {
+        let mut source = std::fs::read_to_string(&file).expect("a source file");
+        if let Some(module) = module {
+            source =
+                source.replace("crate::", "outside::").replace(&format!("outside::{module}::"), "crate::");
+        }
+        for imported in imports(&source, modules.len()) {
             if above.contains(&imported) {
                 forbidden.push(format!("{imported} in {}.rs", path.display()));
             }
@@ -86,6 +93,16 @@ fn core_modules_import_only_lower_layers() {
 #[test]
 fn modules_of_the_binary_import_only_lower_layers() {
     check("shell/src", "### Layers of the binary");
+}
+
+#[test]
+fn admin_modules_import_only_lower_layers() {
+    check("shell/admin/src", "### Admin layers");
+}
+
+#[test]
+fn modules_of_the_cluster_log_import_only_lower_layers() {
+    check("shell/nats/src/log", "### Layers of the cluster's log");
 }
 
 /// Cargo rejects only cycles.
@@ -166,7 +183,7 @@ fn the_core_reads_the_log_through_one_interface() {
 /// The binary never opens format 1, so the running cluster store must not come to depend on it.
 #[test]
 fn only_startup_migration_and_released_api_use_the_code_of_the_old_cluster_format() {
-    const MIGRATION: &str = "log/migrate.rs";
+    const MIGRATION: &str = "log/upkeep/migrate.rs";
     /// The file and text of each use.
     const ALLOWED: [(&str, &str); 5] = [
         ("lib.rs", "mod format1;"),

@@ -1,8 +1,8 @@
 //! Fits [`LaterTables`] into the released [`State`]. Programs pass a `State` from `State::read` to `Admin::new`, so it has
 //! to hold every table, yet they can name all its fields. They cannot name the type of a claim, so one claim carries the tables.
 
+use crate::objects::tenant_identity::ClaimObject;
 use crate::state::{Kind, LaterTables, State, Stored};
-use crate::tenant_identity::ClaimObject;
 use mast_config::tenant_identity::Part;
 use std::sync::LazyLock;
 

@@ -2,7 +2,7 @@
 
 use super::DeviceView;
 use crate::sessions::SessionView;
-use mast_admin::drops::DropEntry;
+use mast_admin::objects::drops::DropEntry;
 use mast_base::timestamp::rfc3339;
 use mast_core::codec::Reason;
 use serde::{Deserialize, Serialize};

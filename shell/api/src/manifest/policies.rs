@@ -6,8 +6,9 @@ use crate::sparkplug::Sparkplug;
 use crate::wire::{Body, Caller, Names, check_description, check_label};
 use crate::{bans, limits, presence, tenants};
 use mast_admin::Admin;
-use mast_admin::bans::BanObject;
-use mast_admin::rules::{self, NODE, RuleSpec, RulesObject};
+use mast_admin::objects::bans::BanObject;
+use mast_admin::objects::rules::{self, NODE, RuleSpec, RulesObject};
+use mast_admin::resources::rules::check_replacement;
 use mast_base::model::declared::{PresenceObject, SparkplugObject};
 use mast_base::model::problem::Problem;
 use mast_base::model::records::{LimitObject, TenantObject};
@@ -203,7 +204,7 @@ fn check_rules(admin: &Admin, of: &str, tables: Vec<Spec>) -> Result<Vec<RuleSpe
                 .for_each(|one| mistakes.add(&format!("{RULES}.{at}.{}", one.key), one.message)),
         }
     }
-    mistakes.check("", rules::check_replacement(admin, of, &list));
+    mistakes.check("", check_replacement(admin, of, &list));
     mistakes.or(list)
 }
 

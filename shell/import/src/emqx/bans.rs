@@ -6,7 +6,7 @@ use super::installation::{Tables, UNKNOWN_RECORD};
 use super::pattern::{self, Pattern};
 use super::plan::Plan;
 use crate::report::Outcome;
-use mast_admin::bans::BanObject;
+use mast_admin::objects::bans::BanObject;
 use mast_base::clock::Clock;
 use std::net::IpAddr;
 

@@ -5,7 +5,7 @@ use super::format::node::Node;
 use super::plan::Plan;
 use super::rule::Unknown;
 use crate::document::Document;
-use mast_admin::tenant_identity::IdentityObject;
+use mast_admin::objects::tenant_identity::IdentityObject;
 use mast_config::authorization::AuthorizationSettings;
 use mast_config::given::Settings;
 use mast_config::tenant_identity::Part;

@@ -1,4 +1,4 @@
-//! Format 1, in which one stream holds both messages and keys. The broker never runs on it: [`super::log::migrate`] converts
+//! Format 1, in which one stream holds both messages and keys. The broker never runs on it: [`crate::log::upkeep::migrate`] converts
 //! such a cluster at startup. The code stays because [`NatsStore::open`] and these modules are released API.
 
 use super::api::{Api, ApiError};

@@ -2,10 +2,8 @@
 //! the state that the log's tasks share on one edge (a node that serves clients), and starts those tasks. Keys, such as
 //! sessions, go to the state bucket through the parent module's ordered commit queues instead.
 //!
-//! [`intake`] admits a commit, [`commit`] splits it, [`writer`] appends to a partition, and [`feed`] consumes it and
-//! announces its messages. [`query`] responds to reads. [`janitor`] trims the log after moving undelivered messages to
-//! [`queues`]. The code calls such messages *owed*. It runs on one node at a time, normally a core ([`duty`]).
-//! [`admission`] charges each message to its tenant.
+//! The folders are layers, and each imports only those before it: [`mod@format`], [`streams`], [`mod@write`], [`retained`],
+//! [`read`], [`trim`] and [`upkeep`]. The code calls undelivered messages *owed*.
 //!
 //! Terms used throughout, in addition to [the crate's](crate):
 //!
@@ -21,9 +19,16 @@
 //! - The *janitor* is the one node that currently trims the log and copies retained updates to their bucket.
 //! - A *shape* is a topic filter, widened if necessary so that a few shapes cover many subscriptions.
 
-use self::names::{Names, Streams};
-use self::records::{Generation, Layout, Trim, parse};
-use self::scan::latest;
+use self::format::names::{Names, Streams};
+use self::format::records::{Generation, Layout, Trim, parse};
+use self::format::{records, tenants};
+use self::read::{backlog, barriers, feed, history, sessions};
+use self::retained::{copier, retained_usage, searches};
+use self::streams::scan::latest;
+use self::streams::{lookups, progress, quorum, rollups, scan};
+use self::trim::{copy_job, duty, janitor, readers};
+use self::upkeep::generations;
+use self::write::{admission, intake, outbox, replacement, space, writer};
 use crate::api::{ApiError, Backoff};
 use crate::cluster_id;
 use crate::shared::Shared;
@@ -43,78 +48,23 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-mod admission;
-mod archive;
 mod backend;
-mod backlog;
-mod barriers;
-mod batch;
-mod bound;
-mod burst;
-mod chunk;
-mod commit;
-mod copier;
-mod copy_job;
-pub mod core_janitor;
-mod cover;
-mod cursor_pages;
-mod division;
-mod duty;
-mod erasing;
-mod eviction;
-mod export;
-mod feed;
-mod feed_filter;
-mod feed_waste;
-pub(super) mod gaps;
-mod generations;
-mod grouping;
-mod held;
-mod history;
-mod intake;
-mod interest;
-mod janitor;
-mod level;
-mod lookups;
-mod migrate;
-mod names;
-mod outbox;
-mod pack;
-pub mod placement;
-mod progress;
-mod query;
-mod queues;
-mod quorum;
-mod readers;
-mod records;
-mod replacement;
+mod format;
+mod read;
 mod retained;
-mod retained_pages;
-mod retained_usage;
-mod rewrite;
-mod rollups;
-mod sample;
-mod scan;
-mod searches;
-mod sessions;
-pub(super) mod setup;
-mod slice;
-mod space;
-pub(super) mod state_moves;
-mod subscriber_table;
-mod subscribers;
-mod tenants;
-mod transit;
-mod writer;
+pub mod streams;
+mod trim;
+pub mod upkeep;
+mod write;
 
-use arc_swap::ArcSwap;
-pub(super) use batch::is_transient;
 #[doc(hidden)]
-pub use cover::matches as subject_matches;
-pub use generations::GrowError;
-pub use level::UpgradeError;
-pub use quorum::{INFO_SUBJECT, LEAVING_SUBJECT};
-pub use rollups::RevivalRisk;
+pub use self::format::cover::matches as subject_matches;
+pub(super) use self::streams::batch::is_transient;
+pub use self::streams::quorum::{INFO_SUBJECT, LEAVING_SUBJECT};
+pub use self::streams::rollups::RevivalRisk;
+pub use self::upkeep::generations::GrowError;
+pub use self::upkeep::level::UpgradeError;
+use arc_swap::ArcSwap;
 use tokio::sync::watch;
 
 /// The tenant name whose [generation](tenants) `key` stores, if it stores one.

@@ -51,7 +51,7 @@ pub use identity::{HostArgs, IdentityArgs, host, identity};
 pub use limits::{LimitArgs, LoginsArgs, limit, logins};
 pub use listeners::{ListenerArgs, run as listener};
 pub use manifest::{ApplyArgs, ExportArgs, apply, export};
-use mast_admin::recovery::{self, DirectoryKey};
+use mast_admin::access::recovery::{self, DirectoryKey};
 use mast_api::explain::{Explanation, Question};
 use mast_api::lockout::Suspension;
 use mast_api::nodes::Gathered;

@@ -5,7 +5,7 @@ use super::http::escape;
 use super::report::counted;
 use super::{Job, confirm, given, of_tenant, parse, print, show};
 use crate::cli::Failure;
-use mast_admin::rules::RuleSpec;
+use mast_admin::objects::rules::RuleSpec;
 use mast_api::configured::{AclText, ConfiguredRules};
 use mast_api::rules::{Replacement, RulesView};
 use mast_base::user_file;

@@ -3,7 +3,7 @@
 use super::{Access, named_tenant, of_tenant, parse, print, show};
 use crate::cli::Failure;
 use clap::Args;
-use mast_admin::alarm_history::Alarm;
+use mast_admin::objects::alarms::Alarm;
 use mast_api::nodes::Gathered;
 use mast_api::reload::Reloaded;
 use mast_api::wire::Page;

@@ -66,7 +66,7 @@ fn file_name(text: &str) -> String {
     let is_plain = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '-' || c == '_';
     let plain: String =
         text.to_ascii_lowercase().chars().map(|c| if is_plain(c) { c } else { '_' }).take(64).collect();
-    if plain == text { plain } else { format!("{plain}~{:.12}", mast_admin::tokens::digest_of(text)) }
+    if plain == text { plain } else { format!("{plain}~{:.12}", mast_admin::access::tokens::digest_of(text)) }
 }
 
 /// Where an export puts the secrets of a tenant, or of the broker.

@@ -111,7 +111,7 @@ impl<'a> Resolver<'a> {
             return Ok(());
         }
         let is_own = is_own_variable(source)
-            || source.ends_with(mast_admin::tokens::BOOTSTRAP_FILE)
+            || source.ends_with(mast_admin::access::tokens::BOOTSTRAP_FILE)
             || text.contains(self.token);
         if is_own {
             return Err(format!("{source} holds a credential of mast itself, which no reference can use"));

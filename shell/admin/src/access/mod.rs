@@ -1,0 +1,7 @@
+//! Who may use the admin API.
+
+pub mod ended_logins;
+pub mod identity;
+pub mod oidc;
+pub mod recovery;
+pub mod tokens;

@@ -1,0 +1,253 @@
+//! Collects the writes of one change with their audit records, and commits them.
+
+use super::reconcile::Cause;
+use crate::Admin;
+use crate::objects::kinds::*;
+use crate::state::catalog::Catalog;
+use crate::state::{Kind, State, Stored, audit};
+use mast_base::model::excerpt::Excerpt;
+use mast_base::model::kinds::is_statistics;
+use mast_base::model::problem::Problem;
+use mast_base::model::records;
+use mast_base::model::records::{Object, encode, key, key_of};
+use mast_core::store::key::Key;
+use mast_core::store::port::{CommitResult, Expect, Write};
+use serde_json::Value;
+use std::sync::atomic::Ordering;
+use std::sync::{Arc, Weak};
+
+/// The writes of one change, which are committed together.
+pub struct Batch {
+    pub(crate) who: String,
+    pub(crate) at: u64,
+    /// The number of the batch's next audit record.
+    pub(crate) next: u64,
+    /// Other nodes share the store, so the commit must fail if one of them has already used an audit number.
+    pub(crate) shared: bool,
+    pub(crate) entries: Vec<BatchEntry>,
+}
+
+/// Applies a committed write to the in-memory state, with the revision that it was given.
+type Install = Box<dyn FnOnce(&mut State, u64) + Send>;
+
+pub(crate) struct BatchEntry {
+    pub(crate) key: Key,
+    pub(crate) write: Write,
+    pub(crate) install: Install,
+    /// The tenant that is charged for the object that is written.
+    pub(crate) tenant: Option<String>,
+    audit: Option<AuditObject>,
+}
+
+impl Batch {
+    /// Creates or replaces an object, and adds an audit record.
+    pub fn put<T: Kind + Send + 'static>(&mut self, state: &State, value: T) -> Result<(), Problem> {
+        let before = T::table(state).get(&value.name()).map(|stored| stored.value.shown());
+        let action = if before.is_some() { "update" } else { "create" };
+        let audit =
+            self.audit_record::<T>(action, &value.name(), value.tenant(), before, Some(value.shown()));
+        let name = value.name();
+        self.put_unaudited(value)?;
+        if let Some(entry) = self.entries.last_mut() {
+            entry.audit = Some(audit);
+        }
+        if T::KIND == records::UserObject::KIND {
+            self.delete_ended_rotation(state, name);
+        }
+        Ok(())
+    }
+
+    /// Creates or replaces an object without an audit record.
+    #[doc(hidden)]
+    pub fn put_unaudited<T: Kind + Send + 'static>(&mut self, value: T) -> Result<(), Problem> {
+        let encoded = encode(&value)
+            .map_err(|e| Problem::invalid(format!("cannot store the record: {e}"), "send other values"))?;
+        let key = key(&value);
+        let tenant = value.tenant().map(str::to_owned);
+        let write = Write::Put { key: key.clone(), value: encoded, expect: Expect::Any };
+        let install = Box::new(move |state: &mut State, revision| {
+            T::table_mut(state).insert(value.name(), Stored { value, revision });
+        });
+        self.entries.push(BatchEntry { key, write, install, tenant, audit: None });
+        Ok(())
+    }
+
+    /// Deletes an object, and adds an audit record.
+    pub fn delete<T: Kind + Send + 'static>(&mut self, value: &T) {
+        let audit =
+            self.audit_record::<T>("delete", &value.name(), value.tenant(), Some(value.shown()), None);
+        self.delete_unaudited::<T>(value.name());
+        if let Some(entry) = self.entries.last_mut() {
+            entry.audit = Some(audit);
+        }
+    }
+
+    /// Deletes an object without an audit record.
+    pub(crate) fn delete_unaudited<T: Kind + Send + 'static>(&mut self, name: Vec<String>) {
+        let key = key_of(T::KIND, &name);
+        let write = Write::Delete { key: key.clone(), expect: Expect::Any };
+        let install = Box::new(move |state: &mut State, _| {
+            T::table_mut(state).remove(&name);
+        });
+        self.entries.push(BatchEntry { key, write, install, tenant: None, audit: None });
+    }
+
+    /// Adds an audit record for an action that changes no object, such as disconnecting a client.
+    pub fn note(&mut self, action: &str, object: String, tenant: Option<&str>) -> Result<(), Problem> {
+        self.put_audit(AuditObject {
+            number: 0,
+            at: self.at,
+            who: self.who.clone(),
+            action: action.to_owned(),
+            object,
+            tenant: tenant.map(str::to_owned),
+            before: None,
+            after: None,
+        })
+    }
+
+    /// Gives an audit record the next number and adds it to the batch.
+    fn put_audit(&mut self, audit: AuditObject) -> Result<(), Problem> {
+        let object = audit::short_name(audit.object);
+        self.put_unaudited(AuditObject { number: self.next, object, ..audit })?;
+        self.next += 1;
+        if let (true, Some(BatchEntry { write: Write::Put { expect, .. }, .. })) =
+            (self.shared, self.entries.last_mut())
+        {
+            *expect = Expect::Absent;
+        }
+        Ok(())
+    }
+
+    /// Builds the audit record of a write. It is numbered when the batch is committed.
+    fn audit_record<T: Object>(
+        &self,
+        action: &str,
+        name: &[String],
+        tenant: Option<&str>,
+        before: Option<Value>,
+        after: Option<Value>,
+    ) -> AuditObject {
+        let object = std::iter::once(T::KIND).chain(name.iter().map(String::as_str));
+        AuditObject {
+            number: 0,
+            at: self.at,
+            who: self.who.clone(),
+            action: action.to_owned(),
+            object: object.collect::<Vec<_>>().join("/"),
+            tenant: tenant.map(str::to_owned),
+            before: before.as_ref().map(Excerpt::new),
+            after: after.as_ref().map(Excerpt::new),
+        }
+    }
+
+    /// Adds the audit records of the batch's writes, and deletes old records that exceed the limit.
+    fn add_audit_records(&mut self, catalog: &Catalog) -> Result<(), Problem> {
+        let drafts: Vec<AuditObject> = self.entries.iter_mut().filter_map(|p| p.audit.take()).collect();
+        let old = catalog.surplus_audit_records(drafts.len());
+        for audit in drafts {
+            self.put_audit(audit)?;
+        }
+        for name in old {
+            self.delete_unaudited::<AuditObject>(name);
+        }
+        Ok(())
+    }
+}
+
+macro_rules! delete_owned {
+    ($($kind:ident $properties:tt)*) => {
+        impl Batch {
+            /// Deletes objects that a tenant owns, until the batch has `max` entries. The audit record of the tenant's
+            /// deletion covers them.
+            pub(crate) fn delete_owned(&mut self, state: &State, catalog: &Catalog, tenant: &str, max: usize) {
+                $(if <$kind>::KIND != TenantObject::KIND {
+                    for name in catalog.names::<$kind>(state, tenant, max.saturating_sub(self.entries.len())) {
+                        self.delete_unaudited::<$kind>(name);
+                    }
+                })*
+            }
+        }
+    };
+}
+
+mast_base::with_resource_kinds!(delete_owned);
+
+impl Admin {
+    /// Runs a change under the change lock, on behalf of the global operator. Once it has the lock it gets a task of its
+    /// own, so that a cancelled request cannot leave it half done.
+    pub async fn change<F, R>(self: &Arc<Admin>, what: impl FnOnce(Arc<Admin>) -> F) -> Result<R, Problem>
+    where
+        F: Future<Output = Result<R, Problem>> + Send + 'static,
+        R: Send + 'static,
+    {
+        self.on_behalf_of(None).change(what).await
+    }
+
+    /// Starts an empty batch. Call it only within [`Admin::change`].
+    pub fn batch(&self, who: &str) -> Batch {
+        let (next, shared) = (self.next.load(Ordering::Relaxed), self.writer.is_shared());
+        Batch { who: who.to_owned(), at: self.now(), next, shared, entries: Vec::new() }
+    }
+
+    /// Stores a change, applies it to this node and returns the revision of its first write. Call it only within
+    /// [`Admin::change`].
+    pub async fn commit(&self, batch: Batch) -> Result<u64, Problem> {
+        let keys: Vec<Key> = batch.entries.iter().map(|entry| entry.key.clone()).collect();
+        let revision = self.store(batch).await?;
+        if let Some(admin) = self.this.get().and_then(Weak::upgrade) {
+            admin.reconcile(Cause::Local(&keys)).await?;
+        }
+        Ok(revision)
+    }
+
+    /// Stores a change and updates the state. The caller must reconcile.
+    pub(crate) async fn store(&self, mut batch: Batch) -> Result<u64, Problem> {
+        self.check_growth(&batch)?;
+        batch.add_audit_records(&self.catalog())?;
+        let mut writes = batch.guard_owners(&self.state());
+        let next = batch.next;
+        let count = batch.entries.len() as u64;
+        let is_log = batch.entries.iter().all(|entry| {
+            records::kind_of(&entry.key).is_some_and(|kind| kind == AuditObject::KIND || is_statistics(kind))
+        });
+        let mut installs = Vec::new();
+        for entry in batch.entries {
+            writes.push(entry.write);
+            installs.push((entry.key, entry.install));
+        }
+        if writes.is_empty() {
+            return Ok(0);
+        }
+        match self.writer.commit(writes).await {
+            CommitResult::Done { last } => {
+                // The writes have consecutive sequence numbers that end at `last`.
+                let first = (last.0 + 1).saturating_sub(count);
+                self.next.store(next, Ordering::Relaxed);
+                if self.writer.is_shared() {
+                    // The store has already announced these records, after any earlier ones from other nodes.
+                    self.process_announced(Some(first..=last.0));
+                    if !is_log {
+                        self.progress.set_stored(first..=last.0);
+                    }
+                    return Ok(first);
+                }
+                let (mut state, mut catalog) = (self.state_mut(), self.catalog());
+                for (revision, (key, install)) in (first..).zip(installs) {
+                    catalog.track(&mut state, &key, |state| install(state, revision));
+                }
+                self.stored_size.follow(&mut catalog);
+                Ok(first)
+            }
+            result @ (CommitResult::Refused(_) | CommitResult::Unknown) => Err(Problem::not_stored(&result)),
+        }
+    }
+
+    /// Commits writes that are not admin objects, such as the removal of a deleted tenant's keys.
+    pub(crate) async fn commit_raw(&self, writes: Vec<Write>) -> Result<(), Problem> {
+        match self.writer.commit(writes).await {
+            CommitResult::Done { .. } => Ok(()),
+            result @ (CommitResult::Refused(_) | CommitResult::Unknown) => Err(Problem::not_stored(&result)),
+        }
+    }
+}

@@ -1,0 +1,10 @@
+//! How a change is scheduled, stored and applied, on this node and on the others.
+
+pub(crate) mod batch;
+pub(crate) mod late_writes;
+pub mod propagation;
+pub mod reconcile;
+pub mod remote_changes;
+pub mod scheduling;
+pub(crate) mod stored_size;
+pub mod write;

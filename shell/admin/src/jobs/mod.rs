@@ -1,0 +1,12 @@
+//! Work that outlasts a request.
+
+pub mod alarm_events;
+pub mod alarm_history;
+pub mod backup;
+pub(crate) mod backup_directory;
+pub(crate) mod backup_schedule;
+pub mod erasures;
+pub mod handover;
+pub mod tenant_changes;
+pub mod tenant_deletion;
+pub mod unloaded_tenants;

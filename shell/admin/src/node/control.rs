@@ -1,0 +1,477 @@
+//! Applies admin objects to the running node, by passing them to the store, the shards, the acceptors and
+//! authentication.
+
+use super::policies::{Policies, limits_from};
+use crate::objects::rules::{NODE, RulesObject, compile};
+use crate::state::{State, Table};
+use arc_swap::ArcSwap;
+use mast_base::model::problem::Problem;
+use mast_base::model::records::{LimitObject, UserObject};
+use mast_base::sync::lock;
+use mast_config::Config;
+use mast_config::limit_table::LimitId;
+use mast_core::authz::Principal;
+use mast_core::authz::{Request, RuleList, Verdict, Who};
+use mast_core::conn::handshake::Identity;
+use mast_core::ids::TenantId;
+use mast_core::options::ShardOptions;
+use mast_core::store::key::Key;
+use mast_core::store::port::CommitResult;
+use mast_core::tenant::Tenancy;
+use mast_core::tenant::limits::TenantLimits;
+use mast_core::tenant::registry::{NameError, Registry};
+use mast_mailbox::{Mailbox, ShardMessage};
+use mast_nats::NatsClient;
+use mast_net::auth::AuthState;
+use mast_net::auth::permissions::Reader;
+use mast_net::listen::OpenListener;
+use mast_runtime::accept::{Acceptor, ActiveConfig};
+use mast_runtime::store_handle::StoreHandle;
+use mast_store::client::LogUse;
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::PathBuf;
+use std::sync::{Arc, Mutex, MutexGuard};
+use tokio::task::JoinHandle;
+
+/// The tenants of the node.
+#[derive(Debug, Default)]
+struct Tenants {
+    /// Every tenant that still has data, including those being deleted.
+    all: Registry,
+    /// The tenants in `all` that no longer accept clients.
+    closed: BTreeSet<TenantId>,
+    /// The tenants in `closed` whose stored data the shards have not loaded. See [`crate::jobs::unloaded_tenants`].
+    unloaded: BTreeSet<TenantId>,
+}
+
+impl Tenants {
+    /// Reserves the name of an unloaded tenant. A name that no tenant can have needs no reservation.
+    fn add_unloaded(&mut self, name: &str) {
+        let Ok(all) = self.all.with(name) else { return };
+        self.closed.extend(all.id(name));
+        self.unloaded.extend(all.id(name));
+        self.all = all;
+    }
+
+    fn served(&self) -> Registry {
+        self.closed.iter().fold(self.all.clone(), |registry, id| registry.without(*id))
+    }
+}
+
+/// The admin layer's handle on the rest of the node, with the active configuration and tenants.
+pub struct Control {
+    config: ArcSwap<Config>,
+    tenants: Mutex<Tenants>,
+    /// Users, authenticators, bans.
+    pub auth: Arc<AuthState>,
+    /// Lock it before `tenants`, never after.
+    policies: Mutex<Policies>,
+    /// The tenants that the configuration defines.
+    of_file: ArcSwap<BTreeSet<String>>,
+    /// The client events that connectors want, by tenant.
+    client_events: ArcSwap<BTreeMap<String, u8>>,
+    store: StoreHandle,
+    /// A copy of `Tenants::all`, for inter-node messages.
+    served: Arc<ArcSwap<Registry>>,
+    acceptor: Arc<Acceptor>,
+    mailboxes: Vec<Arc<Mailbox>>,
+}
+
+/// The registry of configured and stored tenants, including those being deleted.
+pub fn registry_of(config: &Config, state: &State) -> Result<Registry, (Box<str>, NameError)> {
+    let mut names = config.placed_tenants();
+    names.extend(state.tenants.values().map(|stored| (stored.value.name.as_str(), true)));
+    Registry::placed(&names)
+}
+
+impl Control {
+    pub fn new(
+        config: &Arc<Config>,
+        registry: Registry,
+        state: &State,
+        (auth, store, served): (Arc<AuthState>, StoreHandle, Arc<ArcSwap<Registry>>),
+        acceptor: Arc<Acceptor>,
+        mailboxes: Vec<Arc<Mailbox>>,
+    ) -> Control {
+        let ending = state.tenants.values().filter(|stored| stored.value.ending);
+        let closed = ending.filter_map(|stored| registry.id(&stored.value.name)).collect();
+        let mut tenants = Tenants { all: registry, closed, unloaded: BTreeSet::new() };
+        for (name, _) in store.health().unknown_tenants {
+            tenants.add_unloaded(&name);
+        }
+        if !tenants.unloaded.is_empty() {
+            store.set_tenants(&tenants.all);
+            served.store(Arc::new(tenants.all.clone()));
+        }
+        acceptor.authenticator.set_tenants(tenants.served());
+        let mut policies = Policies::default();
+        policies.reset(config, &auth.rights());
+        policies.update(tenants.served(), config, &auth.rights());
+        let of_file = ArcSwap::from_pointee(config.tenants.iter().cloned().collect());
+        let config = ArcSwap::new(Arc::clone(config));
+        Control {
+            config,
+            tenants: Mutex::new(tenants),
+            auth,
+            policies: Mutex::new(policies),
+            of_file,
+            client_events: ArcSwap::default(),
+            store,
+            served,
+            acceptor,
+            mailboxes,
+        }
+    }
+
+    /// The active configuration.
+    pub fn config(&self) -> Arc<Config> {
+        self.config.load_full()
+    }
+
+    /// The path of the configuration file. It is hidden from tenants.
+    pub fn file_for(&self, reader: Reader) -> Option<PathBuf> {
+        match reader {
+            Reader::Operator => self.config().file.clone(),
+            Reader::Tenant => None,
+        }
+    }
+
+    /// This node's name, if it is part of a cluster.
+    pub fn node(&self) -> Option<String> {
+        matches!(self.store, StoreHandle::Shared(_)).then(|| self.config().node_name.clone())
+    }
+
+    /// The ID of a tenant, unless it is unknown or being deleted.
+    pub fn tenant(&self, name: &str) -> Option<TenantId> {
+        let tenants = lock(&self.tenants);
+        tenants.all.id(name).filter(|id| !tenants.closed.contains(id))
+    }
+
+    /// The names of all tenants that are served.
+    pub fn tenant_names(&self) -> Vec<String> {
+        let served = lock(&self.tenants).served();
+        served.ids().filter_map(|id| served.name(id)).map(str::to_owned).collect()
+    }
+
+    /// The tenants whose stored data is not loaded.
+    #[doc(hidden)]
+    pub fn unloaded_tenants(&self) -> Vec<(TenantId, String)> {
+        let tenants = lock(&self.tenants);
+        tenants.unloaded.iter().filter_map(|id| Some((*id, tenants.all.name(*id)?.to_owned()))).collect()
+    }
+
+    /// Whether a name has stored data that is not loaded.
+    #[doc(hidden)]
+    pub fn is_unloaded(&self, name: &str) -> bool {
+        let tenants = lock(&self.tenants);
+        tenants.all.id(name).is_some_and(|id| tenants.unloaded.contains(&id))
+    }
+
+    /// Sends the current settings, tenants, rules and limits to all shards, and updates the store's log limits.
+    pub fn reconfigure_shards(&self) {
+        let mut policies = lock(&self.policies);
+        policies.reset(&self.config.load(), &self.auth.rights());
+        self.send_policies(policies);
+    }
+
+    /// Like [`Control::reconfigure_shards`] if the configuration is unchanged. It visits only the tenants that changed.
+    pub(crate) fn update_shards(&self) {
+        self.send_policies(lock(&self.policies));
+    }
+
+    /// The lock is held to the end, so that all shards get the same updates in the same order.
+    fn send_policies(&self, mut policies: MutexGuard<'_, Policies>) {
+        let (config, served) = (self.config.load(), lock(&self.tenants).served());
+        policies.update(served, &config, &self.auth.rights());
+        let Tenancy { registry, rules, limits } = policies.active();
+        self.store.set_log_limits(registry, limits);
+        if let Some(log) = self.shared_store().and_then(NatsClient::log) {
+            log.configure(mast_nats::LogSettings::of(&config, self.mailboxes.len()));
+        }
+        let mut settings = mast_obs::budget::settings(&config);
+        let events = self.client_events.load();
+        settings.client_events =
+            events.iter().filter_map(|(tenant, kinds)| Some((registry.id(tenant)?, *kinds))).collect();
+        for mailbox in &self.mailboxes {
+            let tenancy =
+                Tenancy { registry: registry.clone(), rules: rules.clone(), limits: limits.clone() };
+            mailbox.push(ShardMessage::Reconfigure(Box::new(settings.clone()), tenancy));
+        }
+    }
+
+    /// Sends new options to the shards. Returns false if they had them already.
+    #[doc(hidden)]
+    pub fn set_shard_options(&self, shard_options: ShardOptions) -> bool {
+        let is_new = self.mailboxes.first().is_some_and(|mailbox| *mailbox.shard_options() != shard_options);
+        if is_new {
+            let shard_options = Arc::new(shard_options);
+            self.mailboxes.iter().for_each(|mailbox| mailbox.set_shard_options(Arc::clone(&shard_options)));
+        }
+        is_new
+    }
+
+    /// Tells the shards which client events to append, if that has changed.
+    pub(crate) fn set_client_events(&self, events: BTreeMap<String, u8>) {
+        if **self.client_events.load() != events {
+            self.client_events.store(Arc::new(events));
+            self.update_shards();
+        }
+    }
+
+    /// The tenants, rules and limits that the shards have.
+    pub(crate) fn active_tenancy(&self) -> Tenancy {
+        lock(&self.policies).active().clone()
+    }
+
+    /// Evaluates a request, and returns the verdict with its explanation. `None` if the client's tenant is not served.
+    pub fn judge(&self, who: &Who<'_>, request: &Request<'_>, reader: Reader) -> Option<(Verdict, String)> {
+        let Tenancy { registry, rules, .. } = lock(&self.policies).active().clone();
+        self.auth.rights().judge_by(&rules, &registry, who, request, reader)
+    }
+
+    /// The permissions that a session would get. `None` if its tenant is not served.
+    #[doc(hidden)]
+    pub fn permissions_of(&self, identity: &Identity, client_id: &str) -> Option<Principal> {
+        let Tenancy { registry, rules, .. } = lock(&self.policies).active().clone();
+        let Identity { tenant, principal, claims, .. } = identity;
+        let who = Who { tenant: registry.name(*tenant)?, user: principal.as_deref(), client_id, claims };
+        Some(rules.of_client(*tenant, claims).resolve(&who))
+    }
+
+    /// The ID that the next new tenant gets. IDs are never reused.
+    #[doc(hidden)]
+    pub fn next_tenant(&self) -> TenantId {
+        TenantId(lock(&self.tenants).all.numbers())
+    }
+
+    /// Replaces the stored rule lists.
+    pub fn set_rules(&self, lists: &Table<RulesObject>) -> Result<(), Problem> {
+        let compiled = lists
+            .values()
+            .map(|stored| Ok((&stored.value.of, compile(&stored.value.of, &stored.value.rules)?)));
+        let compiled = compiled.collect::<Result<Vec<_>, Problem>>()?;
+        let mut policies = lock(&self.policies);
+        policies.clear_rules();
+        compiled.into_iter().for_each(|(of, list)| policies.set_rules(of, Some(list)));
+        Ok(())
+    }
+
+    /// Sets or removes the stored rule list of a tenant or of [`NODE`].
+    pub(crate) fn set_rules_of(&self, of: &str, list: Option<Arc<RuleList>>) {
+        lock(&self.policies).set_rules(of, list);
+    }
+
+    /// Replaces the stored limits.
+    pub fn set_limits(&self, limits: &[LimitObject]) {
+        let mut tenants: BTreeMap<&str, Vec<&LimitObject>> = BTreeMap::new();
+        limits.iter().for_each(|limit| tenants.entry(&limit.tenant).or_default().push(limit));
+        let mut policies = lock(&self.policies);
+        policies.clear_limits();
+        tenants
+            .into_iter()
+            .for_each(|(tenant, own)| policies.set_limits(tenant, limits_from(own.into_iter())));
+    }
+
+    /// Replaces the stored limits of one tenant.
+    pub(crate) fn set_limits_of(&self, tenant: &str, limits: TenantLimits) {
+        lock(&self.policies).set_limits(tenant, limits);
+    }
+
+    /// A tenant's active limits.
+    pub fn limits_of(&self, tenant: &str) -> TenantLimits {
+        let policies = lock(&self.policies);
+        let Tenancy { registry, limits, .. } = policies.active();
+        registry.id(tenant).map(|id| limits.of(id)).unwrap_or_default()
+    }
+
+    /// Checks that the API may change a tenant's limit.
+    ///
+    /// # Errors
+    /// The configuration sets the limit for this tenant. The error names the file and the key.
+    #[doc(hidden)]
+    pub fn check_limit_owner(&self, tenant: &str, id: LimitId) -> Result<(), Problem> {
+        let config = self.config.load();
+        if config.own_limit(tenant, id).is_some() {
+            let key = format!("tenant.{tenant}.limits.{}", id.name());
+            return Err(Problem::of_file("this limit", &key, config.file.as_deref()));
+        }
+        Ok(())
+    }
+
+    /// Checks that the API may change the rule list of `of`, which is a tenant or [`NODE`].
+    ///
+    /// # Errors
+    /// The configuration sets the list. The error names the key and, unless `reader` is a tenant, the file.
+    pub fn rules_owned_by_file(&self, of: &str, reader: Reader) -> Result<(), Problem> {
+        let config = self.config.load();
+        let key = match of {
+            NODE if config.rules.node.is_some() => "[[rule]]".to_owned(),
+            of if config.rules.tenants.contains_key(of) => format!("[[tenant.{of}.rule]]"),
+            _ => return Ok(()),
+        };
+        Err(Problem::of_file("this list of rules", &key, self.file_for(reader).as_deref()))
+    }
+
+    /// Applies a configuration and adds its new tenants. Tenants that it no longer names stay until a restart.
+    pub fn reload(&self, config: &Arc<Config>, in_force: ActiveConfig) {
+        self.config.store(Arc::clone(config));
+        self.of_file.store(Arc::new(config.tenants.iter().cloned().collect()));
+        self.register_tenants(&config.placed_tenants());
+        self.reconfigure_shards();
+        self.acceptor.reconfigure(in_force);
+        self.acceptor.authenticator.set_tenants(lock(&self.tenants).served());
+    }
+
+    /// Registers tenants. Each entry is a validated name, and whether the tenant is spread over all shards.
+    fn register_tenants(&self, names: &[(&str, bool)]) {
+        let mut tenants = lock(&self.tenants);
+        match tenants.all.with_all(names) {
+            Ok(all) => {
+                self.store.set_tenants(&all);
+                self.served.store(Arc::new(all.clone()));
+                tenants.all = all;
+            }
+            Err((name, error)) => mast_base::error!(%name, ?error, "failed to start serving new tenants"),
+        }
+    }
+
+    /// Starts serving new tenants: first in the store, then on the shards, then on the listeners. Mailboxes preserve
+    /// order, so a shard learns of a tenant before any of its clients arrives.
+    pub fn open_tenants(&self, names: &[&str]) {
+        let config = self.config.load();
+        let names: Vec<(&str, bool)> = names.iter().map(|name| (*name, config.spreads(name))).collect();
+        self.register_tenants(&names);
+        self.update_shards();
+        self.acceptor.authenticator.set_tenants(lock(&self.tenants).served());
+    }
+
+    /// Stops accepting a tenant's clients, and returns its ID.
+    pub fn close_tenant(&self, name: &str) -> Option<TenantId> {
+        let mut tenants = lock(&self.tenants);
+        let id = tenants.all.id(name)?;
+        tenants.closed.insert(id);
+        let served = tenants.served();
+        drop(tenants);
+        self.acceptor.authenticator.set_tenants(served);
+        self.update_shards();
+        Some(id)
+    }
+
+    /// Releases the ID and name of a closed tenant that has no data left.
+    pub fn drop_tenant(&self, id: TenantId) {
+        self.auth.activity().forget(id);
+        let mut tenants = lock(&self.tenants);
+        tenants.closed.remove(&id);
+        tenants.unloaded.remove(&id);
+        tenants.all = tenants.all.without(id);
+        self.store.set_tenants(&tenants.all);
+        self.served.store(Arc::new(tenants.all.clone()));
+    }
+
+    /// Frees a tenant's name for reuse after its record was deleted. Returns the ID that the tenant had on this node.
+    pub fn free_name(&self, name: &str) -> Option<TenantId> {
+        let id = self.close_tenant(name)?;
+        self.drop_tenant(id);
+        if self.is_of_file(name) {
+            // This node's configuration file defines the tenant, unlike that of the node that deleted it.
+            self.open_tenants(&[name]);
+        }
+        Some(id)
+    }
+
+    #[doc(hidden)]
+    pub fn acceptor(&self) -> &Acceptor {
+        &self.acceptor
+    }
+
+    #[doc(hidden)]
+    pub fn memory(&self) -> &mast_obs::memory::Pressure {
+        self.acceptor.admission.pressure()
+    }
+
+    #[doc(hidden)]
+    pub const fn store(&self) -> &StoreHandle {
+        &self.store
+    }
+
+    /// The tenants that are served.
+    #[doc(hidden)]
+    pub fn registry(&self) -> Registry {
+        lock(&self.tenants).served()
+    }
+
+    /// The tenants that are served or being deleted.
+    pub(crate) fn registry_with_deleting(&self) -> Registry {
+        lock(&self.tenants).all.clone()
+    }
+
+    /// Starts the accept loops of a listener.
+    pub fn listen(&self, open: OpenListener) -> std::io::Result<Vec<JoinHandle<()>>> {
+        self.acceptor.listen(open)
+    }
+
+    /// A tenant's bytes in the log, and how often it hit its limit on them.
+    pub fn log_use(&self, tenant: &str) -> LogUse {
+        self.store.log_use().remove(tenant).unwrap_or_default()
+    }
+
+    /// Whether a tenant is spread over all shards, instead of being placed on one.
+    pub fn is_spread(&self, id: TenantId) -> bool {
+        lock(&self.tenants).all.is_spread(id)
+    }
+
+    /// The ID of a tenant, even if it is being deleted.
+    pub fn id_of(&self, name: &str) -> Option<TenantId> {
+        lock(&self.tenants).all.id(name)
+    }
+
+    /// All keys that the store has under a tenant's name.
+    pub async fn keys_of(&self, name: &str) -> Result<Vec<Key>, Problem> {
+        self.store.keys_of(name).await.map_err(|refusal| Problem::not_stored(&CommitResult::Refused(refusal)))
+    }
+
+    /// Lets the store trim a deleted tenant's whole log.
+    pub fn end_log(&self, name: &str) {
+        self.store.end_log(name);
+    }
+
+    /// The cluster's store. `None` on a single node.
+    pub fn shared_store(&self) -> Option<&NatsClient> {
+        match &self.store {
+            StoreHandle::Shared(store) => Some(store),
+            StoreHandle::Own(_) => None,
+        }
+    }
+
+    /// JetStream's description of the cluster's stream.
+    ///
+    /// # Errors
+    /// The store is local, or the request failed.
+    pub async fn stream_info(&self) -> Result<serde_json::Value, String> {
+        match &self.store {
+            StoreHandle::Shared(store) => store.stream_info().await.map_err(|e| e.to_string()),
+            StoreHandle::Own(_) => Err("this broker uses a local store".to_owned()),
+        }
+    }
+
+    /// A tenant's bytes and messages in the log.
+    pub fn log_of(&self, tenant: TenantId) -> (u64, u64) {
+        self.store.log_of(tenant)
+    }
+
+    /// Replaces the stored users in authentication. It can block briefly if there are many.
+    pub fn set_users(&self, users: &[UserObject]) -> Result<(), mast_net::auth::AuthError> {
+        let mut users: Vec<&UserObject> = users.iter().collect();
+        users.sort_by_key(|user| user.created);
+        // A disabled user keeps its name, or enabling it would lock out the next holder.
+        let holders =
+            users.iter().rev().map(|user| (user.name.clone(), user.tenant.as_str().into())).collect();
+        let list = users.into_iter().filter_map(crate::objects::users::login_of).collect();
+        self.auth.set_stored_with_holders(list, holders)
+    }
+
+    /// Whether the configuration defines a tenant with this name.
+    pub fn is_of_file(&self, tenant: &str) -> bool {
+        self.of_file.load().contains(tenant)
+    }
+}

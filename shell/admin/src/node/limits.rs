@@ -1,0 +1,54 @@
+//! Looks up a tenant's limits in the running node, and applies those that set its fair share.
+
+use super::limit_layers::{LimitLayers, ResolvedLimit};
+use crate::Admin;
+use mast_base::model::records::LimitObject;
+use mast_base::shares::Entitlement;
+use mast_config::limit_table::{LimitId, MAX_WEIGHT};
+use mast_core::tenant::limits::Limit;
+use std::collections::BTreeSet;
+
+impl Admin {
+    /// A tenant's active limit, if it has one.
+    #[doc(hidden)]
+    pub fn limit(&self, tenant: &str, id: LimitId) -> Option<Limit> {
+        self.limit_layers(tenant, id).resolve().and_then(ResolvedLimit::active)
+    }
+
+    /// The values that the configuration and the store have for a tenant's limit.
+    #[doc(hidden)]
+    pub fn limit_layers(&self, tenant: &str, id: LimitId) -> LimitLayers {
+        LimitLayers::new(&self.control.config(), tenant, id, self.stored_limit(tenant, id))
+    }
+
+    fn stored_limit(&self, tenant: &str, id: LimitId) -> Option<Limit> {
+        let state = self.state();
+        let stored = &state.get::<LimitObject>(&[tenant, id.name()])?.value;
+        Some(Limit { value: stored.value, observe: stored.observe })
+    }
+
+    /// Applies the weights and reservations of all tenants.
+    pub(crate) fn apply_share_limits(&self) {
+        let config = self.control.config();
+        let mut tenants = BTreeSet::new();
+        for id in LimitId::ALL.into_iter().filter(|id| id.is_share()) {
+            let configured =
+                config.tenant_sections.keys().filter(|tenant| config.own_limit(tenant, id).is_some());
+            tenants.extend(configured.cloned());
+            let state = self.state();
+            let stored = state.limits.values().filter(|stored| stored.value.name == id.name());
+            tenants.extend(stored.map(|stored| stored.value.tenant.clone()));
+        }
+        let entitlements = tenants.iter().map(|tenant| (tenant.clone(), self.entitlement(tenant)));
+        self.control.auth.shares().set_entitlements(entitlements.collect());
+    }
+
+    fn entitlement(&self, tenant: &str) -> Entitlement {
+        let value = |id| self.limit(tenant, id).map(|limit| limit.value);
+        Entitlement {
+            weight: value(LimitId::Weight).unwrap_or(1).clamp(1, MAX_WEIGHT) as u32,
+            reserved_memory: value(LimitId::ReservedMemory).unwrap_or(0),
+            reserved_storage: value(LimitId::ReservedStorage).unwrap_or(0),
+        }
+    }
+}

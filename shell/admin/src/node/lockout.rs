@@ -1,0 +1,127 @@
+//! Keeps the sessions of revoked devices, and of deleted or disabled users, from acting for them later. Each node changes the
+//! sessions that it holds.
+
+use super::shard_rpc::TimedOut;
+use crate::Admin;
+use crate::objects::bans::REVOCATION_PREFIX;
+use mast_base::model::records::UserObject;
+use mast_config::bans::{Ban, Banned};
+use mast_core::ask::lockout::{Lockout, LockoutAction};
+use mast_core::ask::{Answer, Ask, SessionFilter};
+use mast_core::ids::ShardIx;
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+const SESSIONS_PER_REQUEST: u32 = 1000;
+/// How often a session is asked while its record is being written.
+const MAX_ATTEMPTS: usize = 250;
+const RETRY_PAUSE: Duration = Duration::from_millis(20);
+
+/// The clients and users of one tenant that are locked out.
+#[derive(Default)]
+struct Targets {
+    clients: BTreeSet<String>,
+    users: BTreeSet<String>,
+    /// A subset of `users`.
+    deleted_users: BTreeSet<String>,
+}
+
+/// Discards the delayed wills of the clients that the revocations among `bans` apply to.
+///
+/// # Errors
+/// A shard or the store did not respond in time.
+pub async fn follow_bans(admin: &Admin, bans: &[Ban]) -> Result<(), TimedOut> {
+    let mut tenants = BTreeMap::<String, Targets>::new();
+    for ban in bans {
+        if ban.id.starts_with(REVOCATION_PREFIX)
+            && let Some(tenant) = &ban.tenant
+        {
+            let targets = tenants.entry(tenant.clone()).or_default();
+            match &ban.who {
+                Banned::Client(client) => targets.clients.insert(client.clone()),
+                Banned::User(user) => targets.users.insert(user.clone()),
+                Banned::Pattern(_) | Banned::Address(_) => continue,
+            };
+        }
+    }
+    lock_out(admin, tenants).await
+}
+
+/// Discards the delayed wills of those of the `changed` users that are now deleted or disabled, and marks the sessions of the
+/// deleted ones.
+pub(crate) async fn follow_users(admin: &Admin, changed: Vec<Vec<String>>) -> Result<(), TimedOut> {
+    let mut tenants = BTreeMap::<String, Targets>::new();
+    for key in changed {
+        let [tenant, name] = &key[..] else { continue };
+        let is_enabled =
+            admin.state().get::<UserObject>(&[tenant.as_str(), name.as_str()]).map(|user| user.value.enabled);
+        if is_enabled != Some(true) {
+            let targets = tenants.entry(tenant.clone()).or_default();
+            targets.users.insert(name.clone());
+            if is_enabled.is_none() {
+                targets.deleted_users.insert(name.clone());
+            }
+        }
+    }
+    lock_out(admin, tenants).await
+}
+
+async fn lock_out(admin: &Admin, tenants: BTreeMap<String, Targets>) -> Result<(), TimedOut> {
+    let mut requests = Vec::<(ShardIx, Lockout)>::new();
+    for (name, targets) in tenants {
+        requests.extend(requests_for(admin, &name, &targets).await?);
+    }
+    for _ in 0..MAX_ATTEMPTS {
+        let mut unfinished = Vec::new();
+        for (shard, request) in requests {
+            let (answer, _) = admin.shard_rpc().lock_out(shard, request.clone()).await?;
+            if matches!(answer, Answer::Busy) {
+                unfinished.push((shard, request));
+            }
+        }
+        if unfinished.is_empty() {
+            return Ok(());
+        }
+        requests = unfinished;
+        tokio::time::sleep(RETRY_PAUSE).await;
+    }
+    Err(TimedOut)
+}
+
+/// The changes that the targets' sessions in the tenant `name` need.
+async fn requests_for(
+    admin: &Admin,
+    name: &str,
+    targets: &Targets,
+) -> Result<Vec<(ShardIx, Lockout)>, TimedOut> {
+    let mut requests = Vec::new();
+    let Some(tenant) = admin.control.tenant(name) else { return Ok(requests) };
+    let mut filter = SessionFilter::default();
+    if targets.clients.is_empty() && targets.users.len() == 1 {
+        filter.user = targets.users.first().map(|user| Box::from(user.as_str()));
+    }
+    for shard in 0..admin.shard_rpc().shards() {
+        let shard = ShardIx(shard);
+        let mut from = Some(0);
+        while let Some(at) = from {
+            let ask = Ask::Sessions { tenant, from: at, max: SESSIONS_PER_REQUEST, filter: filter.clone() };
+            let (Answer::Sessions { sessions, next }, _) = admin.shard_rpc().ask(shard, ask).await? else {
+                break;
+            };
+            for session in sessions {
+                let is_target = targets.clients.contains(&*session.client)
+                    || session.user.as_deref().is_some_and(|user| targets.users.contains(user));
+                if session.user.as_deref().is_some_and(|user| targets.deleted_users.contains(user)) {
+                    let action = LockoutAction::NoteDeletedUser;
+                    requests.push((shard, Lockout { tenant, client: session.client.clone(), action }));
+                }
+                if is_target && session.will {
+                    let action = LockoutAction::DiscardWill;
+                    requests.push((shard, Lockout { tenant, client: session.client, action }));
+                }
+            }
+            from = next;
+        }
+    }
+    Ok(requests)
+}

@@ -1,0 +1,17 @@
+//! The admin layer's handles on the rest of the node: shards, listeners, authentication and limits.
+
+pub mod client_binding;
+pub mod control;
+pub mod edge;
+pub mod eviction;
+pub(crate) mod hashing;
+pub mod internal_client;
+pub mod limit_layers;
+pub(crate) mod limits;
+pub mod lockout;
+pub(crate) mod policies;
+pub mod request_pools;
+pub mod session_owners;
+pub mod shard_options;
+pub mod shard_rpc;
+pub(crate) mod traces;

@@ -1,0 +1,289 @@
+//! The TLS settings of a listener that was created through the API: their stored form, partial updates, and what is shown.
+
+use mast_base::model::problem::Problem;
+use mast_base::user_file::pki::Pem;
+use mast_config::transport::{MAX_RECORD_SIZE, MIN_RECORD_SIZE, PemPair};
+use mast_config::{TlsFiles, UsernameFrom};
+use serde::{Deserialize, Serialize};
+use serde_json::{Map, Value};
+use std::fmt;
+use std::path::{Path, PathBuf};
+use utoipa::openapi::{RefOr, Schema};
+use utoipa::{PartialSchema, ToSchema};
+
+/// The part of a client certificate that is the user name.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "lowercase")]
+enum NameSource {
+    None,
+    Cn,
+    San,
+}
+
+/// The settings that [`ListenerTls`] has no field for. `None` is the default, and is not stored, so that earlier releases can
+/// read the record of a listener that uses none of them.
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+struct Options {
+    username_from: Option<NameSource>,
+    alpn: Option<bool>,
+    max_record_size: Option<u32>,
+    allow_v1_client_certs: Option<bool>,
+}
+
+/// The opaque part of [`ListenerTls`]. It serializes as the private key.
+#[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(transparent)]
+pub struct Secret {
+    key: Option<String>,
+    /// A new field in `ListenerTls`, `ListenerObject` or `State` would break the programs that construct them.
+    #[serde(skip)]
+    options: Options,
+}
+
+impl fmt::Debug for Secret {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("Secret")
+    }
+}
+
+/// A certificate and its key: as files on the broker's machine (`cert`, `key`), or as text (`cert_pem`, `key_pem`). Other
+/// files are on the broker's machine. The JSON form also has the remaining keys of `[tls]`.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(from = "TlsRecord", into = "TlsRecord")]
+pub struct ListenerTls {
+    /// File with the certificate chain.
+    pub cert: Option<String>,
+    /// File with the private key.
+    pub key: Option<String>,
+    /// The certificate chain itself.
+    pub cert_pem: Option<String>,
+    /// The private key itself, and the settings that exist only in the JSON form.
+    pub key_pem: Option<Secret>,
+    /// File with the CAs that sign client certificates.
+    pub client_ca: Option<String>,
+    /// File with the revocation lists of those CAs.
+    pub crl: Option<String>,
+    /// Clients without a certificate are refused.
+    pub require_client_cert: bool,
+}
+
+/// A listener's TLS settings. Paths refer to the broker's machine. In an update, an absent field keeps its value, and null
+/// restores its default.
+#[derive(Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+struct TlsRecord {
+    /// File with the certificate chain. Replaces `cert_pem`.
+    cert: Option<String>,
+    /// File with the private key. Replaces `key_pem`.
+    key: Option<String>,
+    /// The certificate chain itself. Replaces `cert`.
+    cert_pem: Option<String>,
+    /// The private key itself. It is stored and never returned. Replaces `key`.
+    key_pem: Option<String>,
+    /// File with the CAs that sign client certificates. To remove it, also send `require_client_cert`.
+    client_ca: Option<String>,
+    /// File with the revocation lists of those CAs.
+    crl: Option<String>,
+    /// Refuse clients without a certificate. Unlike in the configuration file, the default is false.
+    require_client_cert: Option<bool>,
+    /// The part of the client certificate that is the user name. Default: `none`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(inline)]
+    username_from: Option<NameSource>,
+    /// Refuse a client that offers application protocols without the listener's among them. Default: false.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    alpn: Option<bool>,
+    /// The largest TLS record sent, in bytes before encryption. Default: 16384.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(minimum = 512, maximum = 16384)]
+    max_record_size: Option<u32>,
+    /// Accept X.509 version 1 client certificates that a CA in `client_ca` has signed directly. Default: false.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    allow_v1_client_certs: Option<bool>,
+}
+
+impl PartialSchema for ListenerTls {
+    fn schema() -> RefOr<Schema> {
+        TlsRecord::schema()
+    }
+}
+
+impl ToSchema for ListenerTls {
+    /// The released name of the schema.
+    fn name() -> std::borrow::Cow<'static, str> {
+        "DoorTls".into()
+    }
+}
+
+impl From<TlsRecord> for ListenerTls {
+    fn from(record: TlsRecord) -> ListenerTls {
+        let options = Options {
+            username_from: record.username_from.filter(|source| *source != NameSource::None),
+            alpn: record.alpn.filter(|on| *on),
+            max_record_size: record.max_record_size.filter(|size| *size != MAX_RECORD_SIZE),
+            allow_v1_client_certs: record.allow_v1_client_certs.filter(|on| *on),
+        };
+        ListenerTls {
+            cert: record.cert,
+            key: record.key,
+            cert_pem: record.cert_pem,
+            key_pem: Some(Secret { key: record.key_pem, options })
+                .filter(|secret| *secret != Secret::default()),
+            client_ca: record.client_ca,
+            crl: record.crl,
+            require_client_cert: record.require_client_cert.unwrap_or_default(),
+        }
+    }
+}
+
+impl From<ListenerTls> for TlsRecord {
+    fn from(tls: ListenerTls) -> TlsRecord {
+        let Secret { key: key_pem, options } = tls.key_pem.unwrap_or_default();
+        TlsRecord {
+            cert: tls.cert,
+            key: tls.key,
+            cert_pem: tls.cert_pem,
+            key_pem,
+            client_ca: tls.client_ca,
+            crl: tls.crl,
+            require_client_cert: Some(tls.require_client_cert),
+            username_from: options.username_from,
+            alpn: options.alpn,
+            max_record_size: options.max_record_size,
+            allow_v1_client_certs: options.allow_v1_client_certs,
+        }
+    }
+}
+
+impl ListenerTls {
+    /// Validates the settings without reading a file.
+    #[doc(hidden)]
+    pub fn files(&self) -> Result<TlsFiles, Problem> {
+        let record = TlsRecord::from(self.clone());
+        let (cert, key, given) = match (record.cert, record.key, record.cert_pem, record.key_pem) {
+            (Some(cert), Some(key), None, None) => (cert.into(), key.into(), None),
+            (None, None, Some(cert), Some(key)) => {
+                ("cert_pem".into(), "key_pem".into(), Some(PemPair { cert, key }))
+            }
+            _ => {
+                let what = "tls needs a certificate and its key, both as files or both as text";
+                return Err(Problem::invalid(what, "send cert and key, or cert_pem and key_pem"));
+            }
+        };
+        for (field, is_set) in
+            [("crl", record.crl.is_some()), ("username_from", record.username_from.is_some())]
+        {
+            if is_set && record.client_ca.is_none() {
+                let hint = format!("set client_ca, or clear {field}");
+                return Err(Problem::invalid(format!("{field} requires client_ca"), hint).at(field));
+            }
+        }
+        let max_record_size = record.max_record_size.unwrap_or(MAX_RECORD_SIZE);
+        if !(MIN_RECORD_SIZE..=MAX_RECORD_SIZE).contains(&max_record_size) {
+            let what = format!("max_record_size must be {MIN_RECORD_SIZE} to {MAX_RECORD_SIZE} bytes");
+            return Err(Problem::invalid(what, "choose a size in that range").at("max_record_size"));
+        }
+        Ok(TlsFiles {
+            cert,
+            key,
+            given,
+            client_ca: record.client_ca.map(PathBuf::from),
+            crl: record.crl.map(PathBuf::from),
+            require_client_cert: self.require_client_cert,
+            username_from: match record.username_from {
+                None | Some(NameSource::None) => UsernameFrom::None,
+                Some(NameSource::Cn) => UsernameFrom::Cn,
+                Some(NameSource::San) => UsernameFrom::San,
+            },
+            max_record_size,
+            allow_v1_client_certs: record.allow_v1_client_certs.unwrap_or_default(),
+            alpn_required: record.alpn.unwrap_or_default(),
+        })
+    }
+
+    /// These settings with the fields of `changes` replaced.
+    #[doc(hidden)]
+    pub fn updated(&self, changes: Map<String, Value>) -> Result<ListenerTls, Problem> {
+        // Released versions of `mast listener certificate` send a null `client_ca` whenever the flag is absent.
+        let removes_ca = self.client_ca.is_some() && changes.get("client_ca").is_some_and(Value::is_null);
+        if removes_ca && changes.get("require_client_cert").is_none_or(|required| *required == true) {
+            let what = "removing client_ca lets clients connect without a certificate";
+            let hint = "omit client_ca to keep it, or also set require_client_cert to false";
+            return Err(Problem::invalid(what, hint).at("client_ca"));
+        }
+        let mut fields = serde_json::json!(self);
+        for (new, replaced) in
+            [("cert", "cert_pem"), ("cert_pem", "cert"), ("key", "key_pem"), ("key_pem", "key")]
+        {
+            if changes.get(new).is_some_and(|value| !value.is_null()) {
+                fields[replaced] = Value::Null;
+            }
+        }
+        changes.into_iter().for_each(|(name, value)| fields[name] = value);
+        serde_json::from_value(fields).map_err(|error| invalid_body(&error))
+    }
+}
+
+pub fn invalid_body(error: &dyn fmt::Display) -> Problem {
+    let hint = "send JSON as /api/v1/openapi.json describes it";
+    Problem::new(400, "body", format!("invalid request body: {error}"), hint)
+}
+
+/// The certificates of an uploaded chain. The upload may be a combined file that also holds the private key.
+pub(crate) fn public_part(cert_pem: &str) -> String {
+    Pem::decode(cert_pem.as_bytes()).map(|pem| pem.certificate_sections()).unwrap_or_default()
+}
+
+/// A listener's TLS settings, without its private key. Sending them back in an update changes nothing.
+#[derive(Debug, Serialize, ToSchema)]
+pub struct TlsView {
+    /// Null if the certificate was uploaded.
+    cert: Option<String>,
+    /// Null if the key was uploaded.
+    key: Option<String>,
+    /// The certificate chain, if it was uploaded.
+    cert_pem: Option<String>,
+    client_ca: Option<String>,
+    crl: Option<String>,
+    require_client_cert: bool,
+    #[schema(inline)]
+    username_from: NameSource,
+    alpn: bool,
+    /// In bytes.
+    max_record_size: u32,
+    allow_v1_client_certs: bool,
+}
+
+impl TlsView {
+    pub fn new(files: &TlsFiles) -> TlsView {
+        let text = |path: &Path| path.display().to_string();
+        TlsView {
+            cert: files.given.is_none().then(|| text(&files.cert)),
+            key: files.given.is_none().then(|| text(&files.key)),
+            cert_pem: files.given.as_ref().map(|pair| public_part(&pair.cert)),
+            client_ca: files.client_ca.as_deref().map(text),
+            crl: files.crl.as_deref().map(text),
+            require_client_cert: files.require_client_cert,
+            username_from: match files.username_from {
+                UsernameFrom::None => NameSource::None,
+                UsernameFrom::Cn => NameSource::Cn,
+                UsernameFrom::San => NameSource::San,
+            },
+            alpn: files.alpn_required,
+            max_record_size: files.max_record_size,
+            allow_v1_client_certs: files.allow_v1_client_certs,
+        }
+    }
+}
+
+/// Settings that accept more clients than they seem to.
+pub fn warning(files: &TlsFiles) -> Option<&'static str> {
+    match (files.client_ca.is_some(), files.require_client_cert) {
+        (true, false) => Some(
+            "client_ca is set, but clients without a certificate can still connect; to refuse them, set \
+             require_client_cert (--require-client-cert)",
+        ),
+        (false, true) => Some("require_client_cert has no effect without client_ca (--client-ca)"),
+        (true, true) | (false, false) => None,
+    }
+}

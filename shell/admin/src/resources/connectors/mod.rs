@@ -1,0 +1,135 @@
+//! The connectors of the configuration file and of the API.
+
+mod activation;
+pub mod dead_letters;
+mod identity;
+mod metrics;
+mod own_tenant;
+mod owner;
+pub mod rewind;
+mod side_queue;
+mod task;
+
+pub(crate) use activation::await_restarts;
+pub use activation::{ActivationError, activate};
+pub use own_tenant::require_local_support;
+pub use owner::{Connectors, supervise};
+pub use task::{backlog, client_id, discard_session, session_backlog};
+
+use crate::Admin;
+use crate::changes::reconcile::{Cause, Resource};
+use crate::node::internal_client::connector_identity;
+use crate::objects::connector_name::ConnectorName;
+use crate::objects::connectors::ConnectorObject;
+use crate::objects::ownership::Lockable;
+use mast_base::model::problem::Problem;
+use mast_base::model::records::Object;
+use mast_config::connector::Connector;
+use mast_config::destinations::Destination;
+use mast_config::given::{self};
+use mast_config::{Config, ConfigErrors};
+use mast_connector::{Reach, Target};
+use mast_core::authz::Principal;
+use mast_core::identity::{ClientType, ConnectorOwner, Identity};
+use mast_core::ids::TenantId;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+impl ConnectorObject {
+    /// Whose permissions it has. An approved connector without a stored lock counts as the operator's, because an earlier
+    /// release or format level could store none. A tenant's change stores that it is unlocked.
+    #[doc(hidden)]
+    pub fn owner(&self) -> ConnectorOwner {
+        if self.locked.unwrap_or(self.trusted) { ConnectorOwner::Operator } else { ConnectorOwner::Tenant }
+    }
+
+    #[doc(hidden)]
+    pub fn target(&self, config: &Config) -> Result<Target, ConfigErrors> {
+        let mut connector = given::connector(&self.tenant, &self.name, self.settings.expose())?;
+        if self.unifies_numbers {
+            connector.unify_numbers();
+        }
+        let allowed = config.settings().connectors.allow.iter().filter_map(|text| Destination::parse(text));
+        Ok(target(
+            config,
+            connector,
+            if self.trusted { Reach::Anywhere } else { Reach::Only(allowed.collect()) },
+            self.owner(),
+        ))
+    }
+}
+
+fn target(config: &Config, connector: Connector, reach: Reach, owner: ConnectorOwner) -> Target {
+    let Connector { tenant, name, .. } = &connector;
+    let identity = match (config.cluster.role, config.default_tenant.as_ref() == Some(tenant)) {
+        (mast_config::Role::AllInOne, true) => format!("{}.{name}", identity::node_name(config)),
+        (mast_config::Role::AllInOne, false) => format!("{}.{tenant}.{name}", identity::node_name(config)),
+        _ => format!("{}.{tenant}.{name}", config.cluster.name),
+    };
+    Target { connector, reach, owner, identity, cluster: config.cluster.name.clone() }
+}
+
+/// Begins the default identity of every connector at its target.
+pub fn identity_prefix(config: &Config) -> String {
+    if config.cluster.role == mast_config::Role::AllInOne {
+        format!("{}.", identity::node_name(config))
+    } else {
+        format!("{}.", config.cluster.name)
+    }
+}
+
+/// Every connector that should run. The file's take precedence over stored ones of the same name.
+fn wanted(admin: &Admin) -> BTreeMap<ConnectorName, Target> {
+    let (config, mut all) = (admin.control.config(), BTreeMap::new());
+    for object in admin.state().connectors.values().map(|stored| &stored.value) {
+        match object.target(&config) {
+            Ok(target) => drop(all.insert(ConnectorName::new(&object.tenant, &object.name), target)),
+            Err(error) => {
+                mast_base::error!(tenant = object.tenant, connector = object.name, %error, "invalid stored connector; it does not run")
+            }
+        }
+    }
+    for connector in &config.connectors {
+        all.insert(
+            ConnectorName::of(connector),
+            target(&config, connector.clone(), Reach::Anywhere, ConnectorOwner::File),
+        );
+    }
+    all
+}
+
+impl Resource for ConnectorObject {
+    async fn reconcile(admin: &Arc<Admin>, cause: Cause<'_>) -> Result<(), Problem> {
+        let (wanted, mut events) = (wanted(admin), BTreeMap::<String, u8>::new());
+        for connector in
+            wanted.values().map(|target| &target.connector).filter(|connector| connector.events != 0)
+        {
+            *events.entry(connector.tenant.clone()).or_default() |= connector.events;
+        }
+        admin.control.set_client_events(events);
+        let storing =
+            wanted.values().map(|target| &target.connector).filter(|connector| connector.keys.keep_qos0);
+        admin.shard_options.set_connector_filters(storing.flat_map(|connector| {
+            connector.routes.local_filters().map(|filter| (connector.tenant.clone(), filter.to_owned()))
+        }));
+        admin.apply_shard_options().await?;
+        // The edge that took the request starts a new connector, so that the request can wait for its subscriptions.
+        admin.connectors.apply(admin, wanted, !matches!(cause, Cause::Remote(_))).await;
+        Ok(())
+    }
+}
+
+/// The identity of a session of the connector with this name.
+fn session_identity(admin: &Admin, tenant: TenantId, name: &str, client_type: ClientType) -> Identity {
+    let registry = admin.control.registry();
+    let tenant_name = registry.name(tenant).unwrap_or_default();
+    let found = admin.connectors.list(|connector| connector.is(tenant_name, name)).pop();
+    connector_identity(tenant, client_type, found.map_or(ConnectorOwner::Tenant, |(target, _)| target.owner))
+}
+
+/// The permissions of a connector's session.
+pub fn permissions(admin: &Admin, tenant: TenantId, name: &str) -> Option<Principal> {
+    admin
+        .control
+        .permissions_of(&session_identity(admin, tenant, name, ClientType::Application), &client_id(name))
+}

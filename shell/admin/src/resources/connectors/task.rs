@@ -1,0 +1,216 @@
+//! Runs one connector on this node: resumes its session, updates its subscriptions and delivers its messages.
+
+use super::own_tenant::TenantAccess;
+use super::{dead_letters, rewind, side_queue};
+use crate::Admin;
+use crate::changes::propagation::Start;
+use crate::node::internal_client::{ClientError, InternalClient, SOURCE, connector_identity};
+use futures_util::FutureExt;
+use mast_config::connector::Connector;
+use mast_connector::{Link, LinkError, Status, Target};
+use mast_core::ask::{Answer, Ask};
+use mast_core::codec::Reason;
+use mast_core::connector::{
+    CONNECTOR_PREFIX, DeadLetter, EVENT_TOPIC, Session, SessionError, SessionOptions,
+};
+use mast_core::identity::ClientType;
+use mast_core::ids::TenantId;
+use mast_runtime::accept::local;
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::watch;
+use tokio::task::JoinHandle;
+
+/// The pause before a session that failed is resumed.
+const RESTART_PAUSE: Duration = Duration::from_secs(1);
+const RETIRE_POLL_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The client ID of a connector's session.
+pub fn client_id(name: &str) -> String {
+    format!("{CONNECTOR_PREFIX}{name}")
+}
+
+/// Runs a connector until its session ends. `start` becomes `Standby` if another edge took it over. `None` if its tenant
+/// is not served.
+pub(super) fn spawn(
+    admin: &Arc<Admin>,
+    target: &Arc<Target>,
+    status: &Arc<Status>,
+    start: watch::Sender<Start>,
+) -> Option<JoinHandle<()>> {
+    let tenant = admin.control.tenant(&target.connector.tenant)?;
+    let runtime = admin
+        .connectors
+        .threads
+        .handle()
+        .map_err(|error| status.stop(Some((format!("cannot start a thread: {error}"), admin.now()))))
+        .ok()?;
+    let (admin, target, status) = (Arc::clone(admin), Arc::clone(target), Arc::clone(status));
+    Some(runtime.spawn(async move {
+        let mut new_session = false;
+        let error = run(&admin, tenant, &target, &status, &start, &mut new_session).await;
+        let moved = [Reason::SESSION_TAKEN_OVER, Reason::USE_ANOTHER_SERVER, Reason::SERVER_MOVED, Reason::SERVER_SHUTTING_DOWN];
+        let taken_over = matches!(&error, LinkError::Session(SessionError::Closed(reason)) if moved.contains(reason));
+        let text = error.to_string();
+        if !taken_over && status.snapshot().last_error.is_none_or(|(last, _)| last != text) {
+            mast_base::warn!(tenant = target.connector.tenant, connector = target.connector.name, %error, "connector interrupted; restarting it");
+        }
+        status.stop((!taken_over).then(|| (text.clone(), admin.now())));
+        if taken_over {
+            start.send_replace(Start::Standby);
+        } else if *start.borrow() == Start::Pending {
+            start.send_replace(Start::Failed { error: text, new_session });
+        }
+        tokio::time::sleep(RESTART_PAUSE).await;
+    }))
+}
+
+/// Connects a session. Returns its link, its socket and the charge for that. The link reports a backlog that cannot be counted
+/// as `unknown_backlog`.
+pub(super) fn connect(
+    admin: &Arc<Admin>,
+    (tenant, client): (TenantId, &str),
+    target: &Target,
+    status: Arc<Status>,
+    unknown_backlog: u64,
+) -> io::Result<(Link, tokio::net::UnixStream, impl Send + use<>)> {
+    let Connector { name, keys, .. } = &target.connector;
+    let acceptor = admin.control.acceptor();
+    let broker = Arc::clone(&acceptor.in_force.load().handshake.settings);
+    let options =
+        SessionOptions { window: keys.window, dead_letter_topic: keys.dead_letter_topic.clone(), broker };
+    let (mut session, connect) = Session::paused(client, options, admin.clock.mono());
+    session.dispatcher().set_policy(target.policy());
+    session.set_dead_letters(name, keys.keep_dead_letters, admin.clock.now());
+    // The shard's end of the socket pair counts as a connection.
+    let own_end = acceptor
+        .admission
+        .take_descriptors(1)
+        .ok_or_else(|| io::Error::other("the limit on open files is reached"))?;
+    let identity = connector_identity(tenant, ClientType::Application, target.owner);
+    let stream = local::attach(acceptor, identity, &connect, SOURCE)?;
+    let account = admin.connectors.account(admin, &target.connector.tenant, status);
+    let own = (Arc::clone(admin), client.to_owned());
+    let count_backlog = Box::new(move || {
+        let (admin, client) = own.clone();
+        async move { session_backlog(&admin, tenant, &client).await.unwrap_or(unknown_backlog) }.boxed()
+    });
+    let own_tenant = Arc::new(TenantAccess::new(admin, tenant, &target.connector, target.owner));
+    Ok((
+        Link::new(session, &target.connector, account, admin.clock, count_backlog, own_tenant),
+        stream,
+        own_end,
+    ))
+}
+
+async fn run(
+    admin: &Arc<Admin>,
+    tenant: TenantId,
+    target: &Arc<Target>,
+    status: &Arc<Status>,
+    start: &watch::Sender<Start>,
+    new_session: &mut bool,
+) -> LinkError {
+    let Connector { name, routes, events, kind, .. } = &target.connector;
+    let client = client_id(name);
+    let (link, stream, _own_end) = match connect(admin, (tenant, &client), target, Arc::clone(status), 0) {
+        Ok(connection) => connection,
+        Err(error) => return error.into(),
+    };
+    let side_target = mast_connector::side_queue::target(target).map(Arc::new);
+    let work = async {
+        link.wait(|session| session.is_ready().then_some(())).await;
+        let ask = Ask::Subscriptions { tenant, client: client.as_str().into(), after: None, max: u32::MAX };
+        // `ask_of` sends the request to the shard that serves this client.
+        let Ok((Answer::Subscriptions { subscriptions, .. }, _)) = admin.ask_of(tenant, &client, ask).await
+        else {
+            return LinkError::Io(io::Error::other("its subscriptions cannot be read"));
+        };
+        *new_session = subscriptions.is_empty();
+        let (filters, retry_topic) =
+            (subscriptions.iter().map(|subscription| &*subscription.filter), DeadLetter::retry_topic(name));
+        let mut existing = Vec::from_iter(filters.filter(|filter| *filter != retry_topic));
+        if side_target.is_some() {
+            link.update(|session| session.use_side_queue(name, &mut existing, admin.clock.now()));
+            if let Some(time) = status.snapshot().side_refused_at {
+                link.update(|session| session.suspend_side_queue(time));
+            }
+        }
+        let wanted = Vec::from_iter(routes.local_filters().chain((*events != 0).then_some(EVENT_TOPIC)));
+        let mut former = Vec::from_iter(existing.iter().copied().filter(|filter| !wanted.contains(filter)));
+        let is_new = existing.is_empty();
+        link.update(|session| {
+            session.count_unrouted_until(mast_core::time::Wall(admin.now()));
+            session.subscribe(&wanted, if is_new { &[] } else { &wanted }, kind.definition().is_bridge);
+        });
+        let report = async {
+            link.wait(|session| session.is_ready().then_some(())).await;
+            if !former.is_empty() && backlog(admin, tenant, name).await == Some(0) {
+                link.update(|session| session.unsubscribe(&std::mem::take(&mut former)));
+                link.wait(|session| session.is_ready().then_some(())).await;
+            }
+            start.send_replace(Start::Subscribed);
+            tokio::join!(
+                rewind::prepare(admin, &target.connector.tenant, &link),
+                retire(admin, (tenant, &client), &link, &former),
+                side_queue::reclaim(admin, tenant, name, &link).boxed()
+            );
+        };
+        match tokio::join!(report, mast_connector::deliver(&link, target)).1 {}
+    };
+    let error = tokio::select! {
+        error = link.pump(stream) => error,
+        error = work => error,
+        error = side_queue::provide(admin, tenant, side_target.as_ref(), &link).boxed() => error,
+        never = dead_letters::provide_collector(admin, tenant, name, &link) => match never {},
+        never = dead_letters::apply_limits(admin, tenant, name, status) => match never {},
+    };
+    if link.update(|session| session.was_side_queue_refused()) {
+        status.note_side_refused(admin.clock.mono());
+    }
+    error
+}
+
+/// Unsubscribes from the filters of former routes once the backlog that they have collected is sent.
+async fn retire(admin: &Admin, (tenant, client): (TenantId, &str), link: &Link, filters: &[&str]) {
+    if filters.is_empty() {
+        return;
+    }
+    let mut poll = tokio::time::interval(RETIRE_POLL_INTERVAL);
+    poll.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+    loop {
+        poll.tick().await;
+        if let Ok((Answer::Session(info), _)) =
+            admin.ask_of(tenant, client, Ask::Session { tenant, client: client.into() }).await
+            && info.lag.is_none()
+            && info.queued == 0
+        {
+            return link.update(|session| session.unsubscribe(filters));
+        }
+    }
+}
+
+/// The messages that a connector on this node has yet to deliver. `None` if the log cannot be read.
+pub async fn backlog(admin: &Admin, tenant: TenantId, name: &str) -> Option<u64> {
+    session_backlog(admin, tenant, &client_id(name)).await
+}
+
+/// The same for any of a connector's sessions.
+pub async fn session_backlog(admin: &Admin, tenant: TenantId, client: &str) -> Option<u64> {
+    // `ask_of` sends the request to the shard that serves this client.
+    match admin.ask_of(tenant, client, Ask::SessionWithBacklog { tenant, client: client.into() }).await {
+        // `queued` includes `lag`, unless the count has failed.
+        Ok((Answer::Session(info), _)) if info.lag.is_none_or(|lag| lag <= info.queued.into()) => {
+            Some(u64::from(info.queued) + u64::from(info.inflight))
+        }
+        _ => None,
+    }
+}
+
+/// Ends a connector's sessions, on whichever edge they are, and with them its backlog and dead letters.
+pub async fn discard_session(admin: &Admin, tenant: TenantId, name: &str) -> Result<(), ClientError> {
+    InternalClient::discard(admin, tenant, &client_id(name)).await?;
+    InternalClient::discard(admin, tenant, &mast_connector::side_queue::client_id(name)).await?;
+    InternalClient::discard(admin, tenant, &dead_letters::collector_id(name)).await
+}

@@ -1,0 +1,343 @@
+//! Creates, changes and applies declared groups and streams. Those of the configuration file are stored like any other,
+//! because a stream's identity and a group's backlog must outlive a mistake in that file.
+
+use crate::changes::reconcile::{Cause, Resource};
+use crate::node::internal_client::{ClientError, InternalClient, identity};
+use crate::state::{Kind, State};
+use crate::{Admin, SELF};
+use mast_base::model::declared::SparkplugObject;
+use mast_base::model::declared::{GroupObject, PresenceObject, StreamObject};
+use mast_base::model::problem::Problem;
+use mast_base::ticks::until_tick;
+use mast_config::Config;
+use mast_config::declared::{MAX_GROUPS, MAX_STREAMS};
+use mast_config::given::Settings;
+use mast_config::kind::{show_size, show_time};
+use mast_config::{ConfigErrors, declared as keys};
+use mast_core::codec::{Connect, Packet, Property, PropsBuf, Version};
+use mast_core::declared::anchor_id;
+use mast_core::identity::ClientType;
+use mast_core::ids::TenantId;
+use mast_core::topic;
+use mast_nats::cluster_record::DECLARATIONS;
+use mast_runtime::accept::local;
+use serde_json::json;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// How often the shards learn of evicted history.
+const EVICTION_POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// How often storing the file's declarations is tried if other edges do the same.
+const MAX_ATTEMPTS: usize = 3;
+
+/// What groups and streams have in common.
+pub trait Declaration: Kind + Clone + PartialEq + Send + Sync + 'static {
+    const MAX_PER_TENANT: usize;
+
+    fn parse(tenant: &str, name: &str, settings: &Settings) -> Result<Self, ConfigErrors>;
+    /// All keys, in the form that [`Declaration::parse`] reads.
+    fn settings(&self) -> Settings;
+    fn filter(&self) -> &str;
+    fn of_file(config: &Config) -> &[Self];
+    /// Sets the fields that are not settings.
+    fn complete(self, admin: &Admin, former: Option<&Self>) -> Result<Self, Problem>;
+    /// Makes a stored object collect messages.
+    fn start(&self, admin: &Admin) -> impl Future<Output = Result<(), Problem>> + Send;
+
+    fn is_of_file(config: &Config, name: &[String]) -> bool {
+        Self::of_file(config).iter().any(|own| own.name() == name)
+    }
+}
+
+fn settings_of(value: serde_json::Value) -> Settings {
+    serde_json::from_value(value).unwrap_or_default()
+}
+
+impl Declaration for GroupObject {
+    const MAX_PER_TENANT: usize = MAX_GROUPS;
+
+    fn parse(tenant: &str, name: &str, settings: &Settings) -> Result<Self, ConfigErrors> {
+        keys::given_group(tenant, name, settings)
+    }
+
+    fn settings(&self) -> Settings {
+        settings_of(json!({
+            "filter": self.filter,
+            "order": self.order,
+            "single_active": self.single_active,
+            "max_messages": self.max_messages,
+            "max_size": show_size(self.max_bytes),
+            "ack_timeout": show_time(Duration::from_millis(self.ack_timeout_ms)),
+        }))
+    }
+
+    fn filter(&self) -> &str {
+        &self.filter
+    }
+
+    fn of_file(config: &Config) -> &[Self] {
+        &config.settings().declared.groups
+    }
+
+    fn complete(self, _: &Admin, _: Option<&Self>) -> Result<Self, Problem> {
+        Ok(self)
+    }
+
+    async fn start(&self, admin: &Admin) -> Result<(), Problem> {
+        let tenant = admin.control.tenant(&self.tenant).ok_or_else(|| Problem::missing("tenant"))?;
+        create_anchor(admin, tenant, self).await.map_err(|error| match error {
+            ClientError::Refused(_) => {
+                let hint =
+                    "check the node rules, and the tenant's limits on sessions, subscriptions and groups";
+                Problem::new(409, "not_started", format!("the group cannot subscribe: {error}"), hint)
+            }
+            _ => Problem::new(
+                503,
+                "slow",
+                format!("the group has not subscribed yet: {error}"),
+                "repeat the request",
+            ),
+        })
+    }
+}
+
+impl Declaration for StreamObject {
+    const MAX_PER_TENANT: usize = MAX_STREAMS;
+
+    fn parse(tenant: &str, name: &str, settings: &Settings) -> Result<Self, ConfigErrors> {
+        keys::given_stream(tenant, name, settings)
+    }
+
+    fn settings(&self) -> Settings {
+        settings_of(json!({
+            "filter": self.filter,
+            "keep": show_time(Duration::from_millis(self.keep_ms)),
+            "max_size": show_size(self.max_bytes),
+            "keep_qos0": self.keep_qos0,
+        }))
+    }
+
+    fn filter(&self) -> &str {
+        &self.filter
+    }
+
+    fn of_file(config: &Config) -> &[Self] {
+        &config.settings().declared.streams
+    }
+
+    fn complete(mut self, admin: &Admin, former: Option<&Self>) -> Result<Self, Problem> {
+        if let Some(StreamObject {
+            id,
+            created,
+            starts_after,
+            restored,
+            evicted,
+            gap_before,
+            created_after,
+            ..
+        }) = former.cloned()
+        {
+            self.id = id;
+            self.created = created;
+            self.starts_after = starts_after;
+            self.restored = restored;
+            self.evicted = evicted;
+            self.gap_before = gap_before;
+            self.created_after = created_after;
+            return Ok(self);
+        }
+        let state = admin.state();
+        let overlaps = |other: &&StreamObject| topic::overlap(&other.filter, &self.filter);
+        let found = state.of_tenant::<Self>(&self.tenant).map(|stored| &stored.value).find(overlaps);
+        if let Some(other) = found {
+            let what = format!("the filter overlaps {} of the stream {}", other.filter, other.name);
+            return Err(Problem::invalid(what, "choose a filter that shares no topic with it").at("filter"));
+        }
+        let id = format!("{:016x}", mast_base::entropy::entropy().map_err(|_| Problem::no_random())?);
+        self.id = id;
+        self.created = admin.now();
+        self.created_after = admin.control.store().embedded_head();
+        Ok(self)
+    }
+
+    async fn start(&self, _: &Admin) -> Result<(), Problem> {
+        Ok(())
+    }
+}
+
+impl Resource for GroupObject {
+    async fn reconcile(admin: &Arc<Admin>, _: Cause<'_>) -> Result<(), Problem> {
+        admin.apply_shard_options().await
+    }
+}
+
+impl Resource for PresenceObject {
+    async fn reconcile(admin: &Arc<Admin>, _: Cause<'_>) -> Result<(), Problem> {
+        admin.apply_shard_options().await
+    }
+}
+
+impl Resource for SparkplugObject {
+    async fn reconcile(admin: &Arc<Admin>, _: Cause<'_>) -> Result<(), Problem> {
+        admin.apply_shard_options().await
+    }
+}
+
+impl Resource for StreamObject {
+    async fn reconcile(admin: &Arc<Admin>, cause: Cause<'_>) -> Result<(), Problem> {
+        if cause.changes_state() {
+            let streams = all_streams(&admin.state());
+            admin.control.store().set_streams(&streams);
+            admin.shard_options.note_streams_changed();
+        }
+        admin.apply_shard_options().await
+    }
+}
+
+pub fn all_streams(state: &State) -> Vec<StreamObject> {
+    state.streams.values().map(|stored| stored.value.clone()).collect()
+}
+
+/// Creates the session that keeps a group alive, unless it exists. It never expires.
+async fn create_anchor(admin: &Admin, tenant: TenantId, group: &GroupObject) -> Result<(), ClientError> {
+    let mut props = PropsBuf::new();
+    props.push(&Property::SessionExpiry(u32::MAX)).unwrap_or_default();
+    let connect = local::encode(&Packet::Connect(Connect {
+        version: Version::V5,
+        bridge: false,
+        clean_start: false,
+        keep_alive: 0,
+        props: props.as_props(),
+        client_id: &anchor_id(&group.name),
+        will: None,
+        username: None,
+        password: None,
+    }))?;
+    InternalClient::open(admin, identity(tenant, ClientType::Application), &connect)?
+        .subscribe(&group.shared_filter())
+        .await
+}
+
+/// Ends a deleted group's anchor. The backlog stays while the group has other members.
+pub async fn discard_anchor(admin: &Admin, tenant: TenantId, name: &str) -> Result<(), Problem> {
+    InternalClient::discard(admin, tenant, &anchor_id(name)).await.map_err(|error| {
+        let what = format!("the group was deleted, but its backlog was not: {error}");
+        Problem::new(503, "backlog_left", what, format!("delete the session {}", anchor_id(name)))
+    })
+}
+
+/// Checks and stores an object, and returns it with its revision. Call it only within [`Admin::change`].
+pub async fn store<T: Declaration>(admin: &Admin, who: &str, object: T) -> Result<(T, u64), Problem> {
+    admin.require_format_level(DECLARATIONS, "groups and streams")?;
+    let (kind, tenant) = (T::KIND, object.tenant().unwrap_or_default().to_owned());
+    let former = T::table(&admin.state()).get(&object.name()).cloned();
+    match &former {
+        Some(former) if former.value.filter() != object.filter() => {
+            let hint = format!("delete the {kind} and create it again, which drops its messages");
+            return Err(Problem::invalid(format!("a {kind}'s filter cannot be changed"), hint).at("filter"));
+        }
+        None if admin.state().of_tenant::<T>(&tenant).count() >= T::MAX_PER_TENANT => {
+            let what = format!("a tenant can have {} {kind}s", T::MAX_PER_TENANT);
+            return Err(Problem::invalid(what, "delete one first"));
+        }
+        _ => {}
+    }
+    let object = object.complete(admin, former.as_ref().map(|former| &former.value))?;
+    let revision = match &former {
+        Some(former) if former.value == object => former.revision,
+        _ => {
+            let mut batch = admin.batch(who);
+            batch.put(&admin.state(), object.clone())?;
+            admin.commit(batch).await?
+        }
+    };
+    Ok((object, revision))
+}
+
+/// Starts an object that [`store`] has returned. It runs outside the change, because it can wait for other edges. A new
+/// object that is refused is removed again.
+pub async fn start_or_undo<T: Declaration>(
+    admin: &Arc<Admin>,
+    object: T,
+    is_new: bool,
+) -> Result<(), Problem> {
+    let Err(problem) = object.start(admin).await else { return Ok(()) };
+    if is_new && problem.code == "not_started" {
+        let name = object.name();
+        let undo = admin.change(|admin| async move {
+            let mut batch = admin.batch(SELF);
+            batch.delete(&object);
+            admin.commit(batch).await
+        });
+        undo.await?;
+        if let Some(tenant) = admin.control.tenant(&name[0]) {
+            // The limit that refused the session can refuse this too, and then there is nothing to discard.
+            discard_anchor(admin, tenant, &name[1]).await.unwrap_or_default();
+        }
+    }
+    Err(problem)
+}
+
+async fn store_configured<T: Declaration>(admin: &Arc<Admin>, object: &T) -> Result<(), Problem> {
+    for attempt in 1.. {
+        let former = T::table(&admin.state()).get(&object.name()).map(|stored| stored.value.settings());
+        if former == Some(object.settings()) {
+            break;
+        }
+        let own = object.clone();
+        match admin.change(|admin| async move { store(&admin, SELF, own).await }).await {
+            Err(problem) if problem.is_overtaken() && attempt < MAX_ATTEMPTS => {}
+            stored => return start_or_undo(admin, stored?.0, former.is_none()).await,
+        }
+    }
+    Ok(())
+}
+
+async fn store_all_configured<T: Declaration>(admin: &Arc<Admin>, warnings: &mut Vec<String>) {
+    for object in T::of_file(&admin.control.config()) {
+        if let Err(Problem { what, way_out, .. }) = store_configured(admin, object).await {
+            let name = object.name().join("/");
+            mast_base::error!(
+                kind = T::KIND,
+                name,
+                problem = what,
+                hint = way_out,
+                "configured settings not applied"
+            );
+            warnings.push(format!("the {} {name} was not applied: {what}", T::KIND));
+        }
+    }
+}
+
+/// Stores the groups and streams of the configuration, and returns a warning for each that failed.
+pub async fn apply_configured(admin: &Arc<Admin>) -> Vec<String> {
+    let mut warnings = Vec::new();
+    store_all_configured::<StreamObject>(admin, &mut warnings).await;
+    store_all_configured::<GroupObject>(admin, &mut warnings).await;
+    warnings
+}
+
+/// Restores the anchors that a crash has left out, and then follows the store's evictions.
+pub async fn maintain(admin: Arc<Admin>) {
+    let groups = Vec::from_iter(admin.state().groups.values().map(|stored| stored.value.clone()));
+    for group in groups {
+        if admin.state().get::<GroupObject>(&[&group.tenant, &group.name]).is_some()
+            && let Err(problem) = group.start(&admin).await
+        {
+            mast_base::warn!(
+                tenant = group.tenant,
+                group = group.name,
+                problem = problem.what,
+                "failed to check a group"
+            );
+        }
+    }
+    let mut changes = admin.shard_options.watch_streams();
+    loop {
+        if admin.state().streams.is_empty() && changes.changed().await.is_err() {
+            return;
+        }
+        admin.note_evictions().await;
+        tokio::time::sleep(until_tick(EVICTION_POLL_INTERVAL)).await;
+    }
+}

@@ -1,0 +1,13 @@
+//! Applies each kind of stored object to the running node.
+
+pub mod authenticators;
+pub mod bans;
+pub(crate) mod closed_listeners;
+pub mod connectors;
+pub mod declared;
+pub mod listeners;
+pub mod rotations;
+pub mod rules;
+pub mod tenant_identity;
+pub(crate) mod users;
+pub(crate) mod weak_hashes;

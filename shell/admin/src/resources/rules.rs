@@ -1,0 +1,55 @@
+//! Applies the stored access rules.
+
+use crate::Admin;
+use crate::changes::reconcile::{Cause, Resource};
+use crate::objects::rules::{RuleSpec, RulesObject, build, compile, invalid_rule};
+use mast_base::model::problem::Problem;
+use mast_base::model::records::Object;
+use mast_base::task;
+use mast_config::unfilled;
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+impl Resource for RulesObject {
+    async fn reconcile(admin: &Arc<Admin>, cause: Cause<'_>) -> Result<(), Problem> {
+        let names = match cause == Cause::Startup {
+            true => admin.state().rules.keys().cloned().collect(),
+            false => cause.changed::<RulesObject>(),
+        };
+        if names.is_empty() {
+            return Ok(());
+        }
+        let shared = Arc::clone(admin);
+        let compiled = task::spawn_blocking(move || {
+            let apply = |of: &String| {
+                let stored = shared.state().get::<RulesObject>(&[of]).cloned();
+                let list = stored.map(|stored| compile(of, &stored.value.rules)).transpose()?;
+                shared.control.set_rules_of(of, list);
+                Ok(())
+            };
+            // One invalid list must not keep the others from applying.
+            names.iter().flatten().map(apply).fold(Ok(()), Result::<(), Problem>::and)
+        });
+        let compiled = compiled.await.map_err(|_| Problem::slow())?;
+        admin.control.update_shards();
+        compiled.and(admin.settle().await)
+    }
+}
+
+/// Validates a list that is to replace the stored one. It may keep an unsupported placeholder, but not introduce one.
+pub fn check_replacement(admin: &Admin, of: &str, specs: &[RuleSpec]) -> Result<(), Problem> {
+    let list = build(of, specs)?;
+    if list.rules().iter().all(|rule| unfilled::in_rule(rule).is_empty()) {
+        return Ok(());
+    }
+    let stored = admin.state().get::<RulesObject>(&[of]).map(|stored| stored.value.rules.clone());
+    let former = compile(of, &stored.unwrap_or_default())?;
+    let existing: BTreeSet<String> = former.rules().iter().flat_map(unfilled::in_rule).collect();
+    for rule in list.rules() {
+        if let Some(message) = unfilled::in_rule(rule).into_iter().find(|message| !existing.contains(message))
+        {
+            return Err(invalid_rule(&rule.name, message));
+        }
+    }
+    Ok(())
+}

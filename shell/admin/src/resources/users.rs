@@ -1,0 +1,48 @@
+//! Applies stored users to authentication.
+
+use crate::Admin;
+use crate::changes::reconcile::{Cause, Resource};
+use crate::objects::users::login_of;
+use mast_base::model::problem::Problem;
+use mast_base::model::records::UserObject;
+use mast_base::task;
+use std::sync::Arc;
+
+/// Up to this many users are applied without a blocking thread.
+const MAX_INLINE_USERS: usize = 16;
+
+impl Resource for UserObject {
+    async fn reconcile(admin: &Arc<Admin>, cause: Cause<'_>) -> Result<(), Problem> {
+        let names = match cause == Cause::Startup {
+            true => admin.state().users.keys().cloned().collect(),
+            false => cause.changed::<UserObject>(),
+        };
+        if names.len() <= MAX_INLINE_USERS {
+            admin.apply_named_users(names);
+        } else {
+            let admin = Arc::clone(admin);
+            task::spawn_blocking(move || admin.apply_named_users(names))
+                .await
+                .map_err(|_| Problem::slow())?;
+        }
+        let changed = cause.changed::<UserObject>();
+        crate::node::lockout::follow_users(admin, changed).await.map_err(|_| Problem::slow())
+    }
+}
+
+impl Admin {
+    fn apply_named_users(&self, names: Vec<Vec<String>>) {
+        for key in names {
+            let [tenant, name] = &key[..] else { continue };
+            let (user, holder) = {
+                let state = self.state();
+                // A disabled user keeps its name, or enabling it would lock out the next holder.
+                let holder = self.catalog().namesakes(name).next().map(|(_, tenant)| tenant.to_owned());
+                (state.users.get(&key).and_then(|stored| login_of(&stored.value)), holder)
+            };
+            // First, so that the previous password works without a gap.
+            self.apply_rotation(tenant, name);
+            self.control.auth.set_stored_user(tenant, name, user, holder.as_deref());
+        }
+    }
+}

@@ -1,0 +1,227 @@
+//! Creates the buckets and partitions, or checks that they have the settings that mast relies on.
+
+use super::migrate;
+use crate::api::{Api, ApiError, Backoff};
+use crate::log::LogSettings;
+use crate::log::format::names::Streams;
+use crate::log::format::records::{Epoch, Generation, Layout, parse};
+use crate::log::streams::batch::{Put, is_conflict, is_transient};
+use crate::log::streams::scan::last_of;
+use crate::log::streams::{placement, rollups};
+use crate::{NatsError, NatsOptions, cluster_id, cluster_record};
+use serde_json::{Value, json};
+use tokio::time::Instant;
+
+/// JetStream error: the stream does not exist.
+pub(in crate::log) const NOT_FOUND: u64 = 10059;
+/// JetStream error: the account requires each stream to have a size limit.
+const MAX_BYTES_REQUIRED: u64 = 10113;
+/// JetStream error: an unclustered server was asked for several replicas.
+const NOT_CLUSTERED: u64 = 10074;
+
+/// A stream's description, or `None` if it does not exist.
+pub(crate) async fn info(api: &Api) -> Result<Option<Value>, ApiError> {
+    match api.stream_request("STREAM.INFO", &Value::Null).await {
+        Err(ApiError::Refused { code: NOT_FOUND, .. }) => Ok(None),
+        result => result.map(Some),
+    }
+}
+
+/// Creates a stream from `wanted` and `initial`, or applies `wanted` to it. Its replica count is never lowered. `quota` becomes its
+/// `max_bytes` if the NATS account requires one. Returns its configuration.
+pub(in crate::log) async fn ensure(
+    api: &Api,
+    wanted: &Value,
+    initial: Value,
+    quota: u64,
+) -> Result<Value, ApiError> {
+    let found = info(api).await?.map(|mut info| info["config"].take());
+    let mut config = found.clone().unwrap_or(initial);
+    placement::check_not_paused(&config)?;
+    for (name, value) in wanted.as_object().into_iter().flatten() {
+        // JetStream omits a setting that is off.
+        let keep = name == "num_replicas" && config[name].as_u64() > value.as_u64()
+            || *value == false && config[name].is_null();
+        if !keep {
+            config[name] = value.clone();
+        }
+    }
+    config["name"] = json!(api.stream());
+    config["max_bytes"] = if config["max_bytes"].is_u64() { json!(quota) } else { json!(-1) };
+    let verb = match found {
+        Some(found) if found == config => return Ok(config),
+        Some(_) => "STREAM.UPDATE",
+        None => "STREAM.CREATE",
+    };
+    if let Err(error) = api.stream_request(verb, &config).await {
+        let ApiError::Refused { code: MAX_BYTES_REQUIRED, .. } = error else { return Err(error) };
+        config["max_bytes"] = json!(quota);
+        api.stream_request(verb, &config).await?;
+    }
+    mast_base::debug!(stream = api.stream(), verb, "store: stream configured");
+    Ok(config)
+}
+
+/// The stream settings that mast relies on, for a KV bucket or a partition.
+fn settings(subjects: &str, replicas: &Value, bucket: bool) -> Value {
+    json!({
+        "subjects": [subjects], "num_replicas": replicas, "storage": "file", "retention": "limits", "discard": "new",
+        "max_age": 0, "max_msgs": -1, "duplicate_window": 1_000_000_000,
+        "allow_atomic": true, "allow_direct": true, "allow_msg_ttl": bucket, "allow_rollup_hdrs": bucket, "deny_purge": false,
+    })
+}
+
+/// Creates the partitions of a generation, with as many replicas as the state bucket.
+pub(in crate::log) async fn create_partitions(
+    streams: &Streams,
+    generation: Generation,
+) -> Result<(), ApiError> {
+    let state =
+        info(&streams.state).await?.ok_or_else(|| ApiError::retry("the state bucket does not exist yet"))?;
+    let quota = cluster_record::max_bytes(&state["config"]).unwrap_or(0) / 4 / u64::from(generation.count);
+    // One at a time, because JetStream places a stream according to those that exist.
+    for partition in generation.partitions() {
+        let api = streams.partition(partition);
+        let epoch = streams.names.epoch(partition);
+        ensure(
+            &api,
+            &settings(&streams.names.in_partition(partition, ">"), &state["config"]["num_replicas"], false),
+            json!({ rollups::LIMIT_SETTING: -1 }),
+            quota,
+        )
+        .await?;
+        match Put::json(epoch, &Epoch::default()).after(0).store(&api).await {
+            Err(error) if !is_conflict(&error) => return Err(error),
+            _ => {}
+        }
+    }
+    Ok(())
+}
+
+/// Creates the buckets. Revisions start after `migrated`, because partition 0 continues the stream of format 1.
+async fn create_buckets(
+    streams: &Streams,
+    options: &NatsOptions,
+    level: u64,
+    migrated: u64,
+) -> Result<(), ApiError> {
+    let found = info(&streams.state).await?;
+    let previous = match found {
+        Some(_) => found,
+        None => {
+            let old_stream = info(&streams.state.for_stream(options.stream())).await?;
+            if migrated > 0 { old_stream } else { None }
+        }
+    };
+    let metadata = cluster_record::metadata(&previous.as_ref().unwrap_or_default()["config"], options, level)
+        .map_err(ApiError::local)?;
+    let replicas = json!(
+        previous.and_then(|info| info["config"]["num_replicas"].as_u64()).max(Some(options.replicas.into()))
+    );
+    let [mut state, retained, queues] = [&streams.state, &streams.retained, &streams.queues]
+        .map(|api| settings(&format!("$KV.{}.>", &api.stream()["KV_".len()..]), &replicas, true));
+    state["metadata"] = metadata;
+    // If the account requires stream limits, the buckets get 15%, 15% and 44% of the cluster's, and the partitions 25%.
+    let percent = cluster_record::max_bytes(&state).unwrap_or(0) / 100;
+    // The limit of an existing bucket changes only with a conversion.
+    let limit = rollups::subject_limit(cluster_record::level(&state), &replicas, options.external.is_some());
+    let initial = json!({ rollups::LIMIT_SETTING: limit });
+    let initial_state = json!({ rollups::LIMIT_SETTING: limit, "first_seq": migrated + 1 });
+    tokio::try_join!(
+        ensure(&streams.state, &state, initial_state, 15 * percent),
+        ensure(&streams.retained, &retained, initial.clone(), 15 * percent),
+        ensure(&streams.queues, &queues, initial, 44 * percent),
+    )?;
+    cluster_id::assign(&streams.state).await
+}
+
+/// The stored list of partition generations; `None` until the cluster's setup or migration is complete.
+pub(in crate::log) async fn layout(streams: &Streams) -> Result<Option<Layout>, ApiError> {
+    if info(&streams.state).await?.is_none() {
+        return Ok(None);
+    }
+    Ok(last_of(&streams.state, &streams.names.control("layout")).await?.as_ref().and_then(parse))
+}
+
+/// Abandons a migration step once the cluster is complete, because another edge then deletes the stream that it reads.
+async fn unless_complete<T>(
+    streams: &Streams,
+    step: impl Future<Output = Result<T, ApiError>>,
+) -> Result<T, ApiError> {
+    let complete = async {
+        loop {
+            tokio::time::sleep(std::time::Duration::from_secs(1)).await;
+            if let Ok(Some(_)) = layout(streams).await {
+                return Err(ApiError::retry("another edge has completed the migration"));
+            }
+        }
+    };
+    tokio::select! { result = step => result, result = complete => result }
+}
+
+async fn prepare_once(
+    streams: &Streams,
+    options: &NatsOptions,
+    settings: &LogSettings,
+) -> Result<(), ApiError> {
+    let old = migrate::OldStream::new(streams, options);
+    if let Some(layout) = layout(streams).await? {
+        create_buckets(streams, options, settings.supported_level(), 0).await?;
+        create_partitions(streams, layout.newest()).await?;
+        return old.retire().await;
+    }
+    let migrated = unless_complete(streams, old.seal(settings.lease)).await?;
+    create_buckets(streams, options, settings.supported_level(), migrated.unwrap_or(0)).await?;
+    let layout = Layout {
+        generations: vec![Generation { first: 1, count: settings.partitions.max(1), levels: None }],
+    };
+    create_partitions(streams, layout.newest()).await?;
+    // The layout record marks the cluster as complete.
+    let complete = Put::json(streams.names.control("layout"), &layout).after(0);
+    match migrated {
+        Some(end) => unless_complete(streams, old.migrate(end, settings, complete)).await?,
+        None => drop(complete.store(&streams.state).await?),
+    }
+    placement::spread_leaders(streams, layout.newest()).await;
+    old.retire().await
+}
+
+/// Prepares a cluster's streams, migrating one of format 1. Returns the name of the state bucket's stream.
+pub(crate) async fn prepare(
+    api: &Api,
+    options: &NatsOptions,
+    settings: &LogSettings,
+) -> Result<String, NatsError> {
+    let streams = Streams::new(api, options);
+    let mut backoff = Backoff::default();
+    let mut failing_since = None;
+    while let (started, Err(error)) = (Instant::now(), prepare_once(&streams, options, settings).await) {
+        // Waiting for old edges, or copying, is not a failure.
+        if started.elapsed() > options.start_timeout() / 2 && error != ApiError::Silence {
+            failing_since = None;
+        }
+        // Servers may be starting (10005: no suitable peers for a stream), or another edge may be creating the same
+        // streams (10058: the name is in use).
+        let temporary = is_transient(&error)
+            || is_conflict(&error)
+            || matches!(error, ApiError::Refused { code: 10005 | 10058 | NOT_FOUND, .. });
+        if !temporary || failing_since.get_or_insert_with(Instant::now).elapsed() > options.start_timeout() {
+            return Err(match error {
+                ApiError::Refused { code: NOT_CLUSTERED, .. } => NatsError::Stream {
+                    name: streams.state.stream().to_owned(),
+                    reason: format!(
+                        "cluster.replicas asks for {} replicas, but there is only one core node or NATS server: \
+                         set cluster.replicas to 1 on every node, or add more servers first",
+                        options.replicas
+                    ),
+                },
+                ApiError::Refused { .. } if !is_transient(&error) => {
+                    NatsError::Stream { name: streams.state.stream().to_owned(), reason: error.to_string() }
+                }
+                _ => NatsError::NoJetStream(error.to_string()),
+            });
+        }
+        backoff.wait().await;
+    }
+    Ok(streams.state.stream().to_owned())
+}
