@@ -27,8 +27,8 @@ use self::changes::remote_changes::PendingChanges;
 use self::changes::scheduling::Scheduler;
 use self::changes::stored_size::StoredSize;
 use self::changes::write::Writer;
-use self::jobs::tenant_deletion::cluster::Deletions;
-use self::jobs::{alarm_history, backup_schedule, erasures};
+use self::jobs::tenant_deletion::Deletions;
+use self::jobs::{alarms, backup_schedule, erasures};
 use self::node::control::Control;
 use self::node::edge::Edge;
 use self::node::shard_rpc::ShardRpc;
@@ -83,7 +83,7 @@ pub struct Admin {
     pub shard_options: shard_options::Sources,
     activity: activity::Collection,
     #[doc(hidden)]
-    pub past_alarms: alarm_history::AlarmHistory,
+    pub past_alarms: alarms::AlarmHistory,
     #[doc(hidden)]
     pub backups: backup_schedule::BackupSchedule,
     #[doc(hidden)]
@@ -141,8 +141,9 @@ impl Admin {
             progress: propagation::Progress::default(),
             pending,
             drops: Drops::new(&state, control.node()),
-            past_alarms: alarm_history::AlarmHistory::new(&state, control.node()),
+            past_alarms: alarms::AlarmHistory::new(&state, control.node()),
             request_pools: request_pools::RequestPools::new(control.auth.shares(), &control.config()),
+            connectors: connectors::Connectors::new(writer.is_shared()),
             state: RwLock::new(state),
             writer,
             desk: shard_rpc,
@@ -152,7 +153,6 @@ impl Admin {
             edge: OnceLock::new(),
             deletions: Deletions::default(),
             backlogs: backlogs::Backlogs::default(),
-            connectors: connectors::Connectors::default(),
             history: history::History::default(),
             shard_options: shard_options::Sources::default(),
             activity: activity::Collection::default(),
@@ -186,6 +186,16 @@ impl Admin {
     /// Whether other nodes share the store, and so can make changes too.
     pub fn is_shared(&self) -> bool {
         self.writer.is_shared()
+    }
+
+    /// Whether this node does the jobs that only one node of a cluster has to do.
+    #[doc(hidden)]
+    pub async fn is_responsible(&self) -> Result<bool, shard_rpc::TimedOut> {
+        if !self.is_shared() {
+            return Ok(true);
+        }
+        let (own, leased) = self.shard_rpc().leases().await?;
+        Ok(mast_jobs::responsible::is_responsible(own, &leased))
     }
 
     /// Fails in a cluster that may have an edge that cannot read the records of `level`. `feature` names them.

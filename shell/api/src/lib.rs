@@ -4,6 +4,7 @@
 //! This crate validates requests and formats responses. Stored objects change only through `mast-admin`.
 
 mod access;
+mod alarm_conditions;
 pub mod alarms;
 pub mod audit;
 pub mod authenticators;

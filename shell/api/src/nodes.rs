@@ -351,15 +351,13 @@ pub async fn reply(edge: &Edge, router: Router, admin: &Weak<Admin>, question: Q
         },
         Question::Api(forwarded) => serve(router, forwarded).await,
         Question::EndTenant { name, step } => match admin.upgrade() {
-            Some(admin) => tenant_deletion::cluster::reply(&admin, &name, step).await,
+            Some(admin) => tenant_deletion::reply(&admin, &name, step).await,
             // This edge is shutting down.
             None => reply_of(&Problem::slow()),
         },
         Question::Connectors(pairs) => {
             let names = Vec::from_iter(pairs.into_iter().map(ConnectorName::from));
-            let owned = admin
-                .upgrade()
-                .map(|admin| admin.connectors.note_announcement(&edge.members.me.name, &names));
+            let owned = admin.upgrade().map(|admin| admin.connectors.note_announcement(&admin, names));
             Reply { status: 200, body: json!(owned) }
         }
         // Only cores handle this request.

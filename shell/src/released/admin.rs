@@ -88,7 +88,7 @@ pub mod tenant_deletion {
     pub use mast_admin::jobs::tenant_deletion::start;
 
     pub mod cluster {
-        pub use mast_admin::jobs::tenant_deletion::cluster::{
+        pub use mast_admin::jobs::tenant_deletion::{
             Deletions, Deletions as Endings, finish_late as end_late, finish_late, reply, start,
         };
     }

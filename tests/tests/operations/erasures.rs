@@ -339,6 +339,47 @@ fn erased_data_leaves_the_files_of_three_core_nodes_whose_tenant_is_deleted() {
     assert_eq!(api.get("/api/v1/tenants/acme/retained").items("topic"), ["dev/gone"]);
 }
 
+/// The round waits for the next trim, and the name has passed to a new tenant by then.
+#[test]
+fn a_round_spares_the_queues_of_a_new_tenant_with_the_same_name() {
+    const TRIM_INTERVAL: Duration = Duration::from_secs(10);
+    let mut cluster = Cluster::with(&format!("trim_interval = \"{}s\"", TRIM_INTERVAL.as_secs()));
+    let [api, _] = cluster.apis();
+    let edge = &cluster.edges[0];
+    api.run(&["tenant", "create", "acme"]);
+    api.post("/api/v1/tenants/acme/erasures", &json!({ "filter": "dev/gone" })).ok();
+    // The job looks for work twice a second.
+    std::thread::sleep(Duration::from_secs(1));
+    api.delete("/api/v1/tenants/acme").ok();
+    recreate_tenant(edge, &api);
+    api.post("/api/v1/tenants/acme/users", &json!({ "name": "ann", "password": "pw" })).ok();
+    let reader = |edge: &Broker| Connect::v5("reader").login("ann", "pw").persistent().open(edge);
+    let mut offline = reader(edge);
+    offline.subscribe("dev/#", 1);
+    assert_eq!(offline.message().text(), "later");
+    offline.disconnect();
+    let mut writer = Connect::v5("writer").login("ann", "pw").open(edge);
+    writer.publish("dev/gone", "queued", 1);
+    std::thread::sleep(2 * TRIM_INTERVAL);
+    // An edge that starts has no copy in memory.
+    cluster.edges[0].restart();
+    assert_eq!(reader(&cluster.edges[0]).message().text(), "queued");
+}
+
+#[test]
+fn erased_data_leaves_the_files_of_a_tenant_that_has_left_the_configuration() {
+    let mut broker = Broker::with("[tenant.default]\n[tenant.acme]\n");
+    let api = Api::bootstrap(&broker);
+    // The pause after the first erasure keeps the second one unfinished.
+    wait_until_finished(&api, &erase(&api));
+    api.run(&["publish", "-t", "acme", "--retain", "dev/gone", MARKER]);
+    broker.until("the message", || !files_with_marker(&broker).is_empty());
+    api.post("/api/v1/tenants/acme/erasures", &json!({ "filter": "dev/gone" })).ok();
+    broker.configure("[tenant.default]\n");
+    broker.restart();
+    broker.until("the erasure", || files_with_marker(&broker).is_empty());
+}
+
 fn assert_queue_leaves_the_files(broker: &Broker) {
     let api = Api::bootstrap(broker);
     subscribe_and_leave(broker, "gone", "commands/gone");

@@ -13,6 +13,7 @@ use mast_base::model::records::{Object, encode, key, key_of};
 use mast_core::store::key::Key;
 use mast_core::store::port::{CommitResult, Expect, Write};
 use serde_json::Value;
+use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
 
@@ -25,6 +26,8 @@ pub struct Batch {
     /// Other nodes share the store, so the commit must fail if one of them has already used an audit number.
     pub(crate) shared: bool,
     pub(crate) entries: Vec<BatchEntry>,
+    /// The revision that each of these keys must still have in a cluster.
+    pub(super) conditions: BTreeMap<Key, Expect>,
 }
 
 /// Applies a committed write to the in-memory state, with the revision that it was given.
@@ -187,7 +190,14 @@ impl Admin {
     /// Starts an empty batch. Call it only within [`Admin::change`].
     pub fn batch(&self, who: &str) -> Batch {
         let (next, shared) = (self.next.load(Ordering::Relaxed), self.writer.is_shared());
-        Batch { who: who.to_owned(), at: self.now(), next, shared, entries: Vec::new() }
+        Batch {
+            who: who.to_owned(),
+            at: self.now(),
+            next,
+            shared,
+            entries: Vec::new(),
+            conditions: BTreeMap::new(),
+        }
     }
 
     /// Stores a change, applies it to this node and returns the revision of its first write. Call it only within

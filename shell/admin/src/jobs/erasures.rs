@@ -1,17 +1,11 @@
-//! Carries out [erasures](mast_core::erasure). A stored erasure makes its messages unreadable on every node. One node then
-//! deletes the retained ones, has the store blank the others, and marks the erasure as finished. Each step can be repeated.
-//!
-//! Tenants take turns at deleting retained messages. Meanwhile, the store works in rounds on the erasures that have none left.
-//!
-//! An erasure outlasts the deletion of its tenant. A single node needs the record to find the data in its journal, so the
-//! deletion waits for it. A cluster takes minutes and needs no record, so the deletion leaves a [`successor`] instead.
+//! Drives [`mast_jobs::erasures`], which explains the steps, and applies stored erasures to this node.
 
-use super::alarm_history::erase_stored_errors;
+use super::alarms::erase_stored_errors;
 use crate::changes::reconcile::{Cause, Resource};
-use crate::resources::connectors::await_restarts;
 use crate::state::{Kind, State};
 use crate::{Admin, SELF};
-use futures_util::TryStreamExt as _;
+use futures_util::stream::FuturesUnordered;
+use futures_util::{StreamExt as _, TryStreamExt as _};
 use mast_base::model::erasure::ErasureObject;
 use mast_base::model::problem::Problem;
 use mast_base::model::records::Object;
@@ -25,75 +19,222 @@ use mast_core::store::position::Partition;
 use mast_core::tenant::registry::OWN;
 use mast_core::time::Wall;
 use mast_core::topic::RetainedCursor;
-use std::collections::{BTreeMap, BTreeSet};
-use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
+use mast_jobs::erasures::{Action, Completion, Erasures, Event, Name, TenantState, Unfinished};
+use mast_nats::cluster_record::ONE_RESPONSIBLE_EDGE;
+use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::sync::Notify;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, timeout};
 
-/// The pause after each round, and after a tenant's deletion of retained messages. Erasures that arrive meanwhile share the
-/// next one, which bounds the work that they cause.
-const PAUSE: Duration = Duration::from_secs(20);
-/// The pause grows to this while rounds fail, because each reads the whole store.
-const MAX_PAUSE: Duration = Duration::from_secs(600);
-const MAX_PER_ROUND: usize = 200;
 /// The most retained topics that one scan collects.
 const MAX_TOPICS: usize = 10_000;
-/// A deletion fails once this many scans have found the same topics as the scan before.
-const MAX_FAILED_SCANS: u32 = 3;
-/// A tenant's turn starts no scan after this long, and deletes for at most this long after a scan.
+/// How long a tenant's turn starts deletions after its scan.
 const TURN: Duration = Duration::from_secs(3);
-const POLL_INTERVAL: Duration = Duration::from_millis(500);
-/// How long deletions wait for the connectors that their erasure has restarted.
-const RESTART_TIMEOUT: Duration = Duration::from_secs(5);
-/// The part of that wait for which a tenant keeps its turn.
-const RESTART_WAIT_PER_TURN: Duration = Duration::from_millis(250);
 const CONCURRENT_DELETIONS: usize = 16;
 const DELETION_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Charges a round to its tenants. They cannot start another for a while, but can join one that another tenant starts.
-#[derive(Default)]
-struct Cooldowns {
-    until: BTreeMap<String, Instant>,
-}
-
-impl Cooldowns {
-    fn charge(&mut self, tenants: BTreeSet<String>, until: Instant) {
-        for tenant in tenants {
-            self.until.insert(tenant, until);
-        }
-    }
-
-    fn allow_round(&mut self, tenants: &BTreeSet<String>, now: Instant) -> bool {
-        self.until.retain(|_, until| *until > now);
-        tenants.iter().any(|tenant| !self.until.contains_key(tenant))
-    }
-}
-
-/// An estimate of how long a round takes to rewrite a cluster's buckets, which is also the cooldown. Zero on a single node.
-pub fn rewrite_seconds(admin: &Admin) -> u64 {
-    admin.control.shared_store().and_then(|store| Some(store.log()?.rewrite_seconds())).unwrap_or(0)
-}
-
 #[derive(Default)]
 pub struct Progress {
+    erasures: Mutex<Erasures>,
     changed: Notify,
-    /// Ends the pause after a round, because a tenant's deletion waits for the next one.
-    awaited: Notify,
-    /// The names of the unfinished erasures whose retained messages this node has deleted.
-    ready: Mutex<BTreeSet<Vec<String>>>,
-    cooldowns: Mutex<Cooldowns>,
-    round_failure: Mutex<Option<String>>,
-    deletion_failure: Mutex<Option<String>>,
 }
 
 impl Progress {
     /// Why this node's latest round or a tenant's latest turn failed, if one did.
     pub fn failure(&self) -> Option<String> {
-        let of_round = lock(&self.round_failure).clone();
-        of_round.or_else(|| lock(&self.deletion_failure).clone())
+        lock(&self.erasures).failure().map(str::to_owned)
     }
+}
+
+/// Never returns.
+pub(crate) async fn run(admin: Arc<Admin>) {
+    let mut running = FuturesUnordered::from_iter([perform(&admin, Erasures::FIRST_ACTION)]);
+    while let Some(event) = running.next().await {
+        if let Event::Scanned(Err(error))
+        | Event::Deleted(Err(error))
+        | Event::Blanked(Err(error))
+        | Event::Finished(Err(error)) = &event
+        {
+            mast_base::warn!(error, "failed to remove erased data from the disk; will retry");
+        }
+        let actions = lock(&admin.erasures.erasures).handle(admin.clock.mono(), event);
+        for action in actions {
+            running.push(perform(&admin, action));
+        }
+    }
+}
+
+async fn perform(admin: &Arc<Admin>, action: Action) -> Event {
+    match action {
+        Action::Observe(interval) => {
+            let changed = admin.erasures.changed.notified();
+            match interval {
+                Some(interval) => timeout(interval, changed).await.unwrap_or_default(),
+                None => changed.await,
+            }
+            observe(admin).await
+        }
+        Action::Scan(names) => Event::Scanned(scan(admin, &names).await),
+        Action::DeleteRetained(names, topics) => Event::Deleted(delete_retained(admin, &names, topics).await),
+        Action::Blank(names) => Event::Blanked(blank(admin, &names).await),
+        Action::Finish(names) => {
+            let finished = admin.change(|admin| finish(admin, names)).await;
+            Event::Finished(finished.map_err(|problem| problem.what))
+        }
+    }
+}
+
+async fn observe(admin: &Admin) -> Event {
+    let is_responsible = is_responsible(admin).await;
+    let state = admin.state();
+    let unfinished = unfinished(&state).map(|object| {
+        let name = Name { tenant: object.tenant.clone(), id: object.id.clone() };
+        (name, Unfinished { requested: object.requested, tenant: tenant_state(admin, &object.tenant) })
+    });
+    Event::Observed { unfinished: unfinished.collect(), is_responsible }
+}
+
+/// An edge of an earlier release expects the first edge by name to do the work. While one is registered, so do all.
+async fn is_responsible(admin: &Admin) -> bool {
+    let log = admin.control.shared_store().and_then(|store| store.log());
+    if log.is_some_and(|log| log.edge_levels().iter().any(|(_, level)| *level < ONE_RESPONSIBLE_EDGE)) {
+        return admin
+            .edge
+            .get()
+            .is_some_and(|edge| edge.members.edges().first() == Some(&edge.members.me.name));
+    }
+    admin.is_responsible().await == Ok(true)
+}
+
+fn tenant_state(admin: &Admin, tenant: &str) -> TenantState {
+    if tenant == OWN {
+        return TenantState::Purged;
+    }
+    match (admin.deletions.awaits_erasures(tenant), admin.control.id_of(tenant)) {
+        (Some(true), _) => TenantState::Emptied,
+        (Some(false), _) => TenantState::Deleting,
+        (None, Some(_)) if admin.control.tenant(tenant).is_some() || admin.control.is_unloaded(tenant) => {
+            TenantState::Present
+        }
+        (None, Some(_)) => TenantState::Deleting,
+        (None, None) if admin.is_shared() => TenantState::Unknown,
+        (None, None) => TenantState::Emptied,
+    }
+}
+
+/// Those of the erasures that are still stored and unfinished.
+fn objects(state: &State, names: &[Name]) -> Vec<ErasureObject> {
+    let stored = names.iter().filter_map(|name| state.get::<ErasureObject>(&[&name.tenant, &name.id]));
+    stored.filter(|stored| stored.value.finished.is_none()).map(|stored| stored.value.clone()).collect()
+}
+
+/// The ID of the one tenant of these erasures, and what they select. `None` if it is gone.
+fn selection(admin: &Admin, names: &[Name]) -> Option<(TenantId, Vec<Erasure>)> {
+    // The lock keeps the name from passing to a new tenant in between.
+    let state = admin.state();
+    let objects = objects(&state, names);
+    let tenant = admin.control.id_of(&objects.first()?.tenant)?;
+    Some((tenant, objects.iter().map(ErasureObject::erasure).collect()))
+}
+
+async fn scan(admin: &Arc<Admin>, names: &[Name]) -> Result<BTreeSet<String>, String> {
+    let Some((tenant, erasures)) = selection(admin, names) else { return Ok(BTreeSet::new()) };
+    let admin = Arc::clone(admin);
+    let topics = task::spawn_blocking(move || retained_topics(&admin, tenant, &erasures, MAX_TOPICS)).await;
+    topics.map_err(|error| error.to_string())?.map_err(|error| error.to_string())
+}
+
+async fn delete_retained(admin: &Admin, names: &[Name], topics: BTreeSet<String>) -> Result<(), String> {
+    let Some((tenant, erasures)) = &selection(admin, names) else { return Ok(()) };
+    let started = Instant::now();
+    let delete = |topic: String| async move {
+        if started.elapsed() >= TURN {
+            return Ok(());
+        }
+        let deletion = delete_topic(admin, &names[0].tenant, *tenant, erasures, &topic);
+        timeout(DELETION_TIMEOUT, deletion).await.unwrap_or(Err("the store did not respond"))
+    };
+    futures_util::stream::iter(topics.into_iter().map(Ok))
+        .try_for_each_concurrent(CONCURRENT_DELETIONS, delete)
+        .await
+        .map_err(|cause| format!("failed to delete a retained message: {cause}"))
+}
+
+/// Tries to delete a topic's retained message, unless a newer one replaces it first. The next scan shows the outcome.
+async fn delete_topic(
+    admin: &Admin,
+    name: &str,
+    tenant: TenantId,
+    erasures: &[Erasure],
+    topic: &str,
+) -> Result<(), &'static str> {
+    let is_erased = async {
+        // No shard knows an unloaded tenant, and no client can replace its messages.
+        if admin.control.is_unloaded(name) {
+            return true;
+        }
+        let read = Ask::Retained { tenant, cursor: Box::new(RetainedCursor::new(topic)), max: 1 };
+        let Ok((Answer::Retained { messages, .. }, _)) = admin.shard_rpc().ask_home(tenant, read).await
+        else {
+            return false;
+        };
+        messages.iter().all(|message| is_covered(erasures, topic, message.stored_props()))
+    };
+    let active = active_in(&admin.state(), name);
+    let message = retained_deletion(tenant, topic, Wall(admin.now()), &active);
+    let append = Append { message, partition: Partition(0), log: false, retain: true, spill: None };
+    if let Some(store) = admin.control.shared_store()
+        && let Some(log) = store.log()
+    {
+        log.replace_retained_if(append, is_erased).await;
+        return Ok(());
+    }
+    // An empty commit reports the end of the log.
+    let mut result = admin.writer.commit(Vec::new()).await;
+    if let CommitResult::Done { last } = result
+        && is_erased.await
+    {
+        result = admin.writer.retain_unless_updated(append, last).await;
+    }
+    match result {
+        CommitResult::Done { .. } | CommitResult::Refused(Refusal::Conflict { .. }) => Ok(()),
+        CommitResult::Refused(Refusal::Full | Refusal::TooLarge) => Err("the store is full"),
+        CommitResult::Refused(Refusal::Unavailable) | CommitResult::Unknown => {
+            Err("the store is unavailable")
+        }
+    }
+}
+
+async fn blank(admin: &Arc<Admin>, names: &[Name]) -> Result<Duration, String> {
+    for tenant in BTreeSet::from_iter(names.iter().map(|name| &name.tenant)) {
+        erase_stored_errors(admin, tenant).await.map_err(|problem| problem.what)?;
+    }
+    let objects = objects(&admin.state(), names);
+    admin.control.store().erase(&objects).await?;
+    Ok(Duration::from_secs(rewrite_seconds(admin)))
+}
+
+async fn finish(admin: Arc<Admin>, names: Vec<Name>) -> Result<(), Problem> {
+    let mut batch = admin.batch(SELF);
+    {
+        let state = admin.state();
+        for object in objects(&state, &names) {
+            match tenant_state(&admin, &object.tenant).completion() {
+                Completion::MarkFinished => {
+                    batch.put(&state, ErasureObject { finished: Some(admin.now()), ..object })?;
+                }
+                Completion::Remove => batch.delete_unaudited::<ErasureObject>(object.name()),
+                Completion::Keep => {}
+            }
+        }
+    }
+    admin.commit(batch).await.map(drop)
+}
+
+/// An estimate of how long a round takes to rewrite a cluster's buckets, which is also the cooldown. Zero on a single node.
+pub fn rewrite_seconds(admin: &Admin) -> u64 {
+    admin.control.shared_store().and_then(|store| Some(store.log()?.rewrite_seconds())).unwrap_or(0)
 }
 
 pub(crate) fn unfinished(state: &State) -> impl Iterator<Item = &ErasureObject> {
@@ -109,24 +250,9 @@ pub fn active_in(state: &State, tenant: &str) -> Vec<Erasure> {
     all.filter(|object| object.finished.is_none()).map(ErasureObject::erasure).collect()
 }
 
-/// Finishes a tenant's erasures on a single node. The tenant's deletion must have removed its retained messages.
-pub(crate) async fn finish_before_deletion(admin: &Admin, tenant: &str) {
-    let names = Vec::from_iter(
-        unfinished(&admin.state()).filter(|object| object.tenant == tenant).map(ErasureObject::name),
-    );
-    if names.is_empty() {
-        return;
-    }
-    lock(&admin.erasures.ready).extend(names);
-    admin.erasures.awaited.notify_one();
-    while !active_in(&admin.state(), tenant).is_empty() {
-        sleep(POLL_INTERVAL).await;
-    }
-}
-
 /// The erasure that replaces the unfinished ones of a purged tenant. It selects nothing and belongs to the broker, so a new
 /// tenant of that name does not inherit it. Its round empties the files that still hold the purged data.
-pub(crate) fn successor(state: &State, tenant: &str) -> Option<ErasureObject> {
+pub(super) fn successor(state: &State, tenant: &str) -> Option<ErasureObject> {
     let former = unfinished(state).find(|object| object.tenant == tenant)?;
     Some(ErasureObject {
         tenant: OWN.to_owned(),
@@ -186,334 +312,4 @@ pub fn retained_topics(
         Ok(())
     })?;
     Ok(topics)
-}
-
-/// Tries to delete a topic's retained message, unless a newer one replaces it first. The next scan shows the outcome.
-async fn delete_retained(
-    admin: &Admin,
-    tenant: TenantId,
-    erasures: &[Erasure],
-    topic: &str,
-) -> Result<(), &'static str> {
-    let is_erased = async {
-        let read = Ask::Retained { tenant, cursor: Box::new(RetainedCursor::new(topic)), max: 1 };
-        let Ok((Answer::Retained { messages, .. }, _)) = admin.shard_rpc().ask_home(tenant, read).await
-        else {
-            return false;
-        };
-        messages.iter().all(|message| is_covered(erasures, topic, message.stored_props()))
-    };
-    let registry = admin.control.registry();
-    let active = active_in(&admin.state(), registry.name(tenant).unwrap_or_default());
-    let message = retained_deletion(tenant, topic, Wall(admin.now()), &active);
-    let append = Append { message, partition: Partition(0), log: false, retain: true, spill: None };
-    if let Some(store) = admin.control.shared_store()
-        && let Some(log) = store.log()
-    {
-        log.replace_retained_if(append, is_erased).await;
-        return Ok(());
-    }
-    // An empty commit reports the end of the log.
-    let mut result = admin.writer.commit(Vec::new()).await;
-    if let CommitResult::Done { last } = result
-        && is_erased.await
-    {
-        result = admin.writer.retain_unless_updated(append, last).await;
-    }
-    match result {
-        CommitResult::Done { .. } | CommitResult::Refused(Refusal::Conflict { .. }) => Ok(()),
-        CommitResult::Refused(Refusal::Full | Refusal::TooLarge) => Err("the store is full"),
-        CommitResult::Refused(Refusal::Unavailable) | CommitResult::Unknown => {
-            Err("the store is unavailable")
-        }
-    }
-}
-
-/// A deletion is not logged, so that a full store accepts it. A connector that is still restarting would miss it.
-async fn await_connectors(admin: &Admin, tenant: &str) {
-    let latest = admin.state().of_tenant::<ErasureObject>(tenant).map(|stored| stored.revision).max();
-    if let Some(revision) = latest {
-        await_restarts(admin, tenant, revision).await;
-    }
-}
-
-/// Spreads the wait for a tenant's connectors over its turns.
-#[derive(Default)]
-struct RestartWait {
-    deadline: Option<Instant>,
-}
-
-impl RestartWait {
-    /// Returns true if the wait is over. The next call then starts a new one.
-    fn finish(&mut self, have_restarted: bool, now: Instant) -> bool {
-        let deadline = *self.deadline.get_or_insert(now + RESTART_TIMEOUT);
-        let is_over = have_restarted || now >= deadline;
-        if is_over {
-            self.deadline = None;
-        }
-        is_over
-    }
-}
-
-/// The deletion of the retained messages of some erasures of one tenant. Later erasures do not join it, so it ends.
-struct Deletion {
-    objects: Vec<ErasureObject>,
-    /// A hash of the topics that the last scan found.
-    last_scan: Option<u64>,
-    failed_scans: u32,
-    restart_wait: RestartWait,
-}
-
-impl Deletion {
-    /// Works for one turn. Returns true if no message is left.
-    async fn advance(&mut self, admin: &Arc<Admin>, name: &str) -> Result<bool, String> {
-        let Some(tenant) = admin.control.tenant(name) else {
-            // A tenant that is being deleted has retained messages until its deletion has removed them.
-            return Ok(admin.control.id_of(name).is_none());
-        };
-        // The name may belong to a new tenant by now.
-        self.objects.retain(|object| ErasureObject::table(&admin.state()).contains_key(&object.name()));
-        let erasures = &Vec::from_iter(self.objects.iter().map(ErasureObject::erasure));
-        let started = Instant::now();
-        while started.elapsed() < TURN {
-            let scan = {
-                let admin = Arc::clone(admin);
-                let erasures = erasures.clone();
-                move || {
-                    retained_topics(&admin, tenant, &erasures, MAX_TOPICS).map_err(|error| error.to_string())
-                }
-            };
-            let topics = task::spawn_blocking(scan).await.map_err(|error| error.to_string())??;
-            if topics.is_empty() {
-                return Ok(true);
-            }
-            let have_restarted = timeout(RESTART_WAIT_PER_TURN, await_connectors(admin, name)).await.is_ok();
-            if !self.restart_wait.finish(have_restarted, Instant::now()) {
-                return Ok(false);
-            }
-            let hash = BuildHasherDefault::<DefaultHasher>::default().hash_one(&topics);
-            self.failed_scans += u32::from(self.last_scan == Some(hash));
-            self.last_scan = Some(hash);
-            if self.failed_scans == MAX_FAILED_SCANS {
-                return Err("the retained messages are still stored".to_owned());
-            }
-            let scanned = Instant::now();
-            let delete = |topic: String| async move {
-                if scanned.elapsed() >= TURN {
-                    return Ok(());
-                }
-                let deletion = timeout(DELETION_TIMEOUT, delete_retained(admin, tenant, erasures, &topic));
-                deletion.await.unwrap_or(Err("the store did not respond"))
-            };
-            futures_util::stream::iter(topics.into_iter().map(Ok))
-                .try_for_each_concurrent(CONCURRENT_DELETIONS, delete)
-                .await
-                .map_err(|cause| format!("failed to delete a retained message: {cause}"))?;
-        }
-        Ok(false)
-    }
-}
-
-fn next_pause(pause: Duration, has_failed: bool) -> Duration {
-    if has_failed { (pause * 3 / 2).clamp(PAUSE, MAX_PAUSE) } else { PAUSE }
-}
-
-/// A tenant's state between its turns. Its pauses and failures delay no other tenant.
-#[derive(Default)]
-struct Turns {
-    deletion: Option<Deletion>,
-    /// When the last deletion ended.
-    ended: Option<Instant>,
-    pause: Duration,
-    failure: Option<String>,
-}
-
-impl Turns {
-    fn is_paused(&self) -> bool {
-        self.ended.is_some_and(|ended| ended.elapsed() < self.pause)
-    }
-
-    /// Continues the deletion in progress, or starts one for `objects`.
-    async fn take(&mut self, admin: &Arc<Admin>, tenant: &str, objects: Vec<ErasureObject>) {
-        let deletion = self.deletion.get_or_insert(Deletion {
-            objects,
-            last_scan: None,
-            failed_scans: 0,
-            restart_wait: RestartWait::default(),
-        });
-        let result = deletion.advance(admin, tenant).await;
-        self.failure = result.as_ref().err().map(|error| format!("tenant {tenant}: {error}"));
-        match &result {
-            Ok(false) => return,
-            Ok(true) => lock(&admin.erasures.ready).extend(deletion.objects.iter().map(ErasureObject::name)),
-            Err(error) => {
-                mast_base::warn!(tenant, error, "failed to delete erased retained messages; will retry");
-            }
-        }
-        self.deletion = None;
-        self.ended = Some(Instant::now());
-        self.pause = next_pause(self.pause, result.is_err());
-    }
-}
-
-/// The erasures that this node has to work on, by tenant.
-#[derive(Default)]
-struct Work {
-    /// These may still have retained messages.
-    deleting: BTreeMap<String, Vec<ErasureObject>>,
-    ready: BTreeMap<String, Vec<ErasureObject>>,
-}
-
-impl Work {
-    fn of(admin: &Admin) -> Work {
-        let mut work = Work::default();
-        if !is_responsible(admin) {
-            return work;
-        }
-        let state = admin.state();
-        let mut ready = lock(&admin.erasures.ready);
-        let former = std::mem::take(&mut *ready);
-        for object in unfinished(&state) {
-            let stage = if former.contains(&object.name()) {
-                ready.insert(object.name());
-                &mut work.ready
-            } else {
-                &mut work.deleting
-            };
-            stage.entry(object.tenant.clone()).or_default().push(object.clone());
-        }
-        work
-    }
-
-    /// Takes each tenant's oldest ready erasure, then each one's second, and so on.
-    fn into_round(self) -> Vec<ErasureObject> {
-        let mut ranked: Vec<(usize, ErasureObject)> = Vec::new();
-        for mut objects in self.ready.into_values() {
-            objects.sort_by_key(|object| object.requested);
-            ranked.extend(objects.into_iter().enumerate());
-        }
-        ranked.sort_by_key(|(rank, object)| (*rank, object.requested));
-        ranked.into_iter().take(MAX_PER_ROUND).map(|(_, object)| object).collect()
-    }
-}
-
-/// Never returns.
-async fn delete_in_turns(admin: &Arc<Admin>) {
-    let mut tenants = BTreeMap::<String, Turns>::new();
-    loop {
-        let deleting = Work::of(admin).deleting;
-        tenants.retain(|tenant, turns| {
-            deleting.contains_key(tenant) || turns.is_paused() && turns.failure.is_none()
-        });
-        for (tenant, objects) in deleting {
-            let turns = tenants.entry(tenant.clone()).or_default();
-            if !turns.is_paused() {
-                turns.take(admin, &tenant, objects).await;
-            }
-        }
-        *lock(&admin.erasures.deletion_failure) = tenants.values().find_map(|turns| turns.failure.clone());
-        sleep(POLL_INTERVAL).await;
-    }
-}
-
-async fn round(admin: &Arc<Admin>, objects: Vec<ErasureObject>) -> Result<(), String> {
-    let tenants = BTreeSet::from_iter(objects.iter().map(|object| object.tenant.clone()));
-    for tenant in tenants {
-        erase_stored_errors(admin, &tenant).await.map_err(|problem| problem.what)?;
-    }
-    admin.control.store().erase(&objects).await?;
-    let marked = admin.change(|admin| async move {
-        let mut batch = admin.batch(SELF);
-        for object in objects {
-            let state = admin.state();
-            if !ErasureObject::table(&state).contains_key(&object.name()) {
-                continue;
-            }
-            // In a cluster, a purge may have hidden the tenant's data from this round, so a successor has to follow.
-            let is_awaited = !admin.is_shared() && admin.control.id_of(&object.tenant).is_some();
-            if object.tenant == OWN {
-                batch.delete_unaudited::<ErasureObject>(object.name());
-            } else if is_awaited || admin.control.tenant(&object.tenant).is_some() {
-                batch.put(&state, ErasureObject { finished: Some(admin.now()), ..object })?;
-            }
-        }
-        admin.commit(batch).await
-    });
-    marked.await.map(drop).map_err(|problem| problem.what)
-}
-
-/// In a cluster, the first edge by name does the work.
-fn is_responsible(admin: &Admin) -> bool {
-    let first = admin.edge.get().and_then(|edge| edge.members.edges().into_iter().min());
-    first.is_none() || admin.control.node() <= first
-}
-
-/// Returns once no erasure is unfinished.
-async fn finish_all(admin: &Arc<Admin>) {
-    let mut pause = PAUSE;
-    loop {
-        let objects = Work::of(admin).into_round();
-        let tenants = BTreeSet::from_iter(objects.iter().map(|object| object.tenant.clone()));
-        let is_due = lock(&admin.erasures.cooldowns).allow_round(&tenants, Instant::now());
-        if !is_due {
-            *lock(&admin.erasures.round_failure) = None;
-            if unfinished(&admin.state()).next().is_none() {
-                return;
-            }
-            sleep(POLL_INTERVAL).await;
-            continue;
-        }
-        let result = round(admin, objects).await;
-        if let Err(error) = &result {
-            mast_base::warn!(error, "failed to remove erased data from the disk; will retry");
-        } else {
-            let until = Instant::now() + Duration::from_secs(rewrite_seconds(admin));
-            lock(&admin.erasures.cooldowns).charge(tenants, until);
-        }
-        pause = next_pause(pause, result.is_err());
-        *lock(&admin.erasures.round_failure) = result.err();
-        timeout(pause, admin.erasures.awaited.notified()).await.unwrap_or_default();
-    }
-}
-
-/// Never returns.
-pub(crate) async fn run(admin: Arc<Admin>) {
-    loop {
-        admin.erasures.changed.notified().await;
-        tokio::select! {
-            biased;
-            () = finish_all(&admin) => {}
-            () = delete_in_turns(&admin) => {}
-        }
-        *lock(&admin.erasures.deletion_failure) = None;
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_deletion_yields_its_turns_until_the_connectors_restart_or_time_out() {
-        let start = Instant::now();
-        let mut wait = RestartWait::default();
-        assert!(!wait.finish(false, start));
-        assert!(!wait.finish(false, start + RESTART_TIMEOUT / 2));
-        assert!(wait.finish(false, start + RESTART_TIMEOUT));
-        assert!(!wait.finish(false, start + RESTART_TIMEOUT), "a later restart gets its own wait");
-        assert!(wait.finish(true, start + RESTART_TIMEOUT));
-    }
-
-    #[test]
-    fn a_round_delays_the_next_one_only_for_its_own_tenants() {
-        let busy = BTreeSet::from(["busy".to_owned()]);
-        let both = BTreeSet::from(["busy".to_owned(), "other".to_owned()]);
-        let now = Instant::now();
-        let mut cooldowns = Cooldowns::default();
-        cooldowns.charge(busy.clone(), now + PAUSE);
-        assert!(!cooldowns.allow_round(&busy, now));
-        assert!(cooldowns.allow_round(&both, now));
-        assert!(cooldowns.allow_round(&busy, now + PAUSE));
-        assert!(!cooldowns.allow_round(&BTreeSet::new(), now));
-    }
 }

@@ -5,7 +5,7 @@ use crate::Admin;
 use mast_cluster::members::Members;
 use mast_core::ask::{Answer, Ask};
 use mast_core::cluster::node_key;
-use mast_core::ids::{NodeId, ShardIx};
+use mast_core::ids::NodeId;
 use mast_core::store::port::{CommitResult, Expect, Write};
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
@@ -22,13 +22,6 @@ pub fn node_id(name: &str, random: u64) -> NodeId {
     NodeId(u64::from(crc32fast::hash(name.as_bytes())) << 32 | random >> 32 | 1)
 }
 
-async fn nodes(admin: &Admin) -> Option<(NodeId, Vec<NodeId>)> {
-    match admin.shard_rpc().ask(ShardIx(0), Ask::Nodes).await {
-        Ok((Answer::Nodes { own, there }, _)) => Some((own, there)),
-        _ => None,
-    }
-}
-
 async fn release(admin: &Admin, node: NodeId) {
     let delete = Write::Delete { key: node_key(node), expect: Expect::Any };
     let result = timeout(RELEASE_TIMEOUT, admin.writer.commit(vec![delete])).await;
@@ -39,14 +32,14 @@ async fn release(admin: &Admin, node: NodeId) {
 
 /// Releases this edge's lease. Its shards must have drained.
 pub async fn leave(admin: &Admin) {
-    if let Some((own, _)) = nodes(admin).await {
+    if let Ok((own, _)) = admin.shard_rpc().leases().await {
         release(admin, own).await;
     }
 }
 
 /// Releases the leases of this edge's crashed runs, and waits until all offline sessions have an owner.
 pub async fn recover(admin: &Admin, members: &Members) {
-    let Some((own, mut others)) = nodes(admin).await else { return };
+    let Ok((own, mut others)) = admin.shard_rpc().leases().await else { return };
     others.retain(|node| *node != own);
     for node in others.iter().filter(|node| node.0 >> 32 == own.0 >> 32) {
         if !members.has_duplicate_name().await {

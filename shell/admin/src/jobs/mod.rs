@@ -1,7 +1,7 @@
 //! Work that outlasts a request.
 
 pub mod alarm_events;
-pub mod alarm_history;
+pub mod alarms;
 pub mod backup;
 pub(crate) mod backup_directory;
 pub(crate) mod backup_schedule;

@@ -1,6 +1,6 @@
 //! Follows the tenants that other edges create and delete.
 
-use super::tenant_deletion::{self, cluster::finish_late};
+use super::tenant_deletion::{self, finish_late};
 use crate::Admin;
 use mast_base::model::records::TenantObject;
 use mast_base::sync::lock;

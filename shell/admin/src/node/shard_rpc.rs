@@ -3,7 +3,7 @@
 use mast_core::ask::lockout::Lockout;
 use mast_core::ask::{Answer, Ask};
 use mast_core::conn::handshake::shard_of;
-use mast_core::ids::{ShardIx, TenantId};
+use mast_core::ids::{NodeId, ShardIx, TenantId};
 use mast_mailbox::{Entry, Mailbox, ShardMessage};
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -127,6 +127,14 @@ impl ShardRpc {
     pub async fn connections(&self) -> Result<u64, TimedOut> {
         let answers = self.ask_all(&Ask::Connections).await?;
         Ok(answers.iter().map(|answer| if let Answer::Connections(n) = answer { *n } else { 0 }).sum())
+    }
+
+    /// This edge's ID, and the IDs of all edges with a lease. It fails on a single node.
+    pub(crate) async fn leases(&self) -> Result<(NodeId, Vec<NodeId>), TimedOut> {
+        match self.ask(ShardIx(0), Ask::Nodes).await?.0 {
+            Answer::Nodes { own, there: leased } => Ok((own, leased)),
+            _ => Err(TimedOut),
+        }
     }
 
     /// Sends a request to each shard in turn, and returns all responses.

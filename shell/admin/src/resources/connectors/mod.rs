@@ -10,7 +10,6 @@ pub mod rewind;
 mod side_queue;
 mod task;
 
-pub(crate) use activation::await_restarts;
 pub use activation::{ActivationError, activate};
 pub use own_tenant::require_local_support;
 pub use owner::{Connectors, supervise};
@@ -114,7 +113,7 @@ impl Resource for ConnectorObject {
         }));
         admin.apply_shard_options().await?;
         // The edge that took the request starts a new connector, so that the request can wait for its subscriptions.
-        admin.connectors.apply(admin, wanted, !matches!(cause, Cause::Remote(_))).await;
+        admin.connectors.apply(admin, wanted, !matches!(cause, Cause::Remote(_)));
         Ok(())
     }
 }

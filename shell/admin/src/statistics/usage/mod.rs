@@ -10,8 +10,6 @@ mod sampler;
 #[cfg(test)]
 mod tests;
 
-pub use self::sampler::is_leader;
-
 use self::expiry::Sweep;
 use self::ledger::Ledger;
 use self::report::{Rows, Selection};
@@ -197,7 +195,7 @@ async fn sweep(admin: &Admin, oldest: u32) -> Result<u32, Problem> {
     let (now, retention) =
         (admin.now(), admin.control.config().settings().usage.retention.as_millis() as u64);
     let kept = (now.saturating_sub(retention) / HOUR_MS) as u32..=(now / HOUR_MS) as u32;
-    if kept.contains(&oldest) || sampler::is_leader(admin).await != Ok(true) {
+    if kept.contains(&oldest) || admin.is_responsible().await != Ok(true) {
         return Ok(oldest);
     }
     let (store, mut sweep) = (admin.control.store().clone(), Sweep::new(kept));

@@ -21,18 +21,6 @@ impl Reading {
     }
 }
 
-/// Whether this node measures the store and deletes old records. In a cluster, the edge with the lowest ID does. It does
-/// no harm if two edges do so for a while.
-pub async fn is_leader(admin: &Admin) -> Result<bool, TimedOut> {
-    if !admin.is_shared() {
-        return Ok(true);
-    }
-    match admin.shard_rpc().ask(ShardIx(0), Ask::Nodes).await?.0 {
-        Answer::Nodes { own, there: leased } => Ok(leased.iter().min() == Some(&own)),
-        _ => Err(TimedOut),
-    }
-}
-
 pub(super) async fn read(admin: &Admin) -> Result<BTreeMap<TenantId, Reading>, TimedOut> {
     let steps: [fn(u32) -> Inspection; 2] =
         [|from| Inspection::CollectTraffic { from }, |from| Inspection::Meters { from }];
@@ -48,7 +36,8 @@ pub(super) async fn read(admin: &Admin) -> Result<BTreeMap<TenantId, Reading>, T
             }
         }
     }
-    if is_leader(admin).await? {
+    // One edge measures the store. It does no harm if two do so for a while.
+    if admin.is_responsible().await? {
         for id in admin.control.registry().ids() {
             if let (bytes @ 1.., _) = admin.control.log_of(id) {
                 readings.entry(id).or_default().stored_bytes += bytes;

@@ -85,6 +85,12 @@ impl Log {
 
     /// Their sessions and retained messages must have been deleted. Any edge may run this, even beside another.
     pub async fn erase(&self, objects: &[ErasureObject]) -> Result<(), ApiError> {
+        // The tokens are resolved first, because a name can pass to a new tenant while the trim is awaited.
+        let mut erasures = BTreeMap::<_, Vec<_>>::new();
+        for object in objects {
+            let tenants = lock(&self.catalog.tenants);
+            erasures.entry(tenants.current(&object.tenant)).or_default().push(object.erasure());
+        }
         // This precedes the trim, during which each edge reports that it has read the keys that are going to move.
         let state_revision = start_file(&self.writes.state, self.names().in_state("filler._sys")).await?;
         let generation = self.commits.writers.generation();
@@ -99,11 +105,6 @@ impl Log {
         while !head.iter().all(|(partition, seq)| partition.0 == 0 || self.trimmed().covers(partition, seq)) {
             let changed = timeout(TRIM_TIMEOUT, trims.changed()).await;
             changed.map_err(|_| ApiError::local("the log is not being trimmed"))?.map_err(ApiError::local)?;
-        }
-        let mut erasures = BTreeMap::<_, Vec<_>>::new();
-        for object in objects {
-            let tenants = lock(&self.catalog.tenants);
-            erasures.entry(tenants.current(&object.tenant)).or_default().push(object.erasure());
         }
         for (token, erasures) in erasures {
             self.blank_chunks(&token, &erasures).await?;

@@ -1,0 +1,58 @@
+//! An alarm, as the API shows it and the store keeps it.
+
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+/// Something that needs attention.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema)]
+pub struct Alarm {
+    /// `certificate`, `crl`, `tls`, `listener`, `metrics`, `disk`, `storage`, `memory`, `health`, `cluster`, `limit`,
+    /// `connector`, `backup`, `authorization`, `erasure` or `unloaded`.
+    pub kind: String,
+    /// Clients are or may be affected now. Otherwise it is a warning.
+    pub critical: bool,
+    /// The node, or the tenant's limit or connector, that it concerns.
+    pub subject: String,
+    pub message: String,
+    /// Null for an alarm of a node or the cluster.
+    pub tenant: Option<String>,
+}
+
+impl Alarm {
+    /// Whether both describe one condition. The figures in a message change while it lasts.
+    pub(super) fn is(&self, other: &Alarm) -> bool {
+        let words =
+            |alarm: &Alarm| String::from_iter(alarm.message.chars().filter(|c| c.is_alphabetic()).take(80));
+        (&self.kind, &self.subject, self.critical) == (&other.kind, &other.subject, other.critical)
+            && (self.tenant.is_some() || words(self) == words(other))
+    }
+
+    /// Replaces a connector's error, which follows the first colon and can quote a message. Returns true if there was one.
+    pub(super) fn replace_error(&mut self, note: &str) -> bool {
+        if self.kind == "connector"
+            && let Some((condition, _)) = self.message.split_once(": ")
+        {
+            self.message = format!("{condition} ({note})");
+            return true;
+        }
+        false
+    }
+}
+
+/// An alarm as it was raised.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema)]
+pub struct PastAlarm {
+    #[serde(flatten)]
+    pub alarm: Alarm,
+    /// Milliseconds since the epoch.
+    pub since: u64,
+    /// Null while it lasts.
+    pub until: Option<u64>,
+}
+
+impl PastAlarm {
+    /// Removes a connector's error on behalf of an erasure. Returns true if there was one.
+    pub fn erase_error(&mut self) -> bool {
+        self.alarm.replace_error("an erasure has removed the error")
+    }
+}

@@ -1,0 +1,246 @@
+//! Decides which connectors run on this node.
+//!
+//! In a cluster, the edge that holds a connector's session owns it, and a session takeover settles competing claims. The owner
+//! announces its connectors every second. Another edge claims one after it has not heard of it for a while. Nothing is stored,
+//! so an edge that starts first asks the others what they run.
+
+use crate::bug::Bug;
+use mast_core::time::Mono;
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+/// How often the driver sends [`Ownership::owned`] to the other edges.
+pub const ANNOUNCE_INTERVAL: Duration = Duration::from_secs(1);
+/// How long an owner may go unheard before another edge claims its connector.
+const OWNER_TIMEOUT: Duration = Duration::from_secs(4);
+/// Each edge adds its own delay to that, which spreads the connectors over the edges.
+const MAX_DELAY_MS: u32 = 2000;
+/// How long an owner announces a connector that it is restarting. After that, another edge may try.
+const RESTART_TIMEOUT: Duration = Duration::from_secs(12);
+
+/// How far the task of a connector has come.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Progress {
+    /// It is resuming its session.
+    Starting,
+    /// It holds the session.
+    Delivering,
+    /// It held the session, and has failed since.
+    Interrupted,
+    /// It failed before it had subscribed.
+    Failed,
+    /// Another edge has taken the session over.
+    TakenOver,
+}
+
+#[derive(Clone, Debug)]
+pub enum Event<N> {
+    /// A connector exists. `spread` is any number that differs between edges and between connectors. With `claim`, this node
+    /// starts it without waiting for an owner.
+    Added {
+        name: N,
+        spread: u32,
+        claim: bool,
+    },
+    /// Its settings have changed. The owner restarts it.
+    Changed(N),
+    Removed(N),
+    /// This node is to start it now, even if another edge has its session.
+    Claimed(N),
+    Progressed(N, Progress),
+    /// Its task has ended.
+    Ended(N),
+    /// Another edge runs it.
+    Announced(N),
+    /// The node accepts clients, and has asked the other edges what they run. No connector starts before this.
+    Ready,
+    /// Time has passed, or other events may have made a start due.
+    Tick {
+        is_cut_off: bool,
+    },
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Action<N> {
+    Start(N),
+    Stop(N),
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum State {
+    Standby { claim_at: Mono },
+    Running(Progress),
+}
+
+#[derive(Debug)]
+struct Connector {
+    state: State,
+    /// How long this node waits for another owner.
+    timeout: Duration,
+    /// Keeps the connector on its edge while it resumes its session, which can take longer than [`OWNER_TIMEOUT`].
+    restart_deadline: Option<Mono>,
+}
+
+impl Connector {
+    /// Postpones this node's claim, because another edge may own the connector.
+    const fn defer(&mut self, now: Mono) {
+        if let State::Standby { claim_at } = &mut self.state {
+            *claim_at = now.after(self.timeout);
+        }
+    }
+
+    /// Returns false if it was not running. If another edge has taken it over, this node leaves it to that edge.
+    fn stop(&mut self, now: Mono, is_cluster: bool) -> bool {
+        let State::Running(progress) = self.state else { return false };
+        self.state = State::Standby { claim_at: now };
+        match progress {
+            Progress::Delivering | Progress::Interrupted => {
+                self.restart_deadline = Some(now.after(RESTART_TIMEOUT));
+            }
+            Progress::Starting => {}
+            Progress::Failed | Progress::TakenOver => self.restart_deadline = None,
+        }
+        if progress == Progress::TakenOver && is_cluster && !Bug::TakenConnectorReclaimed.is_injected() {
+            self.defer(now);
+        }
+        true
+    }
+
+    fn is_owned(&self, now: Mono) -> bool {
+        match self.state {
+            State::Running(Progress::Delivering) => true,
+            State::Running(Progress::Starting) if !Bug::RestartNotAnnounced.is_injected() => {
+                self.restart_deadline.is_some_and(|deadline| now < deadline)
+            }
+            State::Running(_) | State::Standby { .. } => false,
+        }
+    }
+}
+
+/// `N` names a connector.
+#[derive(Debug)]
+pub struct Ownership<N> {
+    connectors: BTreeMap<N, Connector>,
+    is_cluster: bool,
+    is_ready: bool,
+}
+
+impl<N: Clone + Ord> Ownership<N> {
+    pub const fn new(is_cluster: bool) -> Ownership<N> {
+        Ownership { connectors: BTreeMap::new(), is_cluster, is_ready: false }
+    }
+
+    /// The connectors that were started and not stopped.
+    pub fn running(&self) -> impl Iterator<Item = &N> {
+        let running =
+            self.connectors.iter().filter(|(_, connector)| matches!(connector.state, State::Running(_)));
+        running.map(|(name, _)| name)
+    }
+
+    /// The connectors to announce.
+    pub fn owned(&self, now: Mono) -> Vec<N> {
+        let owned = self.connectors.iter().filter(|(_, connector)| connector.is_owned(now));
+        owned.map(|(name, _)| name.clone()).collect()
+    }
+
+    pub fn handle(&mut self, now: Mono, event: Event<N>) -> Vec<Action<N>> {
+        let mut actions = Vec::new();
+        match event {
+            Event::Added { name, spread, claim } => {
+                let timeout = OWNER_TIMEOUT + Duration::from_millis((spread % MAX_DELAY_MS).into());
+                let claim_at = if claim { now } else { now.after(timeout) };
+                let connector =
+                    Connector { state: State::Standby { claim_at }, timeout, restart_deadline: None };
+                let former = self.connectors.insert(name, connector);
+                debug_assert!(former.is_none(), "a connector is added once");
+            }
+            Event::Changed(name) | Event::Ended(name) => actions.extend(self.stop(now, &name)),
+            Event::Removed(name) => {
+                actions.extend(self.stop(now, &name));
+                self.connectors.remove(&name);
+            }
+            Event::Claimed(name) => {
+                actions.extend(self.stop(now, &name));
+                if let Some(connector) = self.connectors.get_mut(&name) {
+                    connector.state = State::Standby { claim_at: now };
+                }
+            }
+            Event::Progressed(name, progress) => {
+                if let Some(Connector { state: State::Running(known), .. }) = self.connectors.get_mut(&name) {
+                    *known = progress;
+                }
+            }
+            Event::Announced(name) => {
+                if let Some(connector) = self.connectors.get_mut(&name) {
+                    connector.defer(now);
+                }
+            }
+            Event::Ready => self.is_ready = true,
+            // An edge that is cut off would compete with the new owner for the session at the target.
+            Event::Tick { is_cut_off: true } if !Bug::CutOffEdgeDelivers.is_injected() => {
+                for (name, connector) in &mut self.connectors {
+                    if connector.stop(now, self.is_cluster) {
+                        actions.push(Action::Stop(name.clone()));
+                    }
+                    connector.defer(now);
+                }
+            }
+            Event::Tick { .. } => {
+                for (name, connector) in &mut self.connectors {
+                    if self.is_ready
+                        && matches!(connector.state, State::Standby { claim_at } if claim_at <= now)
+                    {
+                        connector.state = State::Running(Progress::Starting);
+                        actions.push(Action::Start(name.clone()));
+                    }
+                }
+            }
+        }
+        actions
+    }
+
+    fn stop(&mut self, now: Mono, name: &N) -> Option<Action<N>> {
+        self.connectors.get_mut(name)?.stop(now, self.is_cluster).then(|| Action::Stop(name.clone()))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const START: Mono = Mono(0);
+    const TICK: Event<u8> = Event::Tick { is_cut_off: false };
+
+    /// A connector that has delivered, and is now starting again.
+    fn restarting() -> Ownership<u8> {
+        let mut ownership = Ownership::new(true);
+        let added = Event::Added { name: 1, spread: 0, claim: true };
+        let delivering = Event::Progressed(1, Progress::Delivering);
+        for event in [added, Event::Ready, TICK, delivering, Event::Changed(1), TICK] {
+            ownership.handle(START, event);
+        }
+        ownership
+    }
+
+    #[test]
+    fn a_restart_outlasts_the_owner_timeout_but_is_bounded() {
+        let mut ownership = restarting();
+        let later = START.after(OWNER_TIMEOUT);
+        assert_eq!(ownership.handle(later, Event::Changed(1)), [Action::Stop(1)]);
+        assert_eq!(ownership.handle(later, TICK), [Action::Start(1)]);
+        assert_eq!(ownership.owned(later), [1]);
+        assert!(ownership.owned(START.after(RESTART_TIMEOUT)).is_empty());
+    }
+
+    #[test]
+    fn a_takeover_or_a_failure_ends_a_restart() {
+        for end in [Progress::TakenOver, Progress::Failed] {
+            let mut ownership = restarting();
+            ownership.handle(START, Event::Progressed(1, end));
+            assert!(ownership.owned(START).is_empty());
+            ownership.handle(START, Event::Claimed(1));
+            assert_eq!(ownership.handle(START, TICK), [Action::Start(1)]);
+            assert!(ownership.owned(START).is_empty());
+        }
+    }
+}
