@@ -33,6 +33,7 @@ pub enum Stream {
     QuietKeepQos0 = 101,
     Actions = 102,
     Service = 103,
+    Jobs = 104,
 }
 
 /// A stream of random numbers for one purpose.

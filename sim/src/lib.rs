@@ -12,6 +12,7 @@ pub mod hash;
 pub mod history;
 mod interventions;
 pub mod jetstream;
+pub mod jobs;
 pub mod ledger;
 pub mod marks;
 pub mod oracles;

@@ -2,6 +2,7 @@
 
 use clap::Parser;
 use mast_core::planted::ClusterBug;
+use mast_sim::jobs::{COVERAGE, Job};
 use mast_sim::marks::{JOINT, Marks, OPERATED, RARELY, SOMETIMES};
 use mast_sim::scenario::Scenario;
 use mast_sim::scenario::declared::{declared, declared_joint};
@@ -61,6 +62,9 @@ struct Options {
     /// Run only the scenarios with erasures, purges, rewinds, an authorization service and memory pressure.
     #[arg(long, conflicts_with_all = ["quiet", "joint", "declared", "presence", "replay"])]
     operated: bool,
+    /// Run only the state machines of the background jobs, against their models.
+    #[arg(long, conflicts_with_all = ["nodes", "quiet", "joint", "declared", "operated", "presence", "replay", "shrink"])]
+    background: bool,
     /// Turn presence on in the scenarios.
     #[arg(long, conflicts_with_all = ["quiet", "declared", "replay"])]
     presence: bool,
@@ -307,6 +311,34 @@ fn run_seed(options: &Options, seed: u64, totals: &mut Totals) {
     }
 }
 
+/// Runs each job for each seed. A run takes milliseconds, so one thread is enough.
+fn run_background_jobs(options: &Options) -> ExitCode {
+    let (start, count) = options.seed.map_or((options.start, options.seeds), |seed| (seed, 1));
+    let mut marks = Marks::default();
+    let mut failed = 0;
+    for (seed, job) in (start..start + count).flat_map(|seed| Job::ALL.map(|job| (seed, job))) {
+        let report = job.run(seed);
+        marks.add(&report.marks);
+        let Some((guarantee, how)) = report.failure else { continue };
+        println!("FAILED --background --seed {seed}: {job:?}: {guarantee}: {how}");
+        if !options.keep_going {
+            return ExitCode::FAILURE;
+        }
+        failed += 1;
+    }
+    println!("{marks}");
+    let never = Vec::from_iter(COVERAGE.iter().filter(|what| marks.count(what) == 0));
+    for what in &never {
+        println!("    never  {what}");
+    }
+    println!("{count} seeds, {failed} failed");
+    if failed == 0 && (never.is_empty() || !options.all_marks) {
+        ExitCode::SUCCESS
+    } else {
+        ExitCode::FAILURE
+    }
+}
+
 fn main() -> ExitCode {
     let options = Options::parse();
     #[cfg(any(debug_assertions, feature = "planted"))]
@@ -320,6 +352,9 @@ fn main() -> ExitCode {
     {
         eprintln!("{error}");
         return ExitCode::from(2);
+    }
+    if options.background {
+        return run_background_jobs(&options);
     }
     if let Some(path) = &options.replay {
         return replay(&options, path).unwrap_or_else(|error| {

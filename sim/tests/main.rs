@@ -1,5 +1,6 @@
 //! Tests on simulated time. They share a binary, because each binary links the whole simulator.
 
+mod jobs;
 mod joint;
 mod parts;
 mod pressure;

@@ -105,8 +105,8 @@ struct World {
     /// The sum of all wall clock changes, in ms.
     wall_shift: i64,
     registry: Registry,
-    /// The progress of each tenant deletion that has begun.
-    deletions: BTreeMap<u8, tenant_deletion::DeletionStep>,
+    /// Each tenant whose deletion has begun, with `None` once that is complete.
+    deletions: BTreeMap<u8, Option<mast_jobs::tenant_deletion::Deletion>>,
     operator: operator::Operator,
     settings: Arc<Settings>,
     handshake: Arc<HandshakeConfig>,

@@ -415,7 +415,7 @@ impl World {
             Effect::Answer { token, answer } => match &mut self.joint {
                 Some(joint) => joint.respond(token, answer),
                 None if token >= super::operator::FIRST_TOKEN => self.change_done(shard, token, &answer),
-                None => self.deletion_step_done(token, &answer),
+                None => self.deletion_step_done(token, answer),
             },
             Effect::Log(event) => self.handle_log_event(&event),
         }

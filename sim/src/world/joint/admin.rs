@@ -1,35 +1,31 @@
-//! Deletes a tenant and creates another with the same name, in the steps of the broker's administration
-//! (`shell/admin/src/tenant_deletion`). The steps on the store and on the shards are the real ones; only the requests between
-//! edges are direct calls.
+//! One edge's administration: it follows a tenant's record, marks it for deletion, and creates another tenant with the same
+//! name once that is free. [`deletion`] performs the deletion.
 //!
 //! To the clients and oracles, the second tenant has the next number, so anything that it inherits is another tenant's data.
-//!
-//! A *barrier* waits until the node's shards have been sent everything that was stored earlier.
+
+mod deletion;
 
 use super::{Output, Outputs, lock};
-use crate::jetstream::{LinkId, Model};
+use crate::jetstream::Model;
 use arc_swap::ArcSwap;
 use mast_base::model::records::{TenantObject, decode, encode, key, tenant_of};
 use mast_core::ask::{Answer, Ask};
-use mast_core::ids::{NodeId, OpId, ShardIx, TenantId};
+use mast_core::ids::{OpId, ShardIx, TenantId};
 use mast_core::store::port::{Durability, Expect, Write};
 use mast_core::store::position::Seq;
 use mast_core::tenant::registry::Registry;
+use mast_jobs::tenant_deletion::Deletion;
 use mast_nats::NatsClient;
 use mast_store::{AdminRecord, Event, Sink};
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::VecDeque;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 use tokio::sync::{Notify, oneshot};
 use tokio::task::AbortHandle;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep};
 
 const RETRY_INTERVAL: Duration = Duration::from_millis(200);
-/// The pause between two attempts to lead the deletion, as in the broker.
-const LEADER_PAUSE: Duration = Duration::from_secs(1);
-/// How long the leading edge waits for another edge.
-const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 /// Longer than any delay between an edge's administration and its shards.
 const SHARD_DELAY: Duration = Duration::from_millis(100);
 /// The creation times that tell the two tenants apart.
@@ -37,7 +33,7 @@ const FIRST: u64 = 1;
 const SECOND: u64 = 2;
 
 /// What the edges share about the deletion.
-pub(super) struct Deletion {
+pub(super) struct Script {
     /// The number of the first tenant, if the scenario has one.
     tenant: Option<u8>,
     /// The first tenant's record has been stored.
@@ -47,10 +43,10 @@ pub(super) struct Deletion {
     edges: Mutex<Vec<Option<Arc<Admin>>>>,
 }
 
-impl Deletion {
-    pub fn new(tenant: Option<u8>, nodes: usize) -> Deletion {
+impl Script {
+    pub fn new(tenant: Option<u8>, nodes: usize) -> Script {
         let (created, requested) = Default::default();
-        Deletion { tenant, created, requested, edges: Mutex::new(vec![None; nodes]) }
+        Script { tenant, created, requested, edges: Mutex::new(vec![None; nodes]) }
     }
 
     pub fn request(&self) {
@@ -78,23 +74,15 @@ impl Record {
     }
 }
 
-/// How far an edge is with the first tenant.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-enum Stage {
-    #[default]
-    Serving,
-    Closed,
-    SessionsEnded,
-    Forgotten,
-}
-
 #[derive(Default)]
 struct State {
     /// The latest that the store has announced.
     record: Option<Record>,
     /// Announced, but not applied yet.
     changes: VecDeque<Option<Record>>,
-    stage: Stage,
+    /// The first tenant's clients are refused.
+    is_closed: bool,
+    deletion: Option<Deletion>,
     /// Since when the second tenant is served.
     recreated: Option<Instant>,
     tasks: Vec<AbortHandle>,
@@ -112,7 +100,7 @@ pub(super) struct Admin {
     changed: Notify,
     committed: Notify,
     store: OnceLock<NatsClient>,
-    deletion: Arc<Deletion>,
+    script: Arc<Script>,
     model: Model,
     outputs: Outputs,
 }
@@ -130,6 +118,11 @@ impl Sink for AdminSink {
             for record in batch.records.iter().filter(|record| tenant_of(&record.key).is_some()) {
                 let mut state = lock(&admin.state);
                 let change = record.value.as_ref().map(|value| Record::of(value, record.seq));
+                if change.is_none()
+                    && let Some(deletion) = &mut state.deletion
+                {
+                    deletion.release();
+                }
                 state.record = change;
                 state.changes.push_back(change);
                 admin.changed.notify_one();
@@ -143,7 +136,7 @@ impl Admin {
         (node, life): (usize, u32),
         shards: u16,
         base: Registry,
-        deletion: &Arc<Deletion>,
+        script: &Arc<Script>,
         model: &Model,
         outputs: &Outputs,
     ) -> Arc<Admin> {
@@ -157,7 +150,7 @@ impl Admin {
             changed: Notify::new(),
             committed: Notify::new(),
             store: OnceLock::new(),
-            deletion: Arc::clone(deletion),
+            script: Arc::clone(script),
             model: model.clone(),
             outputs: outputs.clone(),
         })
@@ -168,7 +161,7 @@ impl Admin {
     }
 
     fn first_id(&self) -> TenantId {
-        TenantId(self.deletion.tenant.map_or(u32::MAX, u32::from))
+        TenantId(self.script.tenant.map_or(u32::MAX, u32::from))
     }
 
     fn name(&self) -> &str {
@@ -177,7 +170,7 @@ impl Admin {
 
     /// The tenants while the one with this creation time holds the name.
     fn registry(&self, created: Option<u64>) -> Registry {
-        let Some(first) = self.deletion.tenant.map(|tenant| TenantId(tenant.into())) else {
+        let Some(first) = self.script.tenant.map(|tenant| TenantId(tenant.into())) else {
             return self.base.clone();
         };
         let earlier = self.base.ids().filter(|id| *id <= first);
@@ -200,12 +193,12 @@ impl Admin {
             .iter()
             .find(|record| tenant_of(&record.key).is_some())
             .map(|record| Record::of(&record.value, record.revision));
-        let is_new = !self.deletion.created.load(Ordering::Relaxed);
+        let is_new = !self.script.created.load(Ordering::Relaxed);
         let created = record.map(|record| record.created).or(is_new.then_some(FIRST));
         let mut state = lock(&self.state);
         state.record = record;
         state.changes.extend(record.map(Some));
-        state.stage = if created == Some(FIRST) { Stage::Serving } else { Stage::Forgotten };
+        state.is_closed = created != Some(FIRST);
         self.known.store(Arc::new(self.registry(created)));
         self.known()
     }
@@ -220,17 +213,13 @@ impl Admin {
     }
 
     pub fn served(&self) -> Registry {
-        if lock(&self.state).stage == Stage::Serving {
-            self.known()
-        } else {
-            self.known().without(self.first_id())
-        }
+        if lock(&self.state).is_closed { self.known().without(self.first_id()) } else { self.known() }
     }
 
     pub fn accepts(&self, tenant: u8) -> bool {
         let state = lock(&self.state);
-        match self.deletion.tenant {
-            Some(first) if tenant == first => state.stage == Stage::Serving,
+        match self.script.tenant {
+            Some(first) if tenant == first => !state.is_closed,
             Some(first) if tenant > first => {
                 state.recreated.is_some_and(|since| since.elapsed() > SHARD_DELAY)
             }
@@ -240,15 +229,15 @@ impl Admin {
 
     /// To be called once the shards are restored.
     pub fn start(self: &Arc<Admin>, store: NatsClient) {
-        if self.deletion.tenant.is_some() && self.store.set(store).is_ok() {
-            lock(&self.deletion.edges)[self.node] = Some(Arc::clone(self));
+        if self.script.tenant.is_some() && self.store.set(store).is_ok() {
+            lock(&self.script.edges)[self.node] = Some(Arc::clone(self));
             self.spawn(Arc::clone(self).apply_changes());
             self.spawn(Arc::clone(self).drive());
         }
     }
 
     pub fn stop(&self) {
-        lock(&self.deletion.edges)[self.node] = None;
+        lock(&self.script.edges)[self.node] = None;
         lock(&self.state).tasks.drain(..).for_each(|task| task.abort());
     }
 
@@ -283,7 +272,7 @@ impl Admin {
             };
             match change {
                 Some(Record { created: FIRST, deleting: false, .. }) => {
-                    self.deletion.created.store(true, Ordering::Relaxed)
+                    self.script.created.store(true, Ordering::Relaxed)
                 }
                 Some(Record { created: FIRST, .. }) => self.close(),
                 Some(_) => {
@@ -293,57 +282,8 @@ impl Admin {
                 None => {
                     self.close();
                     self.set_tenants(None);
-                    self.spawn(Arc::clone(&self).forget_late());
                 }
             }
-        }
-    }
-
-    /// Refuses the tenant's clients and ends their sessions.
-    fn close(self: &Arc<Admin>) {
-        if !self.advance(Stage::Closed) {
-            return;
-        }
-        self.outputs.push(self.node, self.life, Output::Reconfigure);
-        let admin = Arc::clone(self);
-        self.spawn(async move {
-            // Twice, because a client of a later shard may leave a retained message on an earlier one.
-            for shard in (0..admin.shards).chain(0..admin.shards) {
-                let request = Ask::EndTenant { tenant: admin.first_id() };
-                while !matches!(admin.ask(shard, request.clone()).await, Some(Answer::Left { count: 0 })) {
-                    sleep(RETRY_INTERVAL).await;
-                }
-            }
-            admin.advance(Stage::SessionsEnded);
-        });
-    }
-
-    /// Returns false if the edge had already reached the stage.
-    fn advance(&self, stage: Stage) -> bool {
-        let mut state = lock(&self.state);
-        let previous = state.stage;
-        state.stage = previous.max(stage);
-        previous < stage
-    }
-
-    fn has_reached(&self, stage: Stage) -> bool {
-        lock(&self.state).stage >= stage
-    }
-
-    async fn forget(&self) {
-        for shard in 0..self.shards {
-            self.ask(shard, Ask::ForgetTenant { tenant: self.first_id() }).await;
-        }
-        self.advance(Stage::Forgotten);
-    }
-
-    /// The name was released while this edge was disconnected.
-    async fn forget_late(self: Arc<Admin>) {
-        while !self.has_reached(Stage::SessionsEnded) {
-            sleep(RETRY_INTERVAL).await;
-        }
-        if !self.has_reached(Stage::Forgotten) {
-            self.forget().await;
         }
     }
 
@@ -368,18 +308,13 @@ impl Admin {
     async fn drive(self: Arc<Admin>) {
         loop {
             let (record, requested) =
-                (lock(&self.state).record, self.deletion.requested.load(Ordering::Relaxed));
+                (lock(&self.state).record, self.script.requested.load(Ordering::Relaxed));
             match record {
-                None if !self.deletion.created.load(Ordering::Relaxed) => {
+                None if !self.script.created.load(Ordering::Relaxed) => {
                     self.put(FIRST, false, Expect::Absent).await
                 }
                 Some(Record { created: FIRST, deleting: false, revision }) if requested => {
                     self.put(FIRST, true, Expect::Revision(revision)).await;
-                }
-                Some(Record { deleting: true, revision, .. }) => {
-                    let pause =
-                        self.lead(revision).await.map_or(LEADER_PAUSE - RETRY_INTERVAL, |()| Duration::ZERO);
-                    sleep(pause).await;
                 }
                 None if requested => self.put(SECOND, false, Expect::Absent).await,
                 Some(Record { created: SECOND, .. }) => return,
@@ -387,56 +322,5 @@ impl Admin {
             }
             sleep(RETRY_INTERVAL).await;
         }
-    }
-
-    /// This node, and all that have a lease.
-    async fn nodes(&self) -> Option<(NodeId, Vec<NodeId>)> {
-        let Answer::Nodes { own, there } = self.ask(0, Ask::Nodes).await? else { return None };
-        Some((own, there))
-    }
-
-    fn is_deleting(&self) -> bool {
-        lock(&self.state).record.is_some_and(|record| record.deleting)
-    }
-
-    /// Completes the deletion, if this edge leads and all edges with a lease are ready.
-    async fn lead(self: &Arc<Admin>, revision: Seq) -> Option<()> {
-        self.nodes().await.filter(|(own, leased)| leased.iter().min() == Some(own))?;
-        self.all_reach(Stage::SessionsEnded).await?;
-        // Make the batches that other edges still have in transit fail, so that none is stored after the purge.
-        self.store().fence_lanes(&self.all_reach(Stage::Forgotten).await?).await.ok()?;
-        let before = self.store().barrier().await.filter(|_| self.is_deleting())?;
-        self.store().purge(self.name(), before).await.ok()?;
-        self.store().keys_of(self.name()).await.ok().filter(Vec::is_empty)?;
-        let key = key(&self.object(FIRST, true));
-        self.commit(Write::Delete { key, expect: Expect::Revision(revision) }).await;
-        Some(())
-    }
-
-    /// The names of the edges that have reached a stage, once all edges with a lease have.
-    async fn all_reach(self: &Arc<Admin>, stage: Stage) -> Option<BTreeSet<String>> {
-        let (mut nodes, mut names) = (BTreeSet::from([self.reach(stage).await?]), BTreeSet::new());
-        let edges = Vec::from_iter(lock(&self.deletion.edges).iter().flatten().cloned());
-        for edge in edges.iter().filter(|edge| edge.node != self.node) {
-            let connected =
-                [self.node, edge.node].iter().all(|node| self.model.read().is_link_up(LinkId(*node)));
-            if connected && let Ok(Some(node)) = timeout(REQUEST_TIMEOUT, edge.reach(stage)).await {
-                nodes.insert(node);
-                names.insert(format!("edge{}", edge.node));
-            }
-        }
-        self.nodes().await?.1.iter().all(|node| nodes.contains(node)).then_some(names)
-    }
-
-    /// Does this edge's part of a stage, and returns its node ID if that is complete.
-    async fn reach(&self, stage: Stage) -> Option<NodeId> {
-        self.store()
-            .barrier()
-            .await
-            .filter(|_| self.is_deleting() && self.has_reached(Stage::SessionsEnded))?;
-        if stage == Stage::Forgotten {
-            self.forget().await;
-        }
-        Some(self.nodes().await?.0)
     }
 }

@@ -86,7 +86,7 @@ impl World {
         };
         let life = joint.faults.life_of(node);
         let admin =
-            Admin::new((node, life), topology.shards, base, &joint.deletion, &joint.model, &joint.outputs);
+            Admin::new((node, life), topology.shards, base, &joint.script, &joint.model, &joint.outputs);
         let mailboxes: Vec<Arc<Mailbox>> = (0..topology.shards).map(|_| Arc::default()).collect();
         let sinks = mailboxes.iter().map(|mailbox| Box::new(StoreSink(Arc::clone(mailbox))) as Box<dyn Sink>);
         let sinks = sinks.chain([admin.sink()]).collect();

@@ -147,7 +147,7 @@ impl World {
                     });
                 }
             }
-            Fault::EndTenant { .. } => self.joint().deletion.request(),
+            Fault::EndTenant { .. } => self.joint().script.request(),
             Fault::SetClock { .. } => {
                 let shift = self.wall_shift;
                 self.joint().set_wall_shift(shift);
@@ -227,7 +227,7 @@ impl World {
         (faults.lossy_until, faults.slow_until, faults.janitor_crash) = (0, 0, None);
         faults.over_at = faults.over_at.min(now);
         // The second tenant's clients are expected to connect in the end.
-        joint.deletion.request();
+        joint.script.request();
         if was_disturbed { self.fault_changed() } else { self.apply_faults() }
     }
 

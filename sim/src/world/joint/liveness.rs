@@ -71,7 +71,7 @@ impl World {
     /// Marks what the run has reached, and releases the store.
     pub(in crate::world) fn finish_joint(&mut self) {
         let Some(joint) = &self.joint else { return };
-        joint.deletion.clear();
+        joint.script.clear();
         self.hash.number(joint.hash());
         let deliveries = || {
             self.facts.iter().filter_map(|(_, fact)| {

@@ -17,7 +17,7 @@ use super::event::Event;
 use super::node::WALL_START_MS;
 use crate::jetstream::{Change, LinkId, Model};
 use crate::scenario::JointKnobs;
-use admin::Deletion;
+use admin::Script;
 use edge::Edge;
 pub(super) use liveness::RECOVERY;
 use mast_core::ask::{Answer, Ask};
@@ -76,7 +76,7 @@ pub(super) struct Joint {
     edges: Vec<Option<Edge>>,
     /// The task that holds the core node's process, if this run has one.
     core: Option<JoinHandle<()>>,
-    deletion: Arc<Deletion>,
+    script: Arc<Script>,
     faults: faults::Active,
     wall_shift: Arc<Mutex<i64>>,
     /// Admin requests that wait for a shard, by token.
@@ -113,7 +113,7 @@ impl Joint {
         }
         let mut joint = Joint {
             core: None,
-            deletion: Arc::new(Deletion::new(knobs.recreated_tenant, nodes)),
+            script: Arc::new(Script::new(knobs.recreated_tenant, nodes)),
             faults: faults::Active::new(nodes),
             knobs: knobs.clone(),
             started,
