@@ -16,6 +16,7 @@ mod codec_support;
 mod connack_too_large;
 mod credential_expiry;
 mod delivery_simulation;
+mod departing_members;
 mod drop_statistics;
 mod fewer_grants;
 mod group_limits;

@@ -23,7 +23,7 @@ fn unlinked_position(entry: &Inflight) -> Option<(Partition, Seq)> {
 }
 
 /// Whether a subscription belongs to a declared group with an order.
-fn is_ordered(options: &ShardOptions, tenant: TenantId, filter: &str) -> bool {
+pub(super) fn is_ordered(options: &ShardOptions, tenant: TenantId, filter: &str) -> bool {
     let Ok(Some(shared)) = topic::split_share(filter) else { return false };
     let policy = options.declared(tenant).and_then(|declared| declared.groups.get(shared.group));
     policy.is_some_and(|policy| *policy.filter == *shared.filter && policy.is_ordered())

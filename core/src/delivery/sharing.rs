@@ -184,6 +184,22 @@ pub(crate) fn leave(cx: &mut Context, group: GroupRef, member: MemberRef) {
     keep_matching(cx, member.session, |of, delivery| of == group && !delivery.is_ordered());
 }
 
+/// Like [`leave`], but the session stays a member that receives nothing.
+pub(crate) fn close_window(cx: &mut Context, group: GroupRef, member: MemberRef) {
+    return_queued_of(cx, member.session, Some(group));
+    cx.send(group.leader, PeerMsg::GroupPresence { group, member, window: 0 });
+}
+
+/// The number of QoS 2 messages with which a session holds keys in the group of `filter`; 0 if that has no order.
+pub(crate) fn key_holding_deliveries(cx: &mut Context, id: SessionId, filter: &str) -> usize {
+    let Some(session) = cx.clients.session(id) else { return 0 };
+    if !restored_shares::is_ordered(&cx.options, session.tenant(), filter) {
+        return 0;
+    }
+    cx.meter.charge(session.window().inflight().len());
+    started_group_deliveries(&mut cx.clients, id, filter).len()
+}
+
 /// Empties a replay's queue before its group changes to `next`, because that sends those messages again.
 pub(crate) fn before_rejoin(cx: &mut Context, id: SessionId, filter: &str, next: Option<GroupRef>) {
     let group = cx.clients.session(id).and_then(|session| session.subscriptions().get(filter)?.group());

@@ -255,7 +255,7 @@ impl Groups {
         }
         quotas.forget_node(node);
         cx.links.close(Some(node));
-        self.rejoin(cx, Some(last_heartbeat), |m| m.node == Some(node));
+        self.rejoin(cx, Some(last_heartbeat), |_, leader| leader == Some(node));
         self.resend_joins(cx);
     }
 

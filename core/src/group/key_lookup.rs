@@ -2,8 +2,8 @@
 //! restart, under another leader or on another node.
 //!
 //! A member reports only the log positions of those messages, and the group normally learns each key when its feed passes the
-//! message. A limit or a purge skips messages unread, and a new policy discards the keys. The group then reads the inherited
-//! messages by position, and assigns nothing until it has them.
+//! message. Expiry, a limit or a purge skips messages unread, and a new policy discards the keys. The group then reads the
+//! inherited messages by position, and assigns nothing until it has them.
 
 use super::Group;
 use crate::context::Context;

@@ -1,5 +1,20 @@
-//! What a shard knows about the leaders of groups, and its own part in their elections. The transitions are listed in
-//! docs/adr/0013, and `election.rs` performs their reads and writes.
+//! What a shard knows about the leaders of groups, and its own part in their elections.
+//!
+//! In a cluster, a group's *record* in the store names its leader and holds its cursor. Every shard has a copy of every record.
+//! Only the leader assigns messages, and it writes the cursor about once a second, conditional on the record's revision.
+//!
+//! When the leader's node loses its lease or shuts down, the group pauses, and each node rejoins its own sessions
+//! (`rejoin.rs`). A join that finds no live leader makes its shard a *candidate*, which writes the record conditionally. The
+//! first write wins, and the other candidates forward their joins to the winner. A former leader *steps down* when it sees that
+//! write, or when its own conflicts.
+//!
+//! The winner inherits only the cursor, and reads the log from there. It thus repeats the deliveries that were unacknowledged or
+//! newer than the cursor, except the QoS 2 messages that joining members report as in flight. Only messages that are not in
+//! the log, at QoS 0, are lost. Members on other nodes stay connected, and see a pause and those duplicates.
+//!
+//! A single node has no elections, and uses only the table of the groups led here. `election.rs` performs the reads and
+//! writes. docs/adr/0013-streams-and-declared-groups.md lists the transitions and times, under "Leadership" and "A change of
+//! leader".
 
 use crate::field::{Field, Sink, Source};
 use crate::ids::{NodeId, ShardIx, TenantId};

@@ -1,5 +1,6 @@
 //! Sessions that have unsubscribed while they hold messages. They complete those deliveries [MQTT-3.10.4-3], so the group
-//! keeps tracking them, and takes them back if the client goes offline or stalls.
+//! keeps tracking them, and takes them back if the client goes offline or stalls. A session with an ordered group's QoS 2
+//! messages, which cannot be taken back, stays a member instead (`departures.rs`).
 
 use super::Group;
 use super::leader::group_ref;

@@ -284,6 +284,9 @@ impl Groups {
         // A single node's store reports only that its limits have trimmed past the group's position.
         let has_gap =
             group.kind.is_managed() && page.uncounted.extends_past(group.feed.read_pos().get(EMBEDDED));
+        // A page lacks the expired messages, which their members still complete [MQTT-4.3.3-7].
+        group.want_skipped_keys(&page.upto);
+        group.look_up_keys(cx, id);
         group.feed.page_ended(&page.upto);
         if ClusterBug::ReplayGoesLiveEarly.is_injected() && group.kind.is_replay() {
             group.feed.skip_to(&head);

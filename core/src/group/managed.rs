@@ -149,16 +149,18 @@ impl Group {
         let (now, timeout_ms) = (cx.clients.now.mono, managed.policy.ack_timeout_ms);
         let receiving = self.members.iter().filter(|member| member.window > 0).count();
         for member in self.members.iter_mut().filter(|member| member.held > 0) {
-            let recall = match member.away_since {
-                _ if receiving <= usize::from(member.window > 0) => continue,
-                Some(since) if now.micros_since(since) / 1000 >= OFFLINE_MS => Recall::Offline,
-                _ if now.micros_since(member.progress.at) / 1000 >= timeout_ms => {
-                    member.progress.at = now;
-                    Recall::Stalled
-                }
-                _ => continue,
-            };
-            cx.send(member.at.shard, recall.encode(group_ref(cx.me, id), member.at));
+            if receiving <= usize::from(member.window > 0) {
+                continue;
+            }
+            let group = group_ref(cx.me, id);
+            if member.away_since.is_some_and(|since| now.micros_since(since) / 1000 >= OFFLINE_MS) {
+                cx.send(member.at.shard, Recall::Offline.encode(group, member.at));
+            }
+            // A member without a window can be connected, for example if it is departing.
+            if now.micros_since(member.progress.at) / 1000 >= timeout_ms {
+                member.progress.at = now;
+                cx.send(member.at.shard, Recall::Stalled.encode(group, member.at));
+            }
         }
     }
 }
@@ -213,6 +215,7 @@ impl Groups {
 
     /// Applies changed declarations.
     pub(crate) fn follow_declarations(&mut self, cx: &mut Context) {
+        self.check_departures(cx);
         for id in self.ids(|group| group.kind.is_managed() || cx.options.declared(group.tenant).is_some()) {
             let Some(group) = self.live(id) else { continue };
             group.follow(&cx.options, cx.hash_seed);
@@ -225,6 +228,7 @@ impl Groups {
     /// Handles [`Timer::GroupCheck`].
     pub(crate) fn check_managed(&mut self, cx: &mut Context) {
         let now = cx.clients.now.mono;
+        self.check_departures(cx);
         let awaits_members = self.awaits_claims(cx);
         for id in self.ids(|group| group.kind.is_managed() || !group.leavers.is_empty()) {
             arm_check(cx);

@@ -13,6 +13,7 @@ mod claims;
 mod confirmations;
 mod cursor;
 mod deliveries;
+mod departures;
 mod election;
 pub(crate) mod ended_replays;
 mod first_cursor;
@@ -292,6 +293,7 @@ pub(crate) struct Groups {
     /// Joins without a response, by token. They are repeated in a cluster.
     joins: BTreeMap<u64, GroupJoin>,
     orphans: orphans::Orphans,
+    departures: departures::Departures,
 }
 
 impl Groups {

@@ -18,29 +18,19 @@ use alloc::vec::Vec;
 /// Delay before resending a pending join, in ms. It may have been forwarded to a dead node that still appeared live.
 const JOIN_RETRY_MS: u64 = 2000;
 
-/// A group membership of a session on this shard.
-pub(crate) struct LocalMember {
-    session: SessionId,
-    filter: Box<str>,
-    qos: QoS,
-    pub group: GroupRef,
-    /// The leader's node.
-    pub node: Option<NodeId>,
-}
-
 impl Groups {
     /// Rejoins groups after the other nodes have declared this node dead and discarded its memberships.
     pub(crate) fn lease_lost(&mut self, cx: &mut Context, quotas: &Quotas) {
         let own = cx.node();
         cx.links.close(None);
-        self.rejoin(cx, None, |m| m.node != own);
+        self.rejoin(cx, None, |_, node| node != own);
         self.resend_joins(cx);
         self.probe_members(cx, quotas);
     }
 
     /// Like [`Groups::lease_lost`], for one remote shard. `shard` is the local number of the replaced link.
     pub(crate) fn link_reset(&mut self, cx: &mut Context, quotas: &Quotas, shard: ShardIx) {
-        self.rejoin(cx, None, |m| m.group.leader == shard);
+        self.rejoin(cx, None, |leader, _| leader == shard);
         for id in self.suspend_members(cx, &[shard]) {
             self.assign(cx, id);
         }
@@ -136,6 +126,8 @@ impl Groups {
             let filter = Box::from(filter);
             let qos = subscription.options().qos;
             self.rejoin_session(cx, member.session, filter, qos, cx.clients.head.clone());
+        } else if let Some(filter) = self.departing_filter(member.session, group).map(Box::<str>::from) {
+            self.resume_departure(cx, member.session, &filter);
         }
     }
 
@@ -163,32 +155,30 @@ impl Groups {
         cx.send(to, PeerMsg::GroupJoin(Box::new(join)));
     }
 
-    /// Rejoins the members selected by `again` at their groups' current leaders. A group whose record has no cursor resumes
-    /// after `from`, or at the log head: messages after a leader's last heartbeat are not known to have been delivered.
+    /// Rejoins members at their groups' current leaders. `again` selects them by their former leader's shard and node. A group
+    /// whose record has no cursor resumes after `from`, or at the log head: messages after a leader's last heartbeat are not known
+    /// to have been delivered.
     pub(super) fn rejoin(
         &mut self,
         cx: &mut Context,
         from: Option<&Position>,
-        again: impl Fn(&LocalMember) -> bool,
+        again: impl Fn(ShardIx, Option<NodeId>) -> bool,
     ) {
         let mut start = cx.clients.head.clone();
         if let Some(from) = from {
             start.lower_to(from);
         }
-        let mut found: Vec<LocalMember> = Vec::new();
+        let is_selected = |cx: &Context, group: GroupRef| again(group.leader, cx.links.node_at(group.leader));
+        let mut found = Vec::new();
         for (idx, generation, session) in cx.clients.sessions.iter() {
             for (filter, subscription) in session.subscriptions() {
-                let Some(group) = subscription.group() else { continue };
-                found.push(LocalMember {
-                    session: SessionId { idx, generation },
-                    filter: filter.clone(),
-                    qos: subscription.options().qos,
-                    group,
-                    node: cx.links.node_at(group.leader),
-                });
+                if subscription.group().is_some_and(|group| is_selected(cx, group)) {
+                    found.push((SessionId { idx, generation }, filter.clone(), subscription.options().qos));
+                }
             }
         }
-        for LocalMember { session: id, filter, qos, .. } in found.into_iter().filter(again) {
+        self.rejoin_departing(cx, |cx, _, _, group| is_selected(cx, group));
+        for (id, filter, qos) in found {
             self.rejoin_session(cx, id, filter, qos, start.clone());
         }
     }
@@ -212,6 +202,9 @@ impl Groups {
                 found.push((SessionId { idx, generation }, subscription.options().qos));
             }
         }
+        self.rejoin_departing(cx, |cx, own_tenant, own_filter, group| {
+            own_tenant == *tenant && own_filter == raw && cx.links.node_at(group.leader) != Some(leader)
+        });
         for (id, qos) in found {
             self.rejoin_session(cx, id, Box::from(&*raw), qos, start.clone());
         }
@@ -262,6 +255,7 @@ impl Groups {
         let tenant = session.tenant();
         // A member that may read nothing under the filter gets no deliveries, because it would drop them.
         let takes = attached && session.may_share(shared.filter, qos);
+        let is_departing = start.is_some() && !session.subscriptions().contains_key(&*filter);
         let join = GroupJoin {
             tenant,
             group: Box::from(shared.group),
@@ -269,7 +263,7 @@ impl Groups {
             member: MemberRef { shard: me, session: id, uid: session.uid() },
             qos,
             persistent: session.is_persistent(),
-            window: if takes { window } else { 0 },
+            window: if takes && !is_departing { window } else { 0 },
             start,
             since,
             holds,

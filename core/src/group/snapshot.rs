@@ -113,13 +113,14 @@ impl Field for Group {
 
 impl Field for Groups {
     fn put(&self, out: &mut Sink) {
-        let Groups { slab, leadership, waiting, restored, rejoining, joins, orphans } = self;
+        let Groups { slab, leadership, waiting, restored, rejoining, joins, orphans, departures } = self;
         slab.put(out);
         leadership.encode_led(out);
         waiting.put(out);
         restored.put(out);
         rejoining.put(out);
         leadership.encode_elections(out);
+        departures.put(out);
         joins.put(out);
         orphans.put(out);
     }
@@ -131,8 +132,9 @@ impl Field for Groups {
         let restored = Field::take(from)?;
         let rejoining = Field::take(from)?;
         let leadership = Leadership::decode(from, led)?;
+        let departures = Field::take(from)?;
         let joins = Field::take(from)?;
         let orphans = Field::take(from)?;
-        Some(Groups { slab, leadership, waiting, restored, rejoining, joins, orphans })
+        Some(Groups { slab, leadership, waiting, restored, rejoining, joins, orphans, departures })
     }
 }

@@ -3,6 +3,7 @@
 
 use crate::clients::Clients;
 use crate::context::Context;
+use crate::delivery::sharing;
 use crate::ids::SessionId;
 use crate::pending::ops::Op;
 use crate::pending::timer::Timer;
@@ -46,7 +47,7 @@ pub(crate) fn rewrite(cx: &mut Context, id: SessionId) {
                 let replay = state.replays().latest_of(&filter);
                 filter_put(&mut cx.clients, &cx.tenants, id, &filter, replay)
             }
-            None => filter_delete(&mut cx.clients, &cx.tenants, id, &filter),
+            None => filter_delete(cx, id, &filter),
         };
         match write {
             Some(write) => {
@@ -111,14 +112,19 @@ fn has_in_flight(session: &Session, filter: &str) -> bool {
     })
 }
 
+/// Whether a removed filter's record has to stay for its messages in flight. A cluster keeps and finds messages by filter,
+/// and a restored session has to rejoin an ordered group in which it holds keys.
+fn needs_record(cx: &mut Context, id: SessionId, filter: &str) -> bool {
+    cx.clients.session(id).is_some_and(|session| has_in_flight(session, filter))
+        || sharing::key_holding_deliveries(cx, id, filter) > 0
+}
+
 /// Restores the record of a removed filter if a delivery began while it was being deleted.
 pub(crate) fn keep_if_in_flight(cx: &mut Context, id: SessionId, filter: Box<str>) {
     let is_missing = |session: &mut Session| {
-        session.stored().has_room_for_removed()
-            && !session.stored().has_removed(&filter)
-            && has_in_flight(session, &filter)
+        session.stored().has_room_for_removed() && !session.stored().has_removed(&filter)
     };
-    if cx.clients.session(id).is_some_and(is_missing) {
+    if cx.clients.session(id).is_some_and(is_missing) && needs_record(cx, id, &filter) {
         mark_uncertain(cx, id, [filter].into());
     }
 }
@@ -128,29 +134,25 @@ pub(crate) fn release_removed(cx: &mut Context, id: SessionId) {
     let Some(session) = cx.clients.session(id) else { return };
     let mut complete = Vec::new();
     for filter in session.stored_mut().take_removed() {
-        if has_in_flight(session, &filter) {
-            session.stored_mut().keep_removed(filter);
-        } else {
+        if !needs_record(cx, id, &filter) {
             complete.push(filter);
+        } else if let Some(session) = cx.clients.live_session(id) {
+            session.stored_mut().keep_removed(filter);
         }
     }
     mark_uncertain(cx, id, complete);
 }
 
-/// The delete of a filter's record; `None` if the session is not stored. While the filter has messages in flight, the record
-/// stays and is marked as removed, because a cluster keeps and finds messages by filter.
-pub(crate) fn filter_delete(
-    clients: &mut Clients,
-    tenants: &Tenants,
-    id: SessionId,
-    filter: &str,
-) -> Option<Write> {
-    let head = clients.head.clone();
-    let session = clients.session(id)?;
-    session.stored().revision()?;
+/// The delete of a filter's record; `None` if the session is not stored. A record that is still needed is marked as removed
+/// instead.
+pub(crate) fn filter_delete(cx: &mut Context, id: SessionId, filter: &str) -> Option<Write> {
+    cx.clients.session(id)?.stored().revision()?;
+    let is_needed = needs_record(cx, id, filter);
+    let head = cx.clients.head.clone();
+    let session = cx.clients.session(id)?;
     let (tenant, client_id) = session.client_key();
-    let key = tenants.key(tenant, Space::Filter, &[client_id.as_bytes(), filter.as_bytes()]);
-    if session.is_persistent() && session.stored().has_room_for_removed() && has_in_flight(session, filter) {
+    let key = cx.tenants.key(tenant, Space::Filter, &[client_id.as_bytes(), filter.as_bytes()]);
+    if is_needed && session.is_persistent() && session.stored().has_room_for_removed() {
         session.stored_mut().keep_removed(filter.into());
         let owner = session.uid();
         let start = session.inflight_floor(&head);

@@ -292,7 +292,10 @@ impl Shard {
         group: crate::peer::GroupRef,
         id: crate::ids::SessionId,
     ) {
-        if let Some(conn) = self.cx.clients.session(id).and_then(|session| session.conn()) {
+        // A client that is still connecting has had no chance to acknowledge anything.
+        if self.cx.clients.is_attached(id)
+            && let Some(conn) = self.cx.clients.session(id).and_then(|session| session.conn())
+        {
             let why = "no message of an ordered group was acknowledged within its ack_timeout";
             let props = permissions::reason_string(&mut self.cx.clients, conn, why);
             self.disconnect_with_props(conn, Reason::ADMINISTRATIVE_ACTION, props.as_props());

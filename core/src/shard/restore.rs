@@ -270,7 +270,12 @@ impl Shard {
         }
         let session = self.cx.clients.live_session(id)?;
         session.end_downgrades(&cursor.base);
-        removed.into_iter().for_each(|filter| session.stored_mut().keep_removed(filter));
+        for filter in &removed {
+            session.stored_mut().keep_removed(filter.clone());
+        }
+        for filter in removed {
+            self.groups.resume_departure(&mut self.cx, id, &filter);
+        }
         Some(id)
     }
 

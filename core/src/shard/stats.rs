@@ -186,11 +186,12 @@ impl Shard {
         }
     }
 
-    /// The group memberships that this shard's sessions subscribe to, each with whether the session can
-    /// receive now.
+    /// The group memberships that this shard's sessions subscribe to or are departing from, each with whether
+    /// the session can receive now.
     #[must_use]
     pub fn places_wanted(&self) -> BTreeSet<(Place, bool)> {
-        let mut places = BTreeSet::new();
+        let mut places =
+            BTreeSet::from_iter(self.groups.departing_places(&self.cx).map(|place| (place, false)));
         for (_, _, session) in self.cx.clients.sessions.iter() {
             let conn = session.conn().and_then(|id| self.cx.clients.conns.get(id.idx as usize)?.as_deref());
             let online = conn.is_some_and(|conn| conn.is_online());

@@ -8,7 +8,7 @@ use crate::delivery::{permissions, sharing};
 use crate::ids::OpId;
 use crate::ids::{ConnId, SessionId};
 use crate::invariant::DebugExpect;
-use crate::peer::{GroupRef, PeerMsg};
+use crate::peer::GroupRef;
 use crate::pending::ops::Op;
 use crate::persistence;
 use crate::persistence::filters;
@@ -423,7 +423,7 @@ impl Shard {
                 }
             }
             filter = Some(name);
-        } else if ok {
+        } else if ok && self.groups.departing_filter(member, group).is_none() {
             sharing::joined_again(&mut self.cx, member, group);
         }
         if let Some(filter) = filter {
@@ -444,7 +444,7 @@ impl Shard {
                     filters::mark_uncertain(&mut self.cx, member, [filter].into());
                 }
                 // The session has unsubscribed or ended meanwhile.
-                None if ok => self.cx.send(group.leader, PeerMsg::GroupLeave { group, member: member_ref }),
+                None if ok => self.groups.unsubscribe(&mut self.cx, member_ref, &filter, group),
                 None => {}
             }
         }

@@ -6,8 +6,8 @@ use crate::codec::{Reason, SubOptions, Subscribe, Unsubscribe, Version, Violatio
 use crate::conn::protocol_error;
 use crate::context::meter::FILTER_WORK;
 use crate::delivery::discards::Subscriptions;
+use crate::delivery::offline;
 use crate::delivery::permissions::{self, Requester};
-use crate::delivery::{offline, sharing};
 use crate::history::{self, Replay};
 use crate::identity::{CONNECTOR_PREFIX, RESERVED_PREFIX, SIDE_QUEUE_SUFFIX};
 use crate::ids::{ConnId, SessionId};
@@ -422,7 +422,7 @@ impl Shard {
                 continue;
             }
             let serial = self.mark_leaving(session, filter);
-            match filters::filter_delete(&mut self.cx.clients, &self.cx.tenants, session, filter) {
+            match filters::filter_delete(&mut self.cx, session, filter) {
                 Some(write) => {
                     writes.push(write);
                     stored.push(FilterWrite {
@@ -522,7 +522,7 @@ impl Shard {
         }
         self.scans.cancel_filter(id, filter);
         if let Some(group) = subscription.group() {
-            sharing::leave(&mut self.cx, group, member);
+            self.groups.unsubscribe(&mut self.cx, member, filter, group);
         }
     }
 

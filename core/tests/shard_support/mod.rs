@@ -13,6 +13,7 @@ use mast_core::conn::handshake::{
     Admission, AuthAnswer, Claims, Handshake, HandshakeConfig, Identity, Progress, shard_of,
 };
 use mast_core::ids::{ConnId, NodeId, OpId, ShardIx, TenantId};
+use mast_core::options::ShardOptions;
 use mast_core::rng::Rng;
 use mast_core::settings::Settings;
 use mast_core::shard::input::{Effect, Input, LogEvent, Outbox, Step};
@@ -107,6 +108,8 @@ pub struct Node {
     pub sent_to_nodes: Vec<(NodeId, PeerMsg)>,
     /// The log low-water marks, by shard and tenant.
     pub floors: BTreeMap<(u16, TenantId), Position>,
+    /// What the shards get before they restore their records.
+    options: Option<ShardOptions>,
 }
 
 /// A message in a shard's mailbox, from another shard or from the store.
@@ -193,6 +196,7 @@ impl Node {
             logged: Vec::new(),
             sent_to_nodes: Vec::new(),
             floors: BTreeMap::new(),
+            options: None,
         };
         node.start(shards);
         node
@@ -210,7 +214,11 @@ impl Node {
                 settings: self.settings.clone(),
                 tenancy: self.tenancy.clone(),
             };
-            self.shards.push(Shard::new(config, self.now));
+            let mut shard = Shard::new(config, self.now);
+            if let Some(options) = &self.options {
+                shard.set_intake(options.clone());
+            }
+            self.shards.push(shard);
         }
         for shard in 0..shards {
             let mut records: Vec<Restored> = self
@@ -274,6 +282,15 @@ impl Node {
             );
         }
         self.settings = settings;
+    }
+
+    /// Applies options on all shards. They outlast a crash.
+    pub fn set_options(&mut self, options: ShardOptions) {
+        for shard in 0..self.shards.len() as u16 {
+            self.shards[usize::from(shard)].set_intake(options.clone());
+            self.feed(shard, Input::Tick);
+        }
+        self.options = Some(options);
     }
 
     /// Applies new rules on all shards.

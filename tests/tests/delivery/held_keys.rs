@@ -91,3 +91,19 @@ fn an_offline_member_keeps_its_key_through_restarts_without_a_connected_member()
     join_and_expect_marker(&broker).disconnect();
     expect_held_key_in_order(&broker);
 }
+
+#[test]
+fn a_member_that_has_unsubscribed_keeps_its_key_through_a_restart() {
+    let mut broker = restarted_with_offline_holder("");
+    let mut holder = Connect::v5("holder").persistent().open(&broker);
+    holder.expect_publish();
+    holder.unsubscribe(&[SHARED]);
+    holder.disconnect();
+    broker.restart();
+    publish(&broker, HELD_TOPIC, "newest");
+    publish_marker(&broker);
+    let mut other = join_and_expect_marker(&broker);
+    let mut holder = Connect::v5("holder").persistent().open(&broker);
+    assert_eq!(holder.message().text(), "oldest");
+    assert_eq!(other.message().text(), "newest");
+}

@@ -332,11 +332,14 @@ impl Shard {
     /// Drops a session that another node owns, without writing to the store or publishing its will.
     pub(crate) fn disown_session(&mut self, id: SessionId) {
         let Some(session) = self.cx.clients.session(id) else { return };
-        let groups = session.disown();
+        let mut groups = session.disown();
         let persistent = session.is_persistent();
         let uid = session.uid();
         let conn = session.conn();
         let client = session.client_key();
+        if persistent {
+            groups.extend(self.groups.disown_departures(&mut self.cx, id));
+        }
         if let Some(conn) = conn {
             let hold = self.cx.clients.conn(conn).map(Conn::take_unprocessed);
             self.count_unprocessed(conn, id, &hold.unwrap_or_default());
