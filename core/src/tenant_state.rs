@@ -14,6 +14,7 @@ use crate::store::position::{Partition, Seq};
 use crate::sys::tree::SysTree;
 use crate::sys::{TenantCounters, Usage};
 use crate::tenant::mount::TenantTopic;
+use crate::tenant::slots::TenantSlots;
 use crate::time::Wall;
 use crate::topic::{Interest, RetainedIndex, Subscriber, TopicIndex};
 use alloc::boxed::Box;
@@ -234,9 +235,9 @@ impl crate::topic::Subscriber for FullSession {
     }
 }
 
-/// The state of the tenants, indexed by tenant ID. A deleted tenant leaves an empty slot.
+/// The state of the tenants, by tenant ID.
 #[derive(Debug, Default)]
-pub(crate) struct Tenants(Vec<Option<Box<TenantState>>>);
+pub(crate) struct Tenants(TenantSlots<TenantState>);
 
 crate::field::newtypes!(Tenants);
 
@@ -259,30 +260,48 @@ impl core::ops::IndexMut<usize> for Tenants {
 impl Tenants {
     /// The number of IDs assigned so far.
     pub const fn len(&self) -> usize {
-        self.0.len()
+        self.0.end() as usize
     }
 
+    /// The number of tenants, without the deleted ones.
+    pub fn count(&self) -> usize {
+        self.0.count()
+    }
+
+    #[inline]
     pub fn get(&self, number: usize) -> Option<&TenantState> {
-        self.0.get(number)?.as_deref()
+        self.0.get(TenantId(number as u32))
     }
 
+    #[inline]
     pub fn get_mut(&mut self, number: usize) -> Option<&mut TenantState> {
-        self.0.get_mut(number)?.as_deref_mut()
+        self.0.get_mut(TenantId(number as u32))
     }
 
     /// It skips deleted tenants, so a position is not an ID.
     pub fn iter(&self) -> impl Iterator<Item = &TenantState> {
-        self.0.iter().filter_map(Option::as_deref)
+        self.0.iter().map(|(_, state)| state)
     }
 
-    pub fn with_ids_mut(&mut self) -> impl Iterator<Item = (TenantId, &mut TenantState)> {
-        (0..).zip(&mut self.0).filter_map(|(number, slot)| Some((TenantId(number), slot.as_deref_mut()?)))
+    pub fn with_ids(&self) -> impl Iterator<Item = (TenantId, &TenantState)> {
+        self.0.iter()
+    }
+
+    /// The tenants that are not deleted, ascending from the ID `first`.
+    pub fn ids_from(&self, first: u32) -> impl Iterator<Item = TenantId> {
+        self.0.ids_from(first)
+    }
+
+    pub fn update_all(&mut self, update: impl FnMut(TenantId, &mut TenantState)) {
+        self.0.update_all(update);
+    }
+
+    pub fn is_deleted(&self, id: TenantId) -> bool {
+        id.0 < self.0.end() && self.0.get(id).is_none()
     }
 
     pub fn remove(&mut self, id: TenantId) {
-        if let Some(slot) = self.0.get_mut(id.0 as usize) {
-            *slot = None;
-        }
+        self.0.remove(id);
     }
 
     /// A filter's place in its tenant's indexes. This is the only way to change them.
@@ -292,7 +311,7 @@ impl Tenants {
 
     /// Adds the tenant with the next ID.
     pub fn push(&mut self, state: TenantState) {
-        self.0.push(Some(Box::new(state)));
+        self.0.get_or_insert_with(TenantId(self.0.end()), || state);
     }
 
     #[inline]

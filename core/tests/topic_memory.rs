@@ -5,12 +5,15 @@
 #[allow(dead_code, unused_imports, reason = "the other test binary uses the rest")]
 mod shard_support;
 
-use mast_core::ask::Ask;
+use mast_core::ask::inspect::{Inspected, Inspection};
+use mast_core::ask::{Answer, Ask};
 use mast_core::codec::Version;
 use mast_core::declared::StreamPolicy;
 use mast_core::ids::TenantId;
 use mast_core::options::ShardOptions;
 use mast_core::settings::Settings;
+use mast_core::sys::Drop;
+use mast_core::tenant::limits::{Limit, Limits, TenantLimits};
 use mast_core::topic::{RetainedIndex, Subscriber, TopicIndex};
 use shard_support::{Node, packet, text};
 use std::alloc::{GlobalAlloc, Layout, System};
@@ -22,6 +25,8 @@ thread_local! {
     /// It starts high, because a thread also frees what another has allocated.
     static HEAP: Cell<usize> = const { Cell::new(usize::MAX / 2) };
     static ALLOCATIONS: Cell<usize> = const { Cell::new(0) };
+    /// In bytes, including those that were freed.
+    static ALLOCATED: Cell<usize> = const { Cell::new(0) };
 }
 
 // SAFETY: everything is done by the system's allocator.
@@ -29,6 +34,7 @@ unsafe impl GlobalAlloc for Counting {
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
         HEAP.set(HEAP.get() + layout.size());
         ALLOCATIONS.set(ALLOCATIONS.get() + 1);
+        ALLOCATED.set(ALLOCATED.get() + layout.size());
         unsafe { System.alloc(layout) }
     }
     unsafe fn dealloc(&self, at: *mut u8, layout: Layout) {
@@ -96,24 +102,76 @@ fn index_memory_estimates_match_real_allocations() {
     compare("retained messages", 10, build, RetainedIndex::heap_bytes);
 }
 
+/// Creates a tenant whose client loses a message, and deletes it.
+fn create_and_delete_tenant(node: &mut Node) {
+    node.tenancy.registry = node.tenancy.registry.with_placed("brief", true).expect("a valid name");
+    let tenant = node.tenancy.registry.id("brief").expect("the new tenant");
+    node.reconfigure(node.settings.clone());
+    node.tenant = tenant;
+    // A Maximum Packet Size of 60 bytes.
+    node.connect_props = vec![0x27, 0, 0, 0, 60];
+    let client = node.connect(Version::V5, "client", 0);
+    node.subscribe(client, "t", 0);
+    node.publish(client, "t", &[0; 100], 0);
+    node.advance_ms(100);
+    node.drop_socket(client);
+    node.tenancy.registry = node.tenancy.registry.without(tenant);
+    node.reconfigure(node.settings.clone());
+    for shard in 0..node.shards.len() as u16 {
+        node.ask(shard, Ask::ForgetTenant { tenant });
+    }
+}
+
+/// A node on which every tenant has a quota and a delivery rate.
+fn node_with_limits(shards: u16) -> Node {
+    let mut node = Node::new(shards, Settings::default());
+    let mut limits = TenantLimits::default();
+    limits.set("deliveries_per_second", Some(Limit { value: 1000, observe: false })).expect("a valid limit");
+    node.tenancy.limits = Limits::shared(limits);
+    node.reconfigure(node.settings.clone());
+    node
+}
+
 #[test]
 fn a_deleted_tenant_leaves_almost_no_memory_on_the_shards() {
-    let mut node = Node::new(8, Settings::default());
-    let before = HEAP.get();
-    for _ in 0..500 {
-        node.tenancy.registry = node.tenancy.registry.with("brief").expect("a valid name");
-        let tenant = node.tenancy.registry.id("brief").expect("the new tenant");
-        node.reconfigure(Settings::default());
-        node.tenancy.registry = node.tenancy.registry.without(tenant);
-        node.reconfigure(Settings::default());
-        for shard in 0..8 {
-            node.ask(shard, Ask::ForgetTenant { tenant });
-        }
-        // The test node records each shard's last report. That is not the shards' memory.
-        node.floors.clear();
-    }
-    let each = (HEAP.get() - before) / 500;
-    assert!(each < 500, "{each} bytes for each deleted tenant");
+    let [few, many] = [1024, 2048].map(|tenants| {
+        let mut node = node_with_limits(8);
+        (0..tenants).for_each(|_| create_and_delete_tenant(&mut node));
+        node.advance_ms(60_000);
+        let dropped = node.counters().into_iter().map(|shard| shard.drops[Drop::TooLargeForClient as usize]);
+        assert_eq!(dropped.sum::<u64>(), tenants);
+        // This frees the shards and the registry, but not the test node's own records.
+        let before = HEAP.get();
+        node.tenancy = Default::default();
+        node.shards.clear();
+        before - HEAP.get()
+    });
+    let each = many.saturating_sub(few) / 1024;
+    assert!(each < 8, "{each} bytes for each deleted tenant");
+}
+
+#[test]
+fn periodic_work_and_new_limits_allocate_nothing_for_deleted_tenants() {
+    let [few, many] = [300, 2348].map(|tenants| {
+        let mut node = node_with_limits(1);
+        (0..tenants).for_each(|_| create_and_delete_tenant(&mut node));
+        node.advance_ms(60_000);
+        let before = ALLOCATED.get();
+        node.advance_ms(60_000);
+        node.ask(0, Ask::Inspect(Inspection::Totals));
+        node.tenancy.limits = Limits::default();
+        node.reconfigure(node.settings.clone());
+        ALLOCATED.get() - before
+    });
+    assert!(many < few + 2048, "{few} and {many} bytes");
+}
+
+#[test]
+fn reading_the_meters_takes_no_steps_for_deleted_tenants() {
+    let mut node = node_with_limits(1);
+    (0..2100).for_each(|_| create_and_delete_tenant(&mut node));
+    let answer = node.ask(0, Ask::Inspect(Inspection::Meters { from: 0 }));
+    assert!(matches!(answer, Answer::Inspected(Inspected::Meters(_, None))), "{answer:?}");
 }
 
 #[test]

@@ -18,38 +18,33 @@ use crate::store::reads::Reader;
 use crate::tenant_state::Tenants;
 use crate::topic;
 use alloc::boxed::Box;
+use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 
 const HISTORY_PAGE_BYTES: u32 = 1 << 20;
 
 fn totals(clients: &Clients, tenants: &Tenants) -> Inspected {
-    // A deleted tenant keeps its place, so that the index is the ID.
-    let mut all = alloc::vec![Totals::default(); tenants.len()];
-    for (number, totals) in all.iter_mut().enumerate() {
-        let Some(counters) = tenants.get(number).map(|tenant| &tenant.counters) else { continue };
-        *totals = Totals {
+    let mut all = BTreeMap::new();
+    for (id, tenant) in tenants.with_ids() {
+        let counters = &tenant.counters;
+        let totals = Totals {
             connections: counters.connected,
             sessions: counters.sessions,
             subscriptions: counters.subscriptions,
             retained: counters.retained,
             published: counters.publish_in,
             delivered: counters.publish_out,
+            dropped: clients.drops.of(id).map_or(0, |drops| drops.sum()),
             ..Totals::default()
         };
-    }
-    for (tenant, dropped) in clients.drops.sums() {
-        if let Some(totals) = all.get_mut(tenant.0 as usize) {
-            totals.dropped = dropped;
-        }
+        all.insert(id, totals);
     }
     for (_, _, session) in clients.sessions.iter() {
-        if let Some(totals) = all.get_mut(session.tenant().0 as usize) {
+        if let Some(totals) = all.get_mut(&session.tenant()) {
             totals.queued += (session.feed().pending().len() + session.window().inflight().len()) as u64;
         }
     }
-    Inspected::Totals(
-        (0..).map(TenantId).zip(all).filter(|(_, totals)| *totals != Totals::default()).collect(),
-    )
+    Inspected::Totals(all.into_iter().filter(|(_, totals)| *totals != Totals::default()).collect())
 }
 
 fn subscriptions(clients: &Clients, tenant: TenantId, from: u32, name: Option<&str>) -> Inspected {

@@ -2,7 +2,6 @@
 
 use crate::ask::inspect::{Inspected, Meters};
 use crate::context::Context;
-use crate::ids::TenantId;
 use alloc::vec::Vec;
 
 /// The connections or tenants that one request examines.
@@ -22,7 +21,9 @@ pub(super) fn collect_traffic(cx: &mut Context, from: u32) -> Inspected {
 
 pub(super) fn read(cx: &mut Context, from: u32) -> Inspected {
     let mut found = Vec::new();
-    for id in (from..from.saturating_add(ITEMS_PER_STEP)).map(TenantId) {
+    let mut ids = Vec::from_iter(cx.tenants.ids_from(from).take(ITEMS_PER_STEP as usize + 1));
+    let next = if ids.len() > ITEMS_PER_STEP as usize { ids.pop() } else { None };
+    for id in ids {
         let Some(tenant) = cx.tenants.state_mut(id) else { continue };
         let connections = tenant.connections.read(cx.clients.now.mono);
         let meters = Meters {
@@ -37,5 +38,5 @@ pub(super) fn read(cx: &mut Context, from: u32) -> Inspected {
         };
         found.extend((meters != Meters::default()).then_some((id, meters)));
     }
-    Inspected::Meters(found, next_step(from, cx.tenants.len()))
+    Inspected::Meters(found, next.map(|id| id.0))
 }

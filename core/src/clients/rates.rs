@@ -8,8 +8,8 @@ use crate::ids::{ConnId, TenantId};
 use crate::message::MessageParts;
 use crate::rate::Rate;
 use crate::tenant::limits::{Row, TenantLimits};
+use crate::tenant::slots::TenantSlots;
 use crate::time::Mono;
-use alloc::boxed::Box;
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
 
@@ -27,8 +27,8 @@ pub(crate) struct Deliveries {
 
 crate::field::fields! { Deliveries { tenant, messages, bytes, waiting, hits } }
 
-/// Indexed by tenant ID; `None` if the tenant has no delivery limit.
-pub(crate) type DeliveryRates = Vec<Option<Box<Deliveries>>>;
+/// The tenants that have a delivery limit.
+pub(crate) type DeliveryRates = TenantSlots<Deliveries>;
 
 const ROWS: [Row; 2] = [Row::DeliveriesPerSecond, Row::DeliveryBytesPerSecond];
 
@@ -72,7 +72,7 @@ pub(crate) fn take(
     now: Mono,
     followups: &mut Vec<Followup>,
 ) -> bool {
-    let Some(Some(limiter)) = rates.get_mut(parts.tenant.0 as usize) else { return true };
+    let Some(limiter) = rates.get_mut(parts.tenant) else { return true };
     let amounts = [1, parts.size() as u64];
     let behind =
         conn.quota().waits_for_delivery() || !limiter.waiting.is_empty() && !conn.quota().has_delivery_turn();
@@ -112,7 +112,7 @@ pub(crate) fn take(
 
 /// Takes the tokens for a message that is sent even if none are available.
 pub(crate) fn charge(rates: &mut DeliveryRates, parts: &MessageParts<'_>, now: Mono) {
-    let Some(Some(limiter)) = rates.get_mut(parts.tenant.0 as usize) else { return };
+    let Some(limiter) = rates.get_mut(parts.tenant) else { return };
     let amounts = [1, parts.size() as u64];
     let mut hits = limiter.hits;
     for ((rate, n), hit) in limiter.rates().into_iter().zip(amounts).zip(&mut hits) {
@@ -127,25 +127,22 @@ pub(crate) fn charge(rates: &mut DeliveryRates, parts: &MessageParts<'_>, now: M
 
 impl Clients {
     pub(crate) fn take_delivery_limits(&mut self, tenant: TenantId, limits: &TenantLimits, leased: bool) {
-        let at = tenant.0 as usize;
         let now = self.now.mono;
         if ROWS.into_iter().all(|row| limits.get(row).is_none()) {
-            if let Some(slot) = self.rates.get_mut(at)
-                && let Some(limiter) = slot
-            {
+            if let Some(limiter) = self.rates.get_mut(tenant) {
                 (limiter.messages, limiter.bytes) = (None, None);
                 if limiter.waiting.is_empty() {
-                    *slot = None;
+                    self.rates.remove(tenant);
                 }
             }
             return;
         }
-        if self.rates.len() <= at {
-            self.rates.resize_with(at + 1, || None);
-        }
-        let limiter = self.rates[at].get_or_insert_with(|| {
-            let (messages, bytes, waiting) = (None, None, VecDeque::new());
-            Box::new(Deliveries { tenant, messages, bytes, waiting, hits: [[0; 2]; 2] })
+        let limiter = self.rates.get_or_insert_with(tenant, || Deliveries {
+            tenant,
+            messages: None,
+            bytes: None,
+            waiting: VecDeque::new(),
+            hits: [[0; 2]; 2],
         });
         for (slot, row) in [&mut limiter.messages, &mut limiter.bytes].into_iter().zip(ROWS) {
             match (limits.get(row), &mut *slot) {
@@ -161,18 +158,17 @@ impl Clients {
     /// waiting and the tenant still needs its limiter.
     pub(crate) fn wake_deliveries(&mut self, tenant: TenantId) -> bool {
         let now = self.now.mono;
-        let at = tenant.0 as usize;
-        let Some(Some(limiter)) = self.rates.get_mut(at) else { return false };
+        let Some(limiter) = self.rates.get_mut(tenant) else { return false };
         let waiting_count = limiter.waiting.len();
         let tokens = limiter.messages.as_mut().filter(|r| !r.observe).map_or(u64::MAX, |r| r.tokens(now));
         let share = u32::try_from(tokens / (waiting_count.max(1) as u64)).unwrap_or(u32::MAX).max(1);
         for _ in 0..waiting_count {
-            let Some(Some(limiter)) = self.rates.get_mut(at) else { return false };
+            let Some(limiter) = self.rates.get_mut(tenant) else { return false };
             let Some((id, bytes)) = limiter.waiting.pop_front() else { break };
             if self.conn(id).is_none_or(|c| !c.quota().waits_for_delivery()) {
                 continue;
             }
-            let Some(Some(limiter)) = self.rates.get_mut(at) else { return false };
+            let Some(limiter) = self.rates.get_mut(tenant) else { return false };
             if limiter.wait(bytes, now).is_some() {
                 // Tokens accumulate for it because later sessions cannot take any.
                 limiter.waiting.push_front((id, bytes));
@@ -183,18 +179,17 @@ impl Clients {
             let session = conn.session();
             self.pump(session);
         }
-        let Some(slot) = self.rates.get_mut(at) else { return false };
-        let Some(limiter) = slot else { return false };
+        let Some(limiter) = self.rates.get_mut(tenant) else { return false };
         if limiter.waiting.is_empty() && limiter.messages.is_none() && limiter.bytes.is_none() {
             // The limits were removed.
-            *slot = None;
+            self.rates.remove(tenant);
             return false;
         }
         waiting_count > 0
     }
 
     pub(crate) fn delivery_rate(&mut self, tenant: TenantId, row: Row) -> Option<&mut Rate> {
-        let limiter = self.rates.get_mut(tenant.0 as usize)?.as_mut()?;
+        let limiter = self.rates.get_mut(tenant)?;
         if row == Row::DeliveriesPerSecond { limiter.messages.as_mut() } else { limiter.bytes.as_mut() }
     }
 }

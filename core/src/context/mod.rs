@@ -160,7 +160,7 @@ impl Context {
                 followups: Vec::new(),
                 sent: Vec::new(),
                 rule_work: 0,
-                rates: Vec::new(),
+                rates: Default::default(),
                 drops: DropStats::new(hash_seed),
             },
             tenants: Tenants::default(),

@@ -122,11 +122,10 @@ impl Quotas {
                 }
             }
             QuotaMsg::Use { tenant, used } => {
+                // A report can arrive after the tenant's deletion.
+                cx.tenants.get(tenant.0 as usize)?;
                 // The tenant's limits may reach this shard slightly later.
-                let quota = self
-                    .tenants
-                    .get_mut(tenant.0 as usize)?
-                    .get_or_insert_with(|| Box::new(super::Quota::new()));
+                let quota = self.tenants.get_or_insert_with(tenant, super::Quota::new);
                 quota.accounting.held.insert(from, used);
                 self.expire_early_requests(cx, from, tenant);
             }
@@ -148,9 +147,7 @@ impl Quotas {
             return;
         }
         let mut early = Vec::new();
-        for quota in self.tenants.iter_mut().flatten() {
-            early.append(&mut quota.accounting.early);
-        }
+        self.tenants.update_all(|_, quota| early.append(&mut quota.accounting.early));
         for (from, msg) in early {
             self.answer(cx, from, msg);
         }

@@ -10,7 +10,7 @@ impl Quotas {
     /// Schedules a wake-up for sessions that wait for tokens, and requests any leases that are needed.
     pub(crate) fn tokens_missed(&mut self, cx: &mut Context, tenant: TenantId) {
         let now = cx.clients.now.mono;
-        let Some(Some(limiter)) = cx.clients.rates.get_mut(tenant.0 as usize) else { return };
+        let Some(limiter) = cx.clients.rates.get_mut(tenant) else { return };
         let (hits, wait) = (limiter.take_hits(), limiter.next_wait(now));
         if let Some(quota) = self.quota(tenant) {
             for (row, [enforced, observed]) in hits {
@@ -34,6 +34,6 @@ impl Quotas {
 
 /// Delivery limit hits not yet added to the tenant's counters.
 pub(super) fn delivery_hits(clients: &Clients, tenant: TenantId) -> impl Iterator<Item = (Row, [u64; 2])> {
-    let limiter = clients.rates.get(tenant.0 as usize).and_then(Option::as_ref);
+    let limiter = clients.rates.get(tenant);
     limiter.into_iter().flat_map(|limiter| limiter.hits())
 }

@@ -28,6 +28,7 @@ use crate::quota::accounting::Accounting;
 use crate::rate::Rate;
 use crate::sys::Hits;
 use crate::tenant::limits::{Limit, Row, TenantLimits};
+use crate::tenant::slots::TenantSlots;
 use crate::tenant_state::Tenants;
 use crate::time::Mono;
 use alloc::boxed::Box;
@@ -160,8 +161,8 @@ pub(crate) enum PendingRequest {
 /// Tenant limits on one shard, and the requests that wait for a tenant's home shard.
 #[derive(Debug, Default)]
 pub(crate) struct Quotas {
-    /// By tenant ID; `None` for a tenant that has never had a limit.
-    tenants: Vec<Option<Box<Quota>>>,
+    /// A tenant that has never had a limit has no entry.
+    tenants: TenantSlots<Quota>,
     pending: BTreeMap<u64, PendingRequest>,
 }
 
@@ -181,7 +182,7 @@ pub(crate) enum Unblocked {
 
 impl Quotas {
     fn quota_ref(&self, tenant: TenantId) -> Option<&Quota> {
-        self.tenants.get(tenant.0 as usize)?.as_deref()
+        self.tenants.get(tenant)
     }
 
     /// Whether the tenant has a limit that is checked for each packet.
@@ -199,33 +200,29 @@ impl Quotas {
     }
 
     pub(crate) fn forget_tenant(&mut self, tenant: TenantId) {
-        if let Some(quota) = self.tenants.get_mut(tenant.0 as usize) {
-            *quota = None;
-        }
+        self.tenants.remove(tenant);
     }
 
     /// Applies the limits of all tenants.
     pub(crate) fn apply_limits(&mut self, cx: &mut Context) {
-        let all: Vec<TenantId> = (0..cx.tenants.len() as u32).map(TenantId).collect();
+        let all = Vec::from_iter(cx.tenants.ids_from(0));
         self.apply_limits_of(cx, &all);
     }
 
     /// Applies the limits of these tenants, which must have state on this shard.
     pub(crate) fn apply_limits_of(&mut self, cx: &mut Context, changed: &[TenantId]) {
-        let may_have_connections = changed.iter().any(|id| (id.0 as usize) < self.tenants.len());
+        let may_have_connections = changed.iter().any(|id| id.0 < self.tenants.end());
         let now = cx.clients.now.mono;
-        self.tenants.resize_with(cx.tenants.len(), || None);
+        self.tenants.extend_to(cx.tenants.len() as u32);
         for &id in changed {
-            let number = id.0;
+            let Some(tenant) = cx.tenants.get(id.0 as usize) else { continue };
             let limits = cx.tenancy.limits.of(id);
             let leased = cx.is_spread(id);
             cx.clients.take_delivery_limits(id, &limits, leased);
-            let Some(tenant) = cx.tenants.get(number as usize) else { continue };
-            let quota = &mut self.tenants[number as usize];
-            if quota.is_none() && (limits.is_empty() || tenant.name.is_empty()) {
+            if self.tenants.get(id).is_none() && (limits.is_empty() || tenant.name.is_empty()) {
                 continue;
             }
-            let quota = quota.get_or_insert_with(|| Box::new(Quota::new()));
+            let quota = self.tenants.get_or_insert_with(id, Quota::new);
             quota.take_limits(limits, leased, now);
             if !self.pending.is_empty() {
                 *quota.first_era = cx.rules_version;
@@ -238,14 +235,14 @@ impl Quotas {
             return;
         }
         for conn in cx.clients.conns.iter_mut().flatten() {
-            let at = conn.tenant().0 as usize;
+            let deliveries = cx.clients.rates.get(conn.tenant()).is_some();
             let packets = self.limits_packets(conn.tenant());
-            conn.quota_mut().apply_limits(packets, cx.clients.rates.get(at).is_some_and(Option::is_some));
+            conn.quota_mut().apply_limits(packets, deliveries);
         }
     }
 
     fn quota(&mut self, tenant: TenantId) -> Option<&mut Quota> {
-        self.tenants.get_mut(tenant.0 as usize)?.as_deref_mut()
+        self.tenants.get_mut(tenant)
     }
 
     /// The limit of a row, if the tenant has one.
@@ -294,8 +291,11 @@ impl Quotas {
         tenants: &Tenants,
         id: crate::ids::TenantId,
     ) -> Option<crate::sys::TenantUsage> {
-        let quota = self.tenants.get(id.0 as usize)?;
-        let mut hits = quota.as_ref().map(|q| q.hits.clone()).unwrap_or_default();
+        if id.0 >= self.tenants.end() {
+            return None;
+        }
+        let quota = self.tenants.get(id);
+        let mut hits = quota.map(|q| q.hits.clone()).unwrap_or_default();
         for (row, [enforced, observed]) in deliver::delivery_hits(clients, id) {
             hits.enforced[row as usize] += enforced;
             hits.observed[row as usize] += observed;

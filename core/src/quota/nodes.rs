@@ -84,9 +84,8 @@ impl Quotas {
         };
         let nodes = (membership.nodes().len() as u64).max(1);
         let mut reported = Vec::new();
-        for number in 0..cx.tenants.len() as u32 {
-            let tenant = TenantId(number);
-            if self.quota(tenant).is_none() || cx.home(tenant) != cx.me {
+        for tenant in Vec::from_iter(self.tenants.ids_from(0)) {
+            if cx.home(tenant) != cx.me {
                 continue;
             }
             if let Some(used) = self.share_limits(cx, tenant, nodes, now) {
@@ -147,17 +146,17 @@ impl Quotas {
 
     /// A node has joined: the next report includes usage that has not changed.
     pub(crate) fn repeat_usage(&mut self) {
-        for quota in self.tenants.iter_mut().flatten() {
+        self.tenants.update_all(|_, quota| {
             // No real usage has this value, so `share_limits` sees a change and reports.
             quota.nodes.reported.counted = [u64::MAX; 4];
-        }
+        });
     }
 
     /// Discards the usage of a departed node.
     pub(crate) fn forget_node(&mut self, node: NodeId) {
-        for quota in self.tenants.iter_mut().flatten() {
+        self.tenants.update_all(|_, quota| {
             quota.nodes.others.remove(&node);
-        }
+        });
     }
 }
 

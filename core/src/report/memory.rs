@@ -51,11 +51,10 @@ impl MemorySweep {
     {
         let (from, to) = (self.next, self.next.saturating_add(rows));
         self.next = to;
-        for (id, tenant) in
-            (from..to.min(cx.tenants.len() as u32)).filter_map(|id| Some((id, cx.tenants.get(id as usize)?)))
-        {
+        for id in cx.tenants.ids_from(from).take_while(|id| id.0 < to) {
+            let Some(tenant) = cx.tenants.get(id.0 as usize) else { continue };
             if tenant.usage.retained_messages + tenant.presence_usage.0 > 0 {
-                let footprint = self.of(TenantId(id));
+                let footprint = self.of(id);
                 footprint.retained += tenant.retained.heap_bytes() as u64 + tenant.retained_resident;
                 footprint.retained_in_store += tenant.usage.retained_bytes + tenant.presence_usage.1;
             }
@@ -73,8 +72,13 @@ impl MemorySweep {
             self.of(tenant).output +=
                 queue_bytes(feed.pending(), |queued| Some(&queued.message)) + parked as u64;
         }
-        let tables = cx.tenants.len().max(cx.clients.conns.len());
-        tables <= to as usize && sessions.peek().is_none() && groups.peek().is_none()
+        if cx.clients.conns.len() > to as usize || sessions.peek().is_some() || groups.peek().is_some() {
+            return false;
+        }
+        // Only tenants are left, so skip the IDs of the deleted ones.
+        let Some(next) = cx.tenants.ids_from(to).next() else { return true };
+        self.next = next.0;
+        false
     }
 
     fn of(&mut self, tenant: TenantId) -> &mut Footprint {
@@ -155,6 +159,17 @@ mod tests {
         let mut sweep = MemorySweep::default();
         assert!(sweep.step(&cx, |_| core::iter::empty(), 100));
         assert_eq!(sweep.finish()[&TenantId(1)].retained_in_store, 7);
+    }
+
+    #[test]
+    fn deleted_tenants_take_no_steps() {
+        let mut cx = context(1);
+        for id in 1..=1000 {
+            cx.tenants.push(crate::tenant_state::TenantState::new("later", 1, 1));
+            cx.tenants.remove(TenantId(id - 1));
+        }
+        let mut sweep = MemorySweep::default();
+        assert_eq!([(); 2].map(|()| sweep.step(&cx, |_| core::iter::empty(), 10)), [false, true]);
     }
 
     #[test]

@@ -52,13 +52,13 @@ pub(crate) fn sys_report(
 
 /// Updates the tenants' counters that are not maintained per packet.
 fn gather_counters(clients: &mut Clients, tenants: &mut Tenants) {
-    for (id, tenant) in tenants.with_ids_mut() {
+    tenants.update_all(|id, tenant| {
         (tenant.counters.stored, tenant.counters.stored_bytes) = tenant.retained_usage();
         let (counters, usage) = (&mut tenant.counters, &tenant.usage);
         counters.dropped = clients.drops.of(id).map_or(0, |drops| drops.sum());
 
         (counters.inflight, counters.shared_groups) = (0, usage.shared_groups);
-    }
+    });
     for conn in clients.conns.iter_mut().flatten() {
         let Some(tenant) = tenants.get_mut(conn.tenant().0 as usize) else { continue };
         conn.traffic_mut().move_to(&mut tenant.counters);

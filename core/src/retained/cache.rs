@@ -336,7 +336,8 @@ impl RetainedCache {
 
     /// Caches the tenants that have a retained limit.
     pub fn load_limited(&mut self, cx: &mut Context, quotas: &Quotas) {
-        self.load_if_limited(cx, quotas, (0..cx.tenants.len() as u32).map(TenantId));
+        let tenants = Vec::from_iter(cx.tenants.ids_from(0));
+        self.load_if_limited(cx, quotas, tenants.into_iter());
     }
 
     /// Caches those of `tenants` that have a retained limit.

@@ -501,9 +501,12 @@ impl Scans {
     pub(crate) fn sweep_expired(&mut self, clients: &Clients, tenants: &mut Tenants) {
         let now = clients.now.wall;
         let mut budget = SWEEP_VISITS;
-        for _ in 0..tenants.len() {
-            let (number, cursor) = core::mem::take(&mut self.sweep);
-            let number = if (number as usize) < tenants.len() { number } else { 0 };
+        for _ in 0..tenants.count() {
+            let (wanted, cursor) = core::mem::take(&mut self.sweep);
+            let Some(TenantId(number)) = tenants.ids_from(wanted).chain(tenants.ids_from(0)).next() else {
+                return;
+            };
+            let cursor = if number == wanted { cursor } else { None };
             let Some(tenant) = tenants.get_mut(number as usize).filter(|tenant| !tenant.retained.is_empty())
             else {
                 self.sweep = (number + 1, None);

@@ -98,7 +98,7 @@ impl Shard {
         };
         conn.negotiate(connect, admission, terms);
         *conn.origin_mut() = crate::conn::origin::ConnOrigin::of(connect, &self.cx.options);
-        let limits_deliveries = self.cx.clients.rates.get(tenant.0 as usize).is_some_and(Option::is_some);
+        let limits_deliveries = self.cx.clients.rates.get(tenant).is_some();
         conn.quota_mut().apply_limits(self.quotas.limits_packets(tenant), limits_deliveries);
     }
 

@@ -117,6 +117,7 @@ impl Shard {
         self.quotas.forget_tenant(tenant);
         self.cx.links.forget_tenant(tenant);
         self.cx.clients.drops.forget(tenant);
+        self.cx.clients.rates.remove(tenant);
         if let Some(cluster) = &mut self.cluster {
             cluster.forget_tenant(tenant);
         }

@@ -11,9 +11,8 @@ use crate::persistence::{self, filters};
 use crate::report::sys_topics;
 use crate::session::deadlines::Due;
 use crate::shard::{Shard, timeouts};
-use crate::store::position::Position;
 use crate::time::Mono;
-use alloc::vec::Vec;
+use alloc::collections::BTreeMap;
 
 /// The interval of `Timer::Floor`, in ms. That timer is named after its first task, reporting the log's
 /// low-water marks (*floors*), but it runs all of the shard's periodic housekeeping.
@@ -117,6 +116,7 @@ impl Shard {
                 self.review_directory();
                 self.scans.cache().evict(&mut self.cx, &self.quotas);
                 self.groups.expire_orphans(&mut self.cx);
+                self.cx.clients.drops.forget_deleted(|tenant| self.cx.tenants.is_deleted(tenant));
                 self.scans.sweep_expired(&self.cx.clients, &mut self.cx.tenants);
                 self.expiry.sweep_expired(&mut self.cx);
                 self.groups.expire_backlogs(&mut self.cx);
@@ -181,10 +181,15 @@ impl Shard {
         self.groups.delete_memberless(&mut self.cx);
         let head = self.cx.clients.head.clone();
         // Messages after the head may be needed by a session that does not exist yet.
-        let mut floors: Vec<Position> = alloc::vec![head.clone(); self.cx.tenants.len()];
+        let mut floors =
+            BTreeMap::from_iter(self.cx.tenants.ids_from(0).map(|tenant| (tenant, head.clone())));
+        // Drivers start a round of reports at ID 0, even if that tenant was deleted.
+        if self.cx.tenants.is_deleted(TenantId(0)) {
+            floors.insert(TenantId(0), head.clone());
+        }
         for (_, _, session) in self.cx.clients.sessions.iter() {
             if session.needs_log()
-                && let Some(floor) = floors.get_mut(session.tenant().0 as usize)
+                && let Some(floor) = floors.get_mut(&session.tenant())
             {
                 // Otherwise a declared group's anchor, which is always offline, would keep the whole log.
                 let only_shares =
@@ -197,20 +202,17 @@ impl Shard {
             }
         }
         for (tenant, _, own) in self.groups.floors(&head) {
-            if let Some(floor) = floors.get_mut(tenant.0 as usize) {
+            if let Some(floor) = floors.get_mut(&tenant) {
                 floor.lower_to(&own);
             }
         }
         for backlog in self.discards.unread() {
-            if let Some(floor) = floors.get_mut(backlog.tenant().0 as usize) {
+            if let Some(floor) = floors.get_mut(&backlog.tenant()) {
                 floor.lower_to(backlog.floor());
             }
         }
-        for (index, floor) in floors.into_iter().enumerate() {
-            // Drivers start a round of reports at ID 0, even if that tenant was deleted.
-            if index == 0 || self.cx.tenants.get(index).is_some() {
-                self.cx.effects.push(Effect::Floor { tenant: TenantId(index as u32), floor });
-            }
+        for (tenant, floor) in floors {
+            self.cx.effects.push(Effect::Floor { tenant, floor });
         }
     }
 }

@@ -9,6 +9,7 @@ use crate::ids::TenantId;
 use crate::message::{Message, MessageParts, QoS};
 use crate::recent_events::{RecentEvents, beginning};
 use crate::rng::Rng;
+use crate::tenant::slots::TenantSlots;
 use crate::time::{Now, Wall};
 use alloc::boxed::Box;
 use alloc::vec::Vec;
@@ -273,7 +274,7 @@ pub struct DropCounts {
 #[derive(Debug)]
 pub(crate) struct DropStats {
     seed: u64,
-    tenants: Vec<Option<Box<TenantDrops>>>,
+    tenants: TenantSlots<TenantDrops>,
     counts: DropCounts,
 }
 
@@ -281,7 +282,7 @@ crate::field::fields! { DropStats { seed, tenants; counts(put_skipped, take_defa
 
 impl DropStats {
     pub fn new(seed: u64) -> DropStats {
-        DropStats { seed, tenants: Vec::new(), counts: DropCounts::default() }
+        DropStats { seed, tenants: TenantSlots::default(), counts: DropCounts::default() }
     }
 
     pub const fn counts(&self) -> DropCounts {
@@ -321,29 +322,28 @@ impl DropStats {
     }
 
     fn of_mut(&mut self, tenant: TenantId) -> &mut TenantDrops {
-        let at = tenant.0 as usize;
-        if self.tenants.len() <= at {
-            self.tenants.resize_with(at + 1, || None);
-        }
-        let seed = self.seed;
-        self.tenants[at].get_or_insert_with(|| Box::new(TenantDrops::new(seed)))
+        self.tenants.get_or_insert_with(tenant, || TenantDrops::new(self.seed))
     }
 
     /// A tenant's statistics; `None` if nothing was dropped.
     pub fn of(&self, tenant: TenantId) -> Option<&TenantDrops> {
-        self.tenants.get(tenant.0 as usize)?.as_deref()
+        self.tenants.get(tenant)
     }
 
     /// The number of dropped messages per tenant.
     pub fn sums(&self) -> impl Iterator<Item = (TenantId, u64)> {
-        let numbered = (0u32..).zip(&self.tenants);
-        numbered.filter_map(|(id, own)| Some((TenantId(id), own.as_ref()?.sum())))
+        self.tenants.iter().map(|(id, own)| (id, own.sum()))
     }
 
     /// Discards the statistics of a deleted tenant.
     pub fn forget(&mut self, tenant: TenantId) {
-        if let Some(own) = self.tenants.get_mut(tenant.0 as usize) {
-            *own = None;
+        self.tenants.remove(tenant);
+    }
+
+    /// Discards the drops that were noted after their tenant's deletion.
+    pub fn forget_deleted(&mut self, is_deleted: impl Fn(TenantId) -> bool) {
+        for tenant in Vec::from_iter(self.tenants.ids_from(0).filter(|tenant| is_deleted(*tenant))) {
+            self.forget(tenant);
         }
     }
 }
@@ -438,5 +438,15 @@ mod tests {
         stats.note((&mut counters, at(0)), Drop::Expired, &receiver(2, "c"), &lost);
         assert!(stats.of(TenantId(1)).is_none() && stats.of(TenantId(2)).is_none());
         assert_eq!((counters.canary, counters.drops.iter().sum::<u64>()), (1, 0));
+    }
+
+    #[test]
+    fn drops_that_follow_a_tenants_deletion_are_forgotten() {
+        let mut stats = DropStats::new(1);
+        for id in 0..3 {
+            stats.of_mut(TenantId(id));
+        }
+        stats.forget_deleted(|tenant| tenant != TenantId(1));
+        assert!(stats.sums().eq([(TenantId(1), 0)]));
     }
 }

@@ -7,6 +7,7 @@ pub mod memory;
 pub mod mount;
 pub mod registry;
 pub mod rules;
+pub(crate) mod slots;
 pub mod tenancy;
 
 pub use tenancy::Tenancy;

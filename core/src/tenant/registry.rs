@@ -54,8 +54,8 @@ struct Inner {
     numbers: u32,
     /// Without the tenants that were removed.
     names: TenantMap<Arc<str>>,
-    /// Whether the tenant uses all shards.
-    spread: TenantMap<bool>,
+    /// The tenants that use one shard, including removed ones. Those that the admin API creates use all shards.
+    confined: TenantMap<()>,
     by_name: RedBlackTreeMapSync<Arc<str>, TenantId>,
 }
 
@@ -67,7 +67,7 @@ impl Field for Inner {
         let ids = || (0..self.numbers).map(TenantId);
         let text = |name: &Arc<str>| Box::<str>::from(&**name);
         Vec::from_iter(ids().map(|id| self.names.get(id).map(text))).put(out);
-        Vec::from_iter(ids().map(|id| self.spread.get(id) == Some(&true))).put(out);
+        Vec::from_iter(ids().map(|id| self.confined.get(id).is_none())).put(out);
         BTreeMap::from_iter(self.by_name.iter().map(|(name, id)| (text(name), *id))).put(out);
     }
 
@@ -149,7 +149,7 @@ impl Registry {
     /// Whether `id` uses all shards of the node rather than one. This never changes for an ID.
     #[must_use]
     pub fn is_spread(&self, id: TenantId) -> bool {
-        self.inner.spread.get(id).copied().unwrap_or(true)
+        self.inner.confined.get(id).is_none()
     }
 
     /// The name of `id`; `None` if it was removed.
@@ -169,7 +169,7 @@ impl Registry {
     pub fn changed_since(&self, former: &Registry) -> BTreeSet<TenantId> {
         let mut changed = BTreeSet::new();
         self.inner.names.differing(&former.inner.names, &mut changed);
-        self.inner.spread.differing(&former.inner.spread, &mut changed);
+        self.inner.confined.differing(&former.inner.confined, &mut changed);
         changed
     }
 
@@ -190,7 +190,7 @@ impl Inner {
     fn add(&mut self, name: Option<&str>, spread: bool) {
         let id = TenantId(self.numbers);
         self.numbers += 1;
-        self.spread.set(id, Some(spread));
+        self.confined.set(id, (!spread).then_some(()));
         if let Some(name) = name.map(Arc::<str>::from) {
             self.names.set(id, Some(Arc::clone(&name)));
             self.by_name.insert_mut(name, id);
@@ -216,6 +216,13 @@ mod tests {
         assert_eq!(first.name(b), Some("b"));
         assert_eq!(third.with("_sys").err(), Some(NameError::Reserved));
         assert_eq!(third.with("a").expect("an existing name").numbers(), 3);
+    }
+
+    #[test]
+    fn a_removed_tenant_on_all_shards_leaves_no_entry() {
+        let registry = Registry::new(&["a"]).expect("a good name").without(TenantId(0));
+        assert_eq!(registry.inner.names.iter().count() + registry.inner.confined.iter().count(), 0);
+        assert!(registry.is_spread(TenantId(0)));
     }
 
     #[test]

@@ -162,7 +162,7 @@ impl Limits {
         let mut changed = registry.changed_since(former.1);
         self.own.differing(&former.0.own, &mut changed);
         if self.all != former.0.all {
-            changed.extend((0..registry.numbers()).map(TenantId));
+            changed.extend(registry.ids());
         }
         changed
     }
