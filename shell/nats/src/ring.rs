@@ -97,6 +97,9 @@ impl Ring {
             seqs.pop_front();
             if seqs.is_empty() {
                 topics.remove(evicted.index_key());
+                if topics.is_empty() {
+                    self.topics.remove(&evicted.message.tenant);
+                }
             } else if seqs.len() < seqs.capacity() / 4 {
                 seqs.shrink_to_fit();
             }
@@ -180,8 +183,12 @@ mod tests {
     use mast_core::message::{MessageParts, QoS};
 
     fn cached(seq: u64) -> CachedMessage {
+        cached_of(TenantId(0), seq)
+    }
+
+    fn cached_of(tenant: TenantId, seq: u64) -> CachedMessage {
         let message = Message::new(&MessageParts {
-            tenant: TenantId(0),
+            tenant,
             qos: QoS::AtLeastOnce,
             retain: false,
             expires: None,
@@ -191,6 +198,13 @@ mod tests {
             payload: &[0; 99],
         });
         CachedMessage { seq, message, spill: None }
+    }
+
+    #[test]
+    fn a_tenant_leaves_the_recent_message_cache_with_its_last_message() {
+        let mut ring = Ring::new(2 * (100 + OVERHEAD), 0);
+        (1..=100).for_each(|id| ring.push(cached_of(TenantId(id), id.into())));
+        assert_eq!(Vec::from_iter(ring.topics.into_keys()), [TenantId(99), TenantId(100)]);
     }
 
     #[test]

@@ -27,9 +27,17 @@ impl Report {
 #[derive(Debug, Default)]
 struct Reports(Mutex<BTreeMap<ShardIx, Report>>);
 
+impl Reports {
+    /// A tenant without reports is just being added.
+    fn have_expired(&self, now: Mono) -> bool {
+        let reports = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        !reports.is_empty() && !reports.values().any(|report| report.is_younger_than(LIFETIME_MICROS, now))
+    }
+}
+
 #[derive(Debug, Default)]
 pub struct Fanouts {
-    /// Tenants are added at their first expensive message.
+    /// A tenant is added at its first expensive message, which also removes those whose reports have expired.
     by_tenant: ArcSwap<BTreeMap<TenantId, Arc<Reports>>>,
 }
 
@@ -39,6 +47,7 @@ impl Fanouts {
         if !self.by_tenant.load().contains_key(&tenant) {
             self.by_tenant.rcu(|all| {
                 let mut all = BTreeMap::clone(all);
+                all.retain(|_, reports| !reports.have_expired(now));
                 all.entry(tenant).or_default();
                 all
             });
@@ -76,5 +85,14 @@ mod tests {
         assert_eq!((fanouts.of(tenant, Mono(10)), fanouts.of(TenantId(4), Mono(10))), (120, 1));
         assert_eq!(fanouts.of(tenant, Mono(LIFETIME_MICROS)), 20);
         assert_eq!(fanouts.of(tenant, Mono(2 * LIFETIME_MICROS)), 1);
+    }
+
+    #[test]
+    fn tenants_without_recent_reports_are_forgotten() {
+        let fanouts = Fanouts::default();
+        for id in 0..100 {
+            fanouts.report(TenantId(id), ShardIx(0), 100, Mono(u64::from(id) * LIFETIME_MICROS / 2));
+        }
+        assert_eq!(Vec::from_iter(fanouts.by_tenant.load().keys().copied()), [TenantId(98), TenantId(99)]);
     }
 }

@@ -14,7 +14,7 @@ const BURST_MICROS: u64 = 20_000;
 
 #[derive(Debug, Default)]
 pub struct Resumptions {
-    /// The end of each tenant's pause.
+    /// The end of each tenant's pause. Adding a tenant removes the pauses that are over.
     paused_until: Mutex<BTreeMap<TenantId, Mono>>,
 }
 
@@ -22,6 +22,9 @@ impl Resumptions {
     /// Whether the tenant may now connect to a session with `bytes` of subscriptions. If so, its next pause begins.
     pub fn try_begin(&self, tenant: TenantId, bytes: u64, now: Mono) -> bool {
         let mut paused_until = self.paused_until.lock().unwrap_or_else(PoisonError::into_inner);
+        if !paused_until.contains_key(&tenant) {
+            paused_until.retain(|_, end| *end > now);
+        }
         let end = paused_until.entry(tenant).or_default();
         let may_begin = *end < now.after_micros(BURST_MICROS);
         if may_begin {
@@ -45,5 +48,15 @@ mod tests {
         assert!(begin(1, 1_000_000, 0));
         assert_eq!([0, 1].map(|tenant| begin(tenant, 0, 500_000)), [true, false]);
         assert!(begin(1, 0, 1_000_000));
+    }
+
+    #[test]
+    fn pauses_that_are_over_are_forgotten() {
+        let resumptions = Resumptions::default();
+        for id in 0..100 {
+            assert!(resumptions.try_begin(TenantId(id), 2 * BYTES_PER_MICRO, Mono(u64::from(id))));
+        }
+        let paused_until = resumptions.paused_until.into_inner().expect("no panic");
+        assert_eq!(Vec::from_iter(paused_until.into_keys()), [TenantId(98), TenantId(99)]);
     }
 }

@@ -76,8 +76,10 @@ pub(super) struct Rounds {
     has_several_tenants: bool,
     round: u64,
     stage: Stage,
-    /// By tenant ID. It grows when a tenant is first read.
-    accounts: Vec<Account>,
+    /// One for each tenant in `registry`.
+    accounts: BTreeMap<TenantId, Account>,
+    /// Shared by the tenants that are being deleted, while their last connections close.
+    of_deleted: Account,
     /// Readable connections that wait for a later round. No tenant's queue is empty.
     waiting: BTreeMap<TenantId, BTreeMap<Ticket, ConnId>>,
     last_ticket: NonZeroU64,
@@ -94,7 +96,8 @@ impl Rounds {
             has_several_tenants: false,
             round: 1,
             stage: Stage::Open,
-            accounts: Vec::new(),
+            accounts: BTreeMap::new(),
+            of_deleted: Account::default(),
             waiting: BTreeMap::new(),
             last_ticket: NonZeroU64::MIN,
             congestion: 0,
@@ -106,6 +109,13 @@ impl Rounds {
 
     pub fn set_tenants(&mut self, registry: &Registry) {
         self.has_several_tenants = registry.ids().nth(1).is_some();
+        for tenant in registry.changed_since(&self.registry) {
+            if registry.name(tenant).is_some() {
+                self.accounts.entry(tenant).or_default();
+            } else {
+                self.accounts.remove(&tenant);
+            }
+        }
         self.registry = registry.clone();
     }
 
@@ -124,11 +134,7 @@ impl Rounds {
     }
 
     fn account(&mut self, tenant: TenantId) -> &mut Account {
-        let index = tenant.0 as usize;
-        if index >= self.accounts.len() {
-            self.accounts.resize(index + 1, Account::default());
-        }
-        let account = &mut self.accounts[index];
+        let account = self.accounts.get_mut(&tenant).unwrap_or(&mut self.of_deleted);
         if account.round != self.round {
             let weight = self.registry.name(tenant).map_or(1, |name| self.shares.entitlement(name).weight);
             let weight = weight.clamp(1, MAX_WEIGHT);
@@ -226,7 +232,7 @@ impl Rounds {
     pub fn begin_next(&mut self) -> Vec<ConnId> {
         let mut woken = Vec::new();
         self.waiting.retain(|tenant, queue| {
-            let account = self.accounts.get(tenant.0 as usize).filter(|account| account.round == self.round);
+            let account = self.accounts.get(tenant).filter(|account| account.round == self.round);
             let count = MIN_WAKEUPS + 2 * account.map_or(0, |account| account.reads);
             woken.extend(std::iter::from_fn(|| queue.pop_first()).take(count).map(|(_, conn)| conn));
             !queue.is_empty()
@@ -295,6 +301,16 @@ mod tests {
         assert!(rounds.may_read(NOISY, conn(0), &mut None));
         rounds.charge(NOISY, (1024, true), 0);
         assert!(!rounds.may_read(NOISY, conn(0), &mut None));
+    }
+
+    #[test]
+    fn a_deleted_tenant_leaves_no_account_even_if_it_is_read_afterwards() {
+        let mut rounds = rounds(1);
+        rounds.charge(NOISY, (1, true), 1);
+        let remaining = rounds.registry.without(NOISY);
+        rounds.set_tenants(&remaining);
+        assert!(rounds.may_read(NOISY, conn(0), &mut None));
+        assert_eq!(Vec::from_iter(rounds.accounts.keys().copied()), [QUIET]);
     }
 
     #[test]

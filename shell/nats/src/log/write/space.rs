@@ -85,6 +85,23 @@ pub(in crate::log) struct Accounts {
 }
 
 impl Accounts {
+    fn set_limits(&self, registry: &Registry, limits: &Limits) {
+        let former = std::mem::replace(&mut *lock(&self.applied), (limits.clone(), registry.clone()));
+        let changed = limits.changed_since(registry, (&former.0, &former.1));
+        let mut by_name = lock(&self.limits);
+        for &id in &changed {
+            let Some(name) = former.1.name(id) else { continue };
+            by_name.remove(name);
+            if registry.name(id).is_none() {
+                lock(&self.observed).remove(name);
+            }
+        }
+        let limit_of = |id| Some((registry.name(id)?.to_owned(), limits.of(id).get(Row::LogBytes)?));
+        by_name.extend(changed.into_iter().filter_map(limit_of));
+        drop(by_name);
+        self.has_limits.store(true, Ordering::Relaxed);
+    }
+
     pub fn sizes(&self) -> Sizes {
         *lock(&self.sizes)
     }
@@ -131,17 +148,7 @@ impl Log {
     }
 
     pub(in crate::log) fn set_limits(&self, registry: &Registry, limits: &Limits) {
-        let former =
-            std::mem::replace(&mut *lock(&self.quotas.space.applied), (limits.clone(), registry.clone()));
-        let changed = limits.changed_since(registry, (&former.0, &former.1));
-        let mut by_name = lock(&self.quotas.space.limits);
-        for name in changed.iter().filter_map(|id| former.1.name(*id)) {
-            by_name.remove(name);
-        }
-        let limit_of = |id| Some((registry.name(id)?.to_owned(), limits.of(id).get(Row::LogBytes)?));
-        by_name.extend(changed.into_iter().filter_map(limit_of));
-        drop(by_name);
-        self.quotas.space.has_limits.store(true, Ordering::Relaxed);
+        self.quotas.space.set_limits(registry, limits);
         self.upkeep.duty.refresh();
     }
 
@@ -350,5 +357,20 @@ pub(in crate::log) async fn watch(log: Arc<Log>) {
             let (over, hits) = observed.entry(name).or_default();
             *hits += u64::from(!std::mem::replace(over, used.bytes > limit.value) && *over);
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_deleted_tenant_leaves_no_count_of_observed_hits() {
+        let accounts = Accounts::default();
+        let registry = Registry::new(&["deleted", "other"]).expect("valid names");
+        accounts.set_limits(&registry, &Limits::default());
+        lock(&accounts.observed).extend(["deleted", "other"].map(|name| (name.to_owned(), (true, 1))));
+        accounts.set_limits(&registry.without(TenantId(0)), &Limits::default());
+        assert_eq!(Vec::from_iter(lock(&accounts.observed).keys().cloned()), ["other"]);
     }
 }
