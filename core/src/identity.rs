@@ -20,6 +20,29 @@ pub const ALARM_CLIENT: &str = "$connector//alarms/";
 /// Ends the reserved topic of a connector's side queue.
 pub(crate) const SIDE_QUEUE_SUFFIX: &str = "/waiting";
 
+/// Whether `NAME/ROLE` names a connector's side queue or its dead letters. The name of a group's anchor starts with `$`.
+fn is_retry_queue(path: &str) -> bool {
+    path.split_once('/').is_some_and(|(name, role)| {
+        !name.is_empty() && !name.starts_with('$') && matches!(role, "waiting" | "dead")
+    })
+}
+
+/// Whether a session holds a connector's failed messages. It uses none of the tenant's sessions or delivery rates, or a
+/// failing target would lock out devices. Its memory and storage are still charged.
+pub(crate) fn is_retry_session(client_id: &str) -> bool {
+    client_id.strip_prefix(CONNECTOR_PREFIX).is_some_and(is_retry_queue)
+}
+
+/// Whether a topic leads to such a session. The messages on it have already passed the tenant's publish rates.
+pub(crate) fn is_retry_topic(topic: &str) -> bool {
+    topic.strip_prefix(RESERVED_PREFIX).is_some_and(is_retry_queue)
+}
+
+/// Whether a filter counts as one of its tenant's subscriptions. Those with which a connector runs its queues do not.
+pub(crate) fn is_counted_filter(filter: &str) -> bool {
+    !filter.starts_with(RESERVED_PREFIX)
+}
+
 /// The user of connectors and of the broker's other sessions.
 #[doc(hidden)]
 pub const CONNECTOR_USER: &str = "$connector";

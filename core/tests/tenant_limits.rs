@@ -589,3 +589,55 @@ fn retained_quota_is_released_if_the_publisher_disconnects_before_it_is_granted(
         node.drop_socket(other);
     }
 }
+
+#[test]
+fn a_connectors_retries_leave_the_subscriptions_and_sessions_to_devices() {
+    let version = Version::V5;
+    for (shards, spread) in placements() {
+        let limits = [
+            ("subscriptions", enforce(3)),
+            ("subscriptions_per_client", enforce(2)),
+            ("persistent_sessions", enforce(2)),
+        ];
+        let mut node = node(shards, spread, &limits);
+        let main = node.connect(version, "$connector/c", 100);
+        for slot in 0..20 {
+            node.subscribe(main, &format!("$SYS-connector/c/waiting/{slot}"), 0);
+        }
+        node.subscribe(main, "t/#", 1);
+        for queue in ["waiting", "dead"] {
+            let client = node.connect(version, &format!("$connector/c/{queue}"), 100);
+            node.subscribe(client, &format!("$SYS-connector/c/{queue}"), 1);
+        }
+        unsubscribe(&mut node, main, version, "$SYS-connector/c/waiting/0");
+        for _ in 0..2 {
+            let device = node.connect(version, "device", 100);
+            assert_eq!(subscribe(&mut node, device, version, &["a", "b"], 1), [1, 1]);
+            // Ending these sessions frees nothing either.
+            node.connect(version, "$connector/c/dead", 0);
+            let other = node.connect(version, "other", 0);
+            assert_eq!(subscribe(&mut node, other, version, &["c"], 1), [0x97]);
+            assert_eq!(connack_code(&mut node, version, "third", 100).1, 0x97);
+            let usage = total(&node).usage;
+            assert_eq!((usage.subscriptions, usage.persistent_sessions), (3, 2));
+            node.crash();
+        }
+    }
+}
+
+#[test]
+fn a_connectors_retries_leave_the_message_rates_to_devices() {
+    let version = Version::V5;
+    let mut node =
+        node(1, true, &[("publishes_per_second", enforce(2)), ("deliveries_per_second", enforce(2))]);
+    let main = node.connect(version, "$connector/c", 100);
+    let side = node.connect(version, "$connector/c/waiting", 100);
+    node.subscribe(side, "$SYS-connector/c/waiting", 1);
+    let device = node.connect(version, "device", 0);
+    node.subscribe(device, "t", 0);
+    for _ in 0..10 {
+        assert_eq!(node.publish(main, "$SYS-connector/c/waiting", b"copy", 1).len(), 1);
+        assert_eq!(node.messages(side), ["copy"]);
+    }
+    assert_eq!(node.publish(device, "t", b"own", 0).len(), 1);
+}

@@ -235,8 +235,10 @@ impl Quotas {
             return;
         }
         for conn in cx.clients.conns.iter_mut().flatten() {
-            let deliveries = cx.clients.rates.get(conn.tenant()).is_some();
             let packets = self.limits_packets(conn.tenant());
+            let session = cx.clients.sessions.get(conn.session().idx, conn.session().generation);
+            let deliveries = cx.clients.rates.get(conn.tenant()).is_some()
+                && !session.is_some_and(|session| crate::identity::is_retry_session(session.client_id()));
             conn.quota_mut().apply_limits(packets, deliveries);
         }
     }

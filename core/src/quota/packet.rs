@@ -7,6 +7,7 @@
 use crate::clients::Clients;
 use crate::codec::{self, Packet, PacketType, Publish, Reason, SubOptions, Version, Violation};
 use crate::context::Context;
+use crate::identity::{is_counted_filter, is_retry_topic};
 use crate::ids::{ConnId, SessionId, TenantId};
 use crate::message::QoS;
 use crate::peer::quota::{Ask, QuotaMsg, Wants};
@@ -67,6 +68,12 @@ impl Quotas {
         let tenant = conn.tenant();
         let kind = frame.first >> 4;
         if kind == PacketType::Publish as u8 {
+            if conn.is_connector()
+                && let Ok(Packet::Publish(publish)) = codec::decode(frame, conn.version())
+                && is_retry_topic(publish.topic)
+            {
+                return false;
+            }
             return self.awaits_retained_quota(cx, id, frame)
                 || self.throttled(cx, id, tenant, frame.total as u64);
         }
@@ -211,7 +218,7 @@ impl Quotas {
             .filters
             .iter()
             .map(|(f, _)| f)
-            .filter(|f| !state.subscriptions().contains_key(*f))
+            .filter(|f| is_counted_filter(f) && !state.subscriptions().contains_key(*f))
             .collect();
         if new.is_empty() {
             return false;

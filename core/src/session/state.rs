@@ -236,6 +236,11 @@ impl Session {
         (self.tenant(), self.client_id.clone())
     }
 
+    /// Whether it counts as one of its tenant's persistent sessions.
+    pub fn counts_as_persistent(&self) -> bool {
+        self.is_persistent() && !crate::identity::is_retry_session(self.client_id())
+    }
+
     /// Whether the session receives a logged message with these properties only live, like any other QoS 0 message.
     #[inline]
     pub fn receives_only_live(&self, props: &[u8]) -> bool {

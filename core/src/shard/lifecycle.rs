@@ -35,7 +35,7 @@ const MAX_PORTION_KEY_BYTES: usize = 128 << 10;
 impl Shard {
     pub(crate) fn add_session(&mut self, session: Session) -> SessionId {
         let (tenant, client_id) = session.client_key();
-        let persistent = session.is_persistent();
+        let persistent = session.counts_as_persistent();
         let (idx, generation) = self.cx.clients.sessions.insert(session);
         let id = SessionId { idx, generation };
         if let Some(tenant) = self.cx.tenants.state_mut(tenant) {
@@ -272,11 +272,12 @@ impl Shard {
         let member = MemberRef { shard: me, session: id, uid: session.uid() };
         let mut changes: Vec<InterestChange> = Vec::new();
         let mut name = Box::from("");
+        let subscriptions = session.counted_subscriptions();
         if let Some(tenant) = self.cx.tenants.get_mut(tenant_id.0 as usize) {
             name = tenant.name.clone();
             tenant.clients.remove(session.client_id());
             tenant.counters.sessions -= 1;
-            tenant.counters.subscriptions -= session.subscriptions().len() as u64;
+            tenant.counters.subscriptions -= subscriptions;
         }
         for (filter, subscription) in session.subscriptions() {
             if matches!(topic::split_share(filter), Ok(None))
@@ -300,13 +301,8 @@ impl Shard {
             }
         }
         self.cx.announce(changes);
-        self.quotas.release(
-            &mut self.cx,
-            tenant_id,
-            Row::Subscriptions,
-            session.subscriptions().len() as u64,
-        );
-        if session.is_persistent() {
+        self.quotas.release(&mut self.cx, tenant_id, Row::Subscriptions, subscriptions);
+        if session.counts_as_persistent() {
             self.quotas.release_session(&mut self.cx, tenant_id);
         }
         self.scans.cancel(id);

@@ -306,8 +306,8 @@ impl Shard {
         let id = self.assemble_session(tenant, name, parts, watermark.as_ref(), &mut orphans, &mut changes);
         self.cx.announce(changes);
         if let Some(session) = id.and_then(|id| self.cx.clients.session(id)) {
-            let filters = session.subscriptions().len() as u64;
-            let persistent = session.is_persistent();
+            let filters = session.counted_subscriptions();
+            let persistent = session.counts_as_persistent();
             self.quotas.charge(&mut self.cx, tenant, Row::PersistentSessions, u64::from(persistent));
             self.quotas.charge(&mut self.cx, tenant, Row::Subscriptions, filters);
         }
@@ -426,7 +426,7 @@ impl Shard {
         session.subscribe(filter.clone(), subscription);
         let shared = topic::split_share(&filter).ok().flatten();
         let Some(tenant) = self.cx.tenants.live_mut(tenant_id) else { return };
-        tenant.counters.subscriptions += 1;
+        tenant.counters.subscriptions += u64::from(crate::identity::is_counted_filter(&filter));
         match shared {
             None => {
                 let Some(mut entry) = self.cx.tenants.filter(mount.mount(&filter)) else { return };

@@ -108,8 +108,8 @@ impl Shard {
         let conns = self.cx.clients.conns.iter().filter_map(Option::as_deref).filter(|c| !c.is_connector());
         usage.connections = conns.filter(online).count() as u64;
         for (_, _, session) in self.cx.clients.sessions.iter().filter(|(_, _, s)| s.tenant() == id) {
-            usage.persistent_sessions += u64::from(session.is_persistent());
-            usage.subscriptions += session.subscriptions().len() as u64;
+            usage.persistent_sessions += u64::from(session.counts_as_persistent());
+            usage.subscriptions += session.counted_subscriptions();
         }
         usage.shared_groups = self.groups.count(id) as u64;
         for (_, retained) in tenant.retained.iter().filter(|(topic, _)| crate::tenant_state::counts(topic)) {

@@ -9,7 +9,7 @@ use crate::delivery::discards::Subscriptions;
 use crate::delivery::offline;
 use crate::delivery::permissions::{self, Requester};
 use crate::history::{self, Replay};
-use crate::identity::{CONNECTOR_PREFIX, RESERVED_PREFIX, SIDE_QUEUE_SUFFIX};
+use crate::identity::{CONNECTOR_PREFIX, RESERVED_PREFIX, SIDE_QUEUE_SUFFIX, is_counted_filter};
 use crate::ids::{ConnId, SessionId};
 use crate::invariant::DebugExpect;
 use crate::message::QoS;
@@ -46,6 +46,8 @@ struct SubscribeBatch {
 #[must_use]
 pub(super) struct Removals {
     count: u64,
+    /// How many of them counted as the tenant's subscriptions.
+    counted: u64,
     /// Those for which the session read the log.
     durable: Subscriptions,
     changes: Vec<InterestChange>,
@@ -250,7 +252,11 @@ impl Shard {
         if let Some(lowered) = existing.as_mut().filter(|existing| existing.downgrade().is_some()) {
             lowered.end_downgrade(&session.inflight_floor(&session.feed().floor(&head)));
         }
-        if existing.is_none() && session.subscriptions().len() >= max_filters as usize {
+        let is_counted = is_counted_filter(raw);
+        // A connector's held topics must leave room for its routes.
+        let count =
+            if is_counted { session.counted_subscriptions() } else { session.subscriptions().len() as u64 };
+        if existing.is_none() && count >= u64::from(max_filters) {
             return Reason::QUOTA_EXCEEDED;
         }
         if existing.is_none()
@@ -261,7 +267,6 @@ impl Shard {
             batch.ack.why = String::from(SESSION_TOO_LARGE);
             return Reason::QUOTA_EXCEEDED;
         }
-        let count = session.subscriptions().len() as u64;
         let tenant = session.tenant();
         if existing.is_none()
             && self.cx.restrictions.of(tenant).is_some_and(|restriction| restriction.subscriptions)
@@ -270,6 +275,7 @@ impl Shard {
             return Reason::QUOTA_EXCEEDED;
         }
         if existing.is_none()
+            && is_counted
             && let Some(tenant) = limited
             && !self.quotas.take_filter(&mut self.cx, conn, tenant, count)
         {
@@ -341,7 +347,7 @@ impl Shard {
         if existing.is_none()
             && let Some(tenant) = self.cx.tenants.state_mut(tenant)
         {
-            tenant.counters.subscriptions += 1;
+            tenant.counters.subscriptions += u64::from(is_counted);
         }
         Reason(options.qos as u8)
     }
@@ -506,8 +512,10 @@ impl Shard {
         let persistent = session.is_persistent();
         let member = MemberRef { shard: me, session: id, uid: session.uid() };
         let Some(tenant) = self.cx.tenants.live_mut(tenant_id) else { return };
-        tenant.counters.subscriptions -= 1;
+        let counted = u64::from(is_counted_filter(filter));
+        tenant.counters.subscriptions -= counted;
         removals.count += 1;
+        removals.counted += counted;
         if matches!(topic::split_share(filter), Ok(None))
             && let Some(mut entry) = self.cx.tenants.filter(mount.mount(filter))
         {
@@ -527,13 +535,17 @@ impl Shard {
     }
 
     /// Announces the interest that has ended, releases the quota, and resumes counting an offline session's backlog.
-    pub(super) fn finish_removals(&mut self, id: SessionId, Removals { count, changes, .. }: Removals) {
+    pub(super) fn finish_removals(
+        &mut self,
+        id: SessionId,
+        Removals { count, counted, changes, .. }: Removals,
+    ) {
         if count == 0 {
             return;
         }
         let Some(tenant) = self.cx.clients.session(id).map(|s| s.tenant()) else { return };
         self.cx.announce(changes);
-        self.quotas.release(&mut self.cx, tenant, Row::Subscriptions, count);
+        self.quotas.release(&mut self.cx, tenant, Row::Subscriptions, counted);
         offline::watch_backlog(&mut self.cx, id);
     }
 

@@ -6,7 +6,7 @@ use crate::connectors::integrations::{PATH, create, envelopes};
 use crate::support::*;
 use mast_tests::http::{Response, Server};
 use mast_tests::postgres::Postgres;
-use mast_tests::{Api, Broker};
+use mast_tests::{Api, Broker, Connect};
 use serde_json::{Value, json};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
@@ -102,7 +102,8 @@ fn a_burst_of_rejected_messages_beyond_the_window_hides_no_later_topic() {
 
 #[test]
 fn a_connector_without_room_for_a_side_queue_still_gives_up_a_bad_message() {
-    for limit in ["subscriptions = 1", "persistent_sessions = 1"] {
+    // The side queue's topic has three levels, and the record of a held topic four.
+    for limit in ["topic_levels = 2", "topic_levels = 3"] {
         let server =
             Server::start(|request| Response::with(if request.body.contains("t/0") { 500 } else { 200 }, ""));
         let broker = Broker::with(&format!("[tenant.default.limits]\n{limit}"));
@@ -114,6 +115,23 @@ fn a_connector_without_room_for_a_side_queue_still_gives_up_a_bad_message() {
         send_numbers(&broker, 50, |n| format!("t/{n}"));
         until_counts(&broker, &api, 49, 1);
     }
+}
+
+#[test]
+fn failing_topics_leave_the_tenants_subscriptions_and_sessions_to_its_devices() {
+    let server =
+        Server::start(|request| Response::with(if request.body.contains("t/bad") { 500 } else { 200 }, ""));
+    let broker = Broker::with("[tenant.default.limits]\nsubscriptions = 20\npersistent_sessions = 2");
+    let api = Api::bootstrap(&broker);
+    let keys = json!({ "url": [server.url("/")], "topics": ["t/#"], "retry_min": "20ms" });
+    api.put(PATH, &json!({ "settings": keys })).ok();
+    send_numbers(&broker, 101, |n| if n < 100 { format!("t/bad/{n}") } else { "t/good".into() });
+    broker.until("waiting topics", || broker.metric_sum("mast_connector_waiting_topics") >= 17.0);
+    let mut device = Connect::v5("device").persistent().open(&broker);
+    for n in 0..19 {
+        assert_eq!(device.subscribe(&format!("commands/{n}"), 1), 1);
+    }
+    until_only_waiting(&broker, &api, 100);
 }
 
 #[test]

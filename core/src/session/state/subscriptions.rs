@@ -1,6 +1,7 @@
 //! A session's subscriptions, and the filters with which it reads the log.
 
 use super::Session;
+use crate::identity::{RESERVED_PREFIX, is_counted_filter};
 use crate::message::QoS;
 use crate::peer::GroupRef;
 use crate::planted::{Planted, is_planted};
@@ -13,6 +14,7 @@ use crate::topic;
 use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::sync::Arc;
+use core::ops::Bound::{Included, Unbounded};
 
 impl Session {
     pub fn subscriptions(&self) -> &BTreeMap<Box<str>, Subscription> {
@@ -43,6 +45,13 @@ impl Session {
         if self.subscriptions.insert(filter, subscription).is_none() {
             self.subscription_bytes = bytes.try_into().unwrap_or(u32::MAX);
         }
+    }
+
+    /// The number of its filters that count as its tenant's subscriptions.
+    pub fn counted_subscriptions(&self) -> u64 {
+        let from_reserved = self.subscriptions.range::<str, _>((Included(RESERVED_PREFIX), Unbounded));
+        let reserved = from_reserved.take_while(|(filter, _)| !is_counted_filter(filter)).count();
+        (self.subscriptions.len() - reserved) as u64
     }
 
     pub fn subscription_bytes(&self) -> u64 {
