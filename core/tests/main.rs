@@ -14,6 +14,7 @@ mod codec_malformed;
 mod codec_roundtrip;
 mod codec_support;
 mod connack_too_large;
+mod connector_session;
 mod credential_expiry;
 mod delivery_simulation;
 mod departing_members;

@@ -45,6 +45,20 @@ impl Clients {
         }
     }
 
+    /// Writes a logged message to a connector as a preview. Its packet ID is never acknowledged.
+    pub fn send_preview(&mut self, id: ConnId, message: &Arc<Message>, pos: (Partition, Seq), retain: bool) {
+        let now = self.now;
+        let head = Head {
+            dup: false,
+            qos: QoS::AtLeastOnce,
+            retain,
+            packet_id: u16::MAX,
+            sub_ids: &[],
+            pos: Some(pos),
+        };
+        self.write(id, |conn| _ = put_publish(conn, &message.parts(), Some(message), &head, now));
+    }
+
     /// Offers a matched message to a session.
     #[inline]
     pub fn offer(

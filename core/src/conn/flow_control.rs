@@ -3,9 +3,14 @@
 //! A connector asks for flow control by naming [`METHOD`] as its Authentication Method, and then starts with a closed
 //! window. Each AUTH packet carries a [`WindowUpdate`]. The broker echoes one that closes the window, which marks the
 //! end of the deliveries that it has taken back. No other client can use this.
+//!
+//! With a [`PreviewRequest`], a connector reads further into its backlog than its window reaches. The broker responds with
+//! PUBLISH packets between two [`PreviewMark`]s. They are not deliveries: the session does not track them.
 
 use crate::codec::{Auth, Packet, Property, PropsBuf, Reason, Version};
+use crate::store::position::{Position, Seq};
 use alloc::format;
+use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 
 pub(crate) const METHOD: &str = "mast-flow-control";
@@ -33,10 +38,76 @@ impl WindowUpdate {
             WindowUpdate::Open(size) => format!("open {size}"),
             WindowUpdate::Close { last_kept } => format!("close {last_kept}"),
         };
-        // Recordings omit Authentication Data, so a replay could not read an update from there.
-        let mut props = PropsBuf::new();
-        props.push(&Property::AuthMethod(&text)).unwrap_or_default();
-        let auth = Auth { reason: Reason::CONTINUE_AUTHENTICATION, props: props.as_props() };
-        Packet::Auth(auth).encode(Version::V5, out).unwrap_or_default();
+        put_auth(&text, out);
     }
+}
+
+/// Asks for the messages after a position that the connector has not received.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct PreviewRequest {
+    pub max_bytes: usize,
+    pub after: Position,
+}
+
+impl PreviewRequest {
+    pub fn decode(auth: &Auth<'_>) -> Option<PreviewRequest> {
+        let (max_bytes, after) = auth.props.auth_method()?.strip_prefix("preview ")?.split_once(' ')?;
+        Some(PreviewRequest { max_bytes: max_bytes.parse().ok()?, after: parse_position(after)? })
+    }
+
+    pub fn encode(&self, out: &mut Vec<u8>) {
+        put_auth(&format!("preview {} {}", self.max_bytes, position_text(&self.after)), out);
+    }
+}
+
+/// What follows a page of previews.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct PageEnd {
+    pub upto: Position,
+    /// The bytes that the next request must allow. `None` at the end of the backlog, or if it cannot be read now.
+    pub next_bytes: Option<usize>,
+}
+
+/// The packets around a page of previews.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum PreviewMark {
+    Start,
+    End(PageEnd),
+}
+
+impl PreviewMark {
+    pub fn decode(auth: &Auth<'_>) -> Option<PreviewMark> {
+        let text = auth.props.auth_method()?;
+        if text == "page" {
+            return Some(PreviewMark::Start);
+        }
+        let (next_bytes, upto) = text.strip_prefix("end ")?.split_once(' ')?;
+        Some(PreviewMark::End(PageEnd { upto: parse_position(upto)?, next_bytes: next_bytes.parse().ok() }))
+    }
+
+    pub fn encode(&self, out: &mut Vec<u8>) {
+        match self {
+            PreviewMark::Start => put_auth("page", out),
+            PreviewMark::End(PageEnd { upto, next_bytes }) => {
+                let next_bytes = next_bytes.map_or_else(|| "none".into(), |bytes| bytes.to_string());
+                put_auth(&format!("end {next_bytes} {}", position_text(upto)), out);
+            }
+        }
+    }
+}
+
+fn position_text(position: &Position) -> String {
+    Vec::from_iter(position.iter().map(|(_, seq)| seq.0.to_string())).join(",")
+}
+
+fn parse_position(text: &str) -> Option<Position> {
+    text.split_terminator(',').map(|seq| seq.parse().ok().map(Seq)).collect()
+}
+
+/// Recordings omit Authentication Data, so a replay could not read the text from there.
+fn put_auth(text: &str, out: &mut Vec<u8>) {
+    let mut props = PropsBuf::new();
+    props.push(&Property::AuthMethod(text)).unwrap_or_default();
+    let auth = Auth { reason: Reason::CONTINUE_AUTHENTICATION, props: props.as_props() };
+    Packet::Auth(auth).encode(Version::V5, out).unwrap_or_default();
 }

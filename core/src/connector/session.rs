@@ -3,6 +3,7 @@
 mod dead_letters;
 mod delivery;
 mod flow;
+mod previews;
 mod routes;
 mod side_queue;
 mod subscriptions;
@@ -16,6 +17,7 @@ use delivery::decode;
 use crate::codec::{
     self, AckKind, Connect, Packet, Property, Props, PropsBuf, Publish, Reason, SubOptions, Version,
 };
+use crate::conn::flow_control::PreviewMark;
 use crate::connector::dispatch::{Dispatcher, Outcome};
 use crate::connector::next_id;
 use crate::message::QoS;
@@ -180,6 +182,8 @@ pub struct Session {
     dead_letters: dead_letters::DeadLetters,
     route_change: routes::RouteChange,
     side: side_queue::SideQueue,
+    previews: previews::Previews,
+    has_news: bool,
 }
 
 impl Session {
@@ -210,6 +214,8 @@ impl Session {
             dead_letters: dead_letters::DeadLetters::default(),
             route_change: routes::RouteChange::new(now),
             side: side_queue::SideQueue::default(),
+            previews: previews::Previews::default(),
+            has_news: false,
         }
     }
 
@@ -248,7 +254,7 @@ impl Session {
     #[must_use]
     pub fn wants_input(&self) -> bool {
         self.pending_bytes < MAX_PENDING_BYTES
-            && self.pending.len() < usize::from(self.window()) + MAX_PENDING_QOS_0
+            && self.received_len() < usize::from(self.window()) + MAX_PENDING_QOS_0
     }
 
     /// Consumes the complete packets at the start of `input`.
@@ -266,8 +272,13 @@ impl Session {
                     let is_returned = self.dead_letters.is_retry_topic(publish.topic);
                     let delivery =
                         is_returned.then(|| dead_letters::unwrapped(&delivery)).flatten().unwrap_or(delivery);
-                    self.pending_bytes += delivery.size();
-                    self.pending.push_back(delivery);
+                    if self.previews.is_receiving() {
+                        self.previews.add(delivery);
+                    } else {
+                        self.replace_preview(&delivery);
+                        self.pending_bytes += delivery.size();
+                        self.pending.push_back(delivery);
+                    }
                 }
                 Packet::PubAck(ack) => self.acknowledged(ack.reason)?,
                 Packet::ConnAck(ack) if ack.code.is_error() => return Err(SessionError::Closed(ack.code)),
@@ -279,22 +290,12 @@ impl Session {
                         self.max_qos = QoS::AtMostOnce;
                     }
                 }
-                Packet::SubAck(ack) | Packet::UnsubAck(ack) => {
-                    let (filter, _) = self.changes.pop_front().ok_or(SessionError::Protocol)?;
-                    let code = Reason(ack.codes.first().copied().unwrap_or_default());
-                    // Any further codes are for released slots, whose records do no harm if they remain.
-                    for _ in 1..ack.codes.len() {
-                        self.changes.pop_front().ok_or(SessionError::Protocol)?;
-                    }
-                    self.send_change();
-                    let is_optional =
-                        self.dead_letters.subscribed(&filter, code) || self.slot_recorded(now, &filter, code);
-                    if !is_optional && code.is_error() {
-                        return Err(SessionError::Filter(filter, code));
-                    }
-                }
+                Packet::SubAck(ack) | Packet::UnsubAck(ack) => self.changes_acknowledged(now, ack.codes)?,
                 Packet::Disconnect(packet) => return Err(SessionError::Closed(packet.reason)),
-                Packet::Auth(_) => self.pause_confirmed()?,
+                Packet::Auth(auth) => match PreviewMark::decode(&auth) {
+                    Some(mark) => self.preview_marked(mark)?,
+                    None => self.pause_confirmed()?,
+                },
                 Packet::PingResp => {}
                 _ => return Err(SessionError::Protocol),
             }
@@ -405,8 +406,15 @@ impl Session {
 
     /// Finishes the oldest pending messages for which the dispatcher has an outcome.
     pub fn settle(&mut self) {
-        loop {
-            while self.set_front_aside() {}
+        self.finish_oldest();
+        self.follow_search();
+    }
+
+    fn finish_oldest(&mut self) {
+        while self.received_len() > 0 {
+            if self.set_front_aside() {
+                continue;
+            }
             let Some(outcome) = self.dispatcher.front_outcome() else { return };
             match outcome {
                 Outcome::Delivered => self.confirm(),

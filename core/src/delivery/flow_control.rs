@@ -2,10 +2,10 @@
 
 use crate::clients::Clients;
 use crate::codec::{Auth, Violation};
-use crate::conn::flow_control::WindowUpdate;
+use crate::conn::flow_control::{PreviewRequest, WindowUpdate};
 use crate::conn::protocol_error;
 use crate::context::Context;
-use crate::delivery::pages;
+use crate::delivery::{pages, previews};
 use crate::ids::{ConnId, SessionId};
 use crate::quota::Quotas;
 
@@ -26,13 +26,17 @@ pub(crate) fn start_closed(clients: &mut Clients, id: SessionId) {
 }
 
 /// Handles a connector's AUTH packet.
-pub(crate) fn update_window(
+pub(crate) fn handle_auth(
     cx: &mut Context,
     quotas: &Quotas,
     conn: ConnId,
     id: SessionId,
     auth: &Auth<'_>,
 ) -> Result<(), Violation> {
+    if let Some(request) = PreviewRequest::decode(auth) {
+        previews::read(cx, conn, id, request);
+        return Ok(());
+    }
     let update = WindowUpdate::decode(auth).ok_or(protocol_error("invalid window update", ""))?;
     let head = cx.clients.head.clone();
     let Some(session) = cx.clients.live_session(id) else { return Ok(()) };

@@ -7,6 +7,7 @@ pub(crate) mod flow_control;
 pub(crate) mod offline;
 pub(crate) mod pages;
 pub(crate) mod permissions;
+pub(crate) mod previews;
 pub(crate) mod qos;
 pub(crate) mod restored_shares;
 pub(crate) mod scope;

@@ -342,7 +342,7 @@ pub(crate) fn take_page(
 }
 
 /// The delivery options for a logged message; `None` if no current subscription matches.
-fn grant_of(
+pub(super) fn grant_of(
     cx: &mut Context,
     id: SessionId,
     message: &Message,

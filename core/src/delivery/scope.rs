@@ -10,6 +10,7 @@ use crate::store::partitioned::BacklogScope;
 pub(crate) fn of_session_read(cx: &Context, discards: &Discards, op: OpId) -> Option<BacklogScope> {
     match cx.ops.get(op)? {
         Op::Page { session }
+        | Op::Preview { session, .. }
         | Op::Bound { session }
         | Op::Backlog { session }
         | Op::Expire { session, .. }

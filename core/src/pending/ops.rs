@@ -84,6 +84,8 @@ pub(crate) enum Op {
     Spill { session: SessionId },
     /// Reads a page of the log for a session.
     Page { session: SessionId },
+    /// Reads the page after `from` for a connector's previews.
+    Preview { conn: ConnId, session: SessionId, from: Box<Position>, max_bytes: u32 },
     /// Applies the offline limits to a session's backlog before its first page is read.
     Bound { session: SessionId },
     /// Measures an offline session's backlog.

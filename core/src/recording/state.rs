@@ -170,7 +170,8 @@ variants! {
         42 AuthorizeWill { conn, admission },
         43 ReplayGap { ack, note },
         44 Discarded,
-        45 LowWaterReport
+        45 LowWaterReport,
+        46 Preview { conn, session, from, max_bytes }
     }
     Timer {
         0 Idle(conn), 3 OpTimeouts, 4 Flush, 5 Floor, 6 Sys, 7 Retry(session),

@@ -6,7 +6,7 @@ use crate::clients::Followup;
 use crate::codec::Reason;
 use crate::conn::handshake::AuthAnswer;
 use crate::conn::service::Decision;
-use crate::delivery::{offline, pages, sharing};
+use crate::delivery::{offline, pages, previews, sharing};
 use crate::effect::{Effect, LogEvent};
 use crate::ids::{OpId, SessionId, ShardIx};
 use crate::peer::delivery::{Bounce, Claim, Delivery, Outcome, Recall};
@@ -172,6 +172,7 @@ impl Shard {
             | Op::Discarded
             | Op::Inspect { .. }
             | Op::Reload { .. }
+            | Op::Preview { .. }
             | Op::GroupPage { .. }
             | Op::GroupRead { .. }
             | Op::ReplayGap { .. }
@@ -208,6 +209,9 @@ impl Shard {
     fn complete_read(&mut self, id: OpId, op: Op, result: ReadResult) {
         match op {
             Op::Page { session } => pages::page_read(&mut self.cx, &self.quotas, id, session, result),
+            Op::Preview { conn, session, from, max_bytes } => {
+                previews::page_read(&mut self.cx, conn, session, *from, max_bytes as usize, result)
+            }
             Op::Bound { session } => pages::bound_read(&mut self.cx, &mut self.quotas, id, session, result),
             Op::Backlog { session } => {
                 offline::backlog_read(&mut self.cx, &mut self.quotas, id, session, result)
@@ -308,6 +312,7 @@ impl Shard {
             | Op::Discarded
             | Op::Inspect { .. }
             | Op::Reload { .. }
+            | Op::Preview { .. }
             | Op::GroupPage { .. }
             | Op::GroupRead { .. }
             | Op::ReplayGap { .. }
@@ -494,7 +499,11 @@ fn name(op: &Op) -> &'static str {
         Op::Subscription { .. } | Op::RetainedProbe { .. } => "subscription",
         Op::Cursor { .. } | Op::CursorPage { .. } => "cursor",
         Op::Spill { .. } | Op::GroupSpill { .. } => "overflow of a slow consumer",
-        Op::Page { .. } | Op::GroupPage { .. } | Op::GroupRead { .. } | Op::ReplayGap { .. } => "replay",
+        Op::Page { .. }
+        | Op::Preview { .. }
+        | Op::GroupPage { .. }
+        | Op::GroupRead { .. }
+        | Op::ReplayGap { .. } => "replay",
         Op::Bound { .. }
         | Op::Backlog { .. }
         | Op::Expire { .. }

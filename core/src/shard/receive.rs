@@ -322,7 +322,7 @@ impl Shard {
                 self.handle_disconnect(id, session, disconnect)
             }
             Packet::Auth(auth) if flow_control::applies(&mut self.cx.clients, session) => {
-                flow_control::update_window(&mut self.cx, &self.quotas, id, session, auth)
+                flow_control::handle_auth(&mut self.cx, &self.quotas, id, session, auth)
             }
             Packet::Auth(auth) if version == Version::V5 => self.reauthenticate(id, auth),
             // [MQTT-3.1.0-2]

@@ -54,10 +54,15 @@ impl Reader {
     }
 
     /// Reads a large page after `position`, for a caller that expects to skip most of it.
-    pub fn search_after(mut self, position: Position) -> Read {
+    pub fn search_after(self, position: Position) -> Read {
+        self.page_after(position, SEARCH_MESSAGES, SEARCH_BYTES)
+    }
+
+    /// Reads a page after `position` instead of the reader's own.
+    pub fn page_after(mut self, position: Position, max_entries: u32, max_bytes: u32) -> Read {
         self.read.after = position.get(self.read.partition);
-        self.read.max_entries = SEARCH_MESSAGES;
-        self.read.max_bytes = SEARCH_BYTES;
+        self.read.max_entries = max_entries;
+        self.read.max_bytes = max_bytes;
         if self.from.is_some() {
             self.from = Some(position);
         }

@@ -156,7 +156,11 @@ impl Connection {
         }
         let (dispatcher, pending) = session.dispatch();
         for delivery in pending.range(dispatcher.len()..) {
-            let key = delivery.publish().topic.bytes().fold(0, |key, byte| 31 * key + u32::from(byte));
+            let key = delivery
+                .publish()
+                .topic
+                .bytes()
+                .fold(0, |key: u32, byte| key.wrapping_mul(31).wrapping_add(byte.into()));
             dispatcher.push(Message::new(delivery.id(), key, delivery.size()), None);
         }
         while let Some(request) = dispatcher.next_request(now) {

@@ -8,6 +8,8 @@ use mast_core::connector::dispatch::Policy;
 use mast_core::rng::Rng;
 use mast_core::time::Mono;
 
+const EXCHANGE_INTERVAL_MS: u64 = 100;
+
 struct Queue {
     local: Local,
     connection: Option<Connection>,
@@ -39,6 +41,8 @@ impl Queue {
 pub struct Connector {
     main: Queue,
     side: Queue,
+    has_side_queue: bool,
+    exchange_at_ms: u64,
     pub now_ms: u64,
 }
 
@@ -47,10 +51,17 @@ impl Connector {
         let queue =
             |log| Queue { local: Local::new(log, window, policy), connection: None, connect_at_ms: 0 };
         let log = published.iter().enumerate().map(|(number, message)| Logged::new(number, message));
-        Connector { main: queue(log.collect()), side: queue(Vec::new()), now_ms: 0 }
+        Connector {
+            main: queue(log.collect()),
+            side: queue(Vec::new()),
+            has_side_queue: false,
+            exchange_at_ms: 0,
+            now_ms: 0,
+        }
     }
 
     pub fn use_side_queue(&mut self) {
+        self.has_side_queue = true;
         let Local { session, filters, .. } = &mut self.main.local;
         session.use_side_queue(
             "c",
@@ -67,7 +78,9 @@ impl Connector {
             queue.local.crash(Mono(1000 * self.now_ms));
             queue.connection = None;
         }
-        self.use_side_queue();
+        if self.has_side_queue {
+            self.use_side_queue();
+        }
     }
 
     pub fn is_drained(&self) -> bool {
@@ -97,6 +110,9 @@ impl Connector {
         self.side.local.log.append(&mut self.main.local.set_aside);
         if self.held_slots() > 0 {
             is_active |= self.side.step(self.now_ms, target, rng);
+        }
+        if self.held_slots() > 0 && self.now_ms >= self.exchange_at_ms {
+            self.exchange_at_ms = self.now_ms + EXCHANGE_INTERVAL_MS;
             let main = &mut self.main.local.session;
             if self.side.local.is_drained() {
                 main.side_queue_emptied();

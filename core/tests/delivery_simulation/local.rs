@@ -14,6 +14,14 @@ use std::sync::Arc;
 const CONNACK: [u8; 5] = [0x20, 3, 0, 0, 0];
 /// Confirms a pause.
 const AUTH: [u8; 2] = [0xF0, 0];
+const PREVIEW_PAGE: usize = 40;
+
+fn put_auth(text: &str, out: &mut Vec<u8>) {
+    let mut props = PropsBuf::new();
+    props.push(&Property::AuthMethod(text)).expect("a property");
+    let auth = codec::Auth { reason: Reason::CONTINUE_AUTHENTICATION, props: props.as_props() };
+    Packet::Auth(auth).encode(Version::V5, out).expect("a packet");
+}
 
 pub fn number_of(publish: &Publish<'_>) -> usize {
     std::str::from_utf8(publish.payload).expect("text").parse().expect("a number")
@@ -38,6 +46,24 @@ impl Logged {
             props.push(&Property::SubscriptionId(part)).expect("a property");
         }
         Logged { at_ms: message.at_ms, topic: format!("t/{}", message.topic), props, number }
+    }
+
+    const fn is_due(&self, now: Mono) -> bool {
+        1000 * self.at_ms <= now.0
+    }
+
+    fn encode(&self, packet_id: u16, out: &mut Vec<u8>) {
+        let payload = self.number.to_string();
+        let publish = Publish {
+            dup: false,
+            qos: QoS::AtLeastOnce,
+            retain: false,
+            topic: &self.topic,
+            packet_id,
+            props: self.props.as_props(),
+            payload: payload.as_bytes(),
+        };
+        Packet::Publish(publish).encode(Version::V5, out).expect("a packet");
     }
 
     pub fn pad(&mut self, bytes: usize) {
@@ -67,6 +93,7 @@ fn session(window: u16, policy: Policy, now: Mono) -> Session {
     session.dispatcher().set_policy(policy);
     session.set_dead_letters("c", false, clock(now));
     session.set_buffer_limit(usize::MAX);
+    session.enable_previews();
     session.resume();
     session
 }
@@ -102,7 +129,18 @@ impl Local {
         self.input = CONNACK[..].into();
     }
 
-    fn handle(&mut self, packet: &Packet<'_>, responses: &mut Vec<u8>) {
+    /// A position is the number of messages before it.
+    fn preview(&self, now: Mono, after: usize, responses: &mut Vec<u8>) {
+        let from = after.max(self.cursor);
+        let count =
+            self.log[from..].iter().take(PREVIEW_PAGE).take_while(|message| message.is_due(now)).count();
+        put_auth("page", responses);
+        self.log[from..from + count].iter().for_each(|message| message.encode(u16::MAX, responses));
+        let next_bytes = if count == PREVIEW_PAGE { "0" } else { "none" };
+        put_auth(&format!("end {next_bytes} {}", from + count), responses);
+    }
+
+    fn handle(&mut self, now: Mono, packet: &Packet<'_>, responses: &mut Vec<u8>) {
         match packet {
             Packet::PubAck(ack) => assert!(self.unacknowledged.remove(&(usize::from(ack.packet_id) - 1))),
             Packet::Publish(copy) => {
@@ -122,7 +160,17 @@ impl Local {
             Packet::Subscribe(request) => {
                 self.filters.extend(request.filters.iter().map(|(filter, _)| filter.to_owned()));
                 self.store_cursor();
-                responses.extend([0x90, 4, 0xFF, 0xFF, 0, 0]);
+                let codes = vec![0; request.filters.iter().count()];
+                let ack =
+                    codec::SubAck { packet_id: request.packet_id, props: codec::Props::EMPTY, codes: &codes };
+                Packet::SubAck(ack).encode(Version::V5, responses).expect("a packet");
+            }
+            Packet::Auth(auth) => {
+                if let Some(request) = auth.props.auth_method().and_then(|text| text.strip_prefix("preview "))
+                {
+                    let (_, after) = request.split_once(' ').expect("a size and a position");
+                    self.preview(now, after.parse().unwrap_or(0), responses);
+                }
             }
             Packet::Unsubscribe(request) => {
                 request.filters.iter().for_each(|filter| assert!(self.filters.remove(filter)));
@@ -138,27 +186,20 @@ impl Local {
     /// Handles the session's output, and delivers the messages that are due.
     pub fn exchange(&mut self, now: Mono) {
         self.session.settle();
+        if let Some(bytes) = self.session.wanted_preview_bytes() {
+            self.session.request_previews(bytes);
+        }
         let output = self.session.take_output(now);
         let mut responses = Vec::new();
         let mut rest = &output[..];
         while let Some(frame) = codec::cut(rest, u32::MAX).expect("a packet") {
-            self.handle(&codec::decode(&frame, Version::V5).expect("a packet"), &mut responses);
+            self.handle(now, &codec::decode(&frame, Version::V5).expect("a packet"), &mut responses);
             rest = &rest[frame.total..];
         }
         while self.unacknowledged.len() < self.window.into()
-            && let Some(message) = self.log.get(self.cursor).filter(|message| 1000 * message.at_ms <= now.0)
+            && let Some(message) = self.log.get(self.cursor).filter(|message| message.is_due(now))
         {
-            let payload = message.number.to_string();
-            let publish = Publish {
-                dup: false,
-                qos: QoS::AtLeastOnce,
-                retain: false,
-                topic: &message.topic,
-                packet_id: self.cursor as u16 + 1,
-                props: message.props.as_props(),
-                payload: payload.as_bytes(),
-            };
-            Packet::Publish(publish).encode(Version::V5, &mut responses).expect("a packet");
+            message.encode(self.cursor as u16 + 1, &mut responses);
             self.unacknowledged.insert(self.cursor);
             self.cursor += 1;
         }
@@ -169,6 +210,7 @@ impl Local {
     /// Sometimes takes pending messages back, as after a failed attempt of a connector that has read far ahead.
     pub fn release_memory(&mut self, rng: &mut Rng) {
         if rng.below(3) == 0 {
+            self.session.discard_previews();
             let before = self.session.pending().len();
             self.session.pause(rng.below(3000) as usize);
             self.cursor -= before - self.session.pending().len();

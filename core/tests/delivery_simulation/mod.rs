@@ -6,6 +6,7 @@ mod connector;
 mod latency;
 mod local;
 mod rules;
+mod runs;
 mod target;
 
 use connector::Connector;

@@ -1,6 +1,6 @@
 //! Connects to a target's addresses in turn, and pauses between the attempts.
 
-use super::{Link, Progress, State, Target};
+use super::{Link, Progress, State, Target, search_memory};
 use futures_util::future::BoxFuture;
 use mast_config::connector::Connector;
 use std::convert::Infallible;
@@ -21,8 +21,18 @@ async fn first_is_back(link: &Link, target: &Arc<Target>, interval: Duration) {
     }
 }
 
-/// Moves messages until it is cancelled. It tries the addresses in order, and pauses after the last one.
+/// Moves messages until it is cancelled.
 pub fn deliver<'a>(link: &'a Link, target: &'a Arc<Target>) -> BoxFuture<'a, Infallible> {
+    Box::pin(async move {
+        tokio::select! {
+            never = attempt_in_turn(link, target) => never,
+            never = search_memory::provide(link, &target.connector) => never,
+        }
+    })
+}
+
+/// Tries the addresses in order, and pauses after the last one.
+fn attempt_in_turn<'a>(link: &'a Link, target: &'a Arc<Target>) -> BoxFuture<'a, Infallible> {
     Box::pin(async move {
         let Connector { keys, addresses, kind, .. } = &target.connector;
         link.start();

@@ -23,6 +23,7 @@ mod record;
 mod remainder;
 mod requests;
 mod resources;
+mod search_memory;
 pub mod side_queue;
 mod status;
 mod table;

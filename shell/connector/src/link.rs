@@ -306,6 +306,7 @@ impl Link {
                     let finished = session.finished();
                     session.settle();
                     has_changed |= input.bytes.len() != unparsed || session.finished() != finished;
+                    has_changed |= session.take_news();
                     if output.is_empty() {
                         output = session.take_output(now).into();
                     }

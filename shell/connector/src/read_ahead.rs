@@ -26,6 +26,13 @@ const LOG_READ_TIME: Duration = Duration::from_millis(200);
 /// A slot is given up if its message has not arrived after this long, for example because it has expired.
 const ARRIVAL_TIMEOUT: Duration = Duration::from_secs(5);
 
+/// The most bytes of memory per buffered byte, including the shard's copy and the encoded forms.
+pub(super) fn copies_of(connector: &Connector) -> usize {
+    let encoded =
+        if is_encoded(connector) || !connector.mapping.fields().is_empty() { ENCODED_COPIES } else { 1 };
+    2 + encoded * connector.kind.definition().record_copies
+}
+
 /// A slot that is not wanted, awaited or held.
 #[derive(Default)]
 enum Claim {
@@ -75,7 +82,7 @@ enum TargetState {
 /// The memory of one connector's outbound messages.
 pub(super) struct ReadAhead {
     account: Arc<Account>,
-    /// The most bytes of memory per buffered byte, including the shard's copy and the encoded forms.
+    /// See [`copies_of`].
     copies: usize,
     target: TargetState,
     /// The charges, each with the limit that it raised the buffer to.
@@ -100,12 +107,9 @@ pub(super) struct ReadAhead {
 
 impl ReadAhead {
     pub fn new(account: Arc<Account>, connector: &Connector, now: Mono) -> ReadAhead {
-        let encoded =
-            if is_encoded(connector) || !connector.mapping.fields().is_empty() { ENCODED_COPIES } else { 1 };
-        let copies = 2 + encoded * connector.kind.definition().record_copies;
         ReadAhead {
             account,
-            copies,
+            copies: copies_of(connector),
             target: TargetState::Starting,
             charges: Vec::new(),
             log_read: Claim::None,

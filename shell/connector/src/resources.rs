@@ -147,7 +147,7 @@ impl Drop for Slot {
     }
 }
 
-/// The memory for one inbound message.
+/// The memory for one inbound message, or one page of previews.
 pub(super) enum Reservation {
     Charged { _charge: Charge },
     Slot(Slot),
@@ -234,6 +234,15 @@ impl Account {
         }
         let _waiting = self.waiting();
         Reservation::Slot(Arc::clone(&self.resources.large_inbound).acquire(Arc::clone(&self.tenant)).await)
+    }
+
+    /// Waits for `bytes` of memory for outbound messages that the connector's buffer does not hold.
+    pub(super) async fn reserve_outbound(&self, bytes: usize) -> Reservation {
+        if let Some(charge) = self.try_charge(bytes) {
+            return Reservation::Charged { _charge: charge };
+        }
+        let _waiting = self.waiting();
+        Reservation::Slot(self.large_outbound_slot().await)
     }
 
     /// Fails if the connector must give up `slot`, because it has kept another tenant waiting for too long.

@@ -163,6 +163,18 @@ fn an_oversized_batch_is_split_and_an_oversized_record_becomes_a_dead_letter(kaf
 }
 
 #[test]
+fn a_run_of_oversized_records_beyond_the_window_hides_no_later_record() {
+    let kafka = Kafka::start();
+    kafka.create_topic_with(TOPIC, &[&[1]], &json!({ "max.message.bytes": "2000" }));
+    let (broker, api) = started(settings(&kafka, TOPIC, json!({ "window": 100, "enabled": false })));
+    send_range(&broker, 0..250, 3000);
+    send_range(&broker, 250..300, 0);
+    sh(&broker, "mast connector enable c");
+    until_counts(&broker, &api, 50, 250);
+    assert_eq!(numbers(&kafka, TOPIC), Vec::from_iter(250..300));
+}
+
+#[test]
 fn a_connector_follows_changes_to_its_topic() {
     let kafka = Kafka::start();
     messages_wait_until_a_deleted_topic_is_created_again(&kafka);

@@ -14,6 +14,7 @@ mod postgres_tables;
 mod recipes;
 mod rejections;
 mod route_changes;
+mod runs;
 mod shares;
 mod side_queue;
 mod simple_servers;

@@ -124,8 +124,24 @@ impl Evidence {
     /// The target has accepted a message after all.
     pub const fn acquit(&mut self, now: Mono, suspicion: &Suspicion) {
         if suspicion.failures > 0 {
-            self.unreliable_until = now.after_millis(UNRELIABLE_MS);
+            self.note_unreliable(now);
         }
+    }
+
+    pub const fn note_unreliable(&mut self, now: Mono) {
+        self.unreliable_until = now.after_millis(UNRELIABLE_MS);
+    }
+
+    /// Whether more than one message has failed since the target last accepted one.
+    pub fn are_several_failing(&self) -> bool {
+        self.failing == Failing::Several
+    }
+
+    /// The rounds that prove a message bad.
+    pub fn rounds_needed(&self, now: Mono, suspicion: Option<&Suspicion>) -> u32 {
+        let is_reliable =
+            suspicion.map_or(now >= self.unreliable_until, |suspicion| self.is_reliable(now, suspicion));
+        if is_reliable { ROUNDS.0 } else { ROUNDS.1 }
     }
 
     /// Something other than a suspect has failed, such as a batch.
@@ -172,7 +188,7 @@ impl Evidence {
 
     /// Whether the message is bad. `has_untried` is whether a message that has never failed could still be a witness.
     pub fn convicts(&self, now: Mono, seq: u64, suspicion: &Suspicion, has_untried: bool) -> bool {
-        suspicion.rounds >= if self.is_reliable(now, suspicion) { ROUNDS.0 } else { ROUNDS.1 }
+        suspicion.rounds >= self.rounds_needed(now, Some(suspicion))
             || !has_untried
                 && suspicion.witnessed_failures >= LONE_FAILURES
                 && self.singles_out(now, seq, suspicion)

@@ -3,14 +3,14 @@
 //! A *slot* is a key, or a lane if lanes fail separately. All messages of a *held* slot go to the side queue, which has a
 //! dispatcher of its own. Holding a slot by mistake loses nothing, so little evidence is needed.
 //!
-//! Only the messages after a run of failing ones can tell that run from an outage. Any number of slots can therefore be held,
-//! but while the target accepts nothing, their messages move no faster than a batch would be retried.
+//! While the target accepts nothing, their messages move no faster than a batch would be retried. A sweep (`sweep.rs`) then
+//! looks for a message that shows that the target works.
 
 use super::Dispatcher;
 use super::interface::{Channel, DeliveryBug, Outcome};
 use super::pace::Trickle;
 use crate::time::Mono;
-use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::collections::BTreeMap;
 
 /// A held slot's messages are retried for this many times the longest pause.
 const GRACE_PAUSES: u64 = 20;
@@ -127,6 +127,13 @@ impl Dispatcher {
         self.holds.usable_from.is_some_and(|from| now >= from)
     }
 
+    pub(super) fn can_hold(&self, now: Mono) -> bool {
+        // Two dispatchers would together exceed a rate.
+        self.can_set_aside(now)
+            && self.policy.rate == 0
+            && !self.policy.has_bug(DeliveryBug::NothingWaitsAside)
+    }
+
     /// Whether the target has accepted nothing since a slot was held, and may be failing as a whole.
     #[doc(hidden)]
     #[must_use]
@@ -138,13 +145,9 @@ impl Dispatcher {
     pub(super) fn hold(&mut self, now: Mono, key: u32, is_proven: bool) -> bool {
         let slots = self.holds.slots;
         let slot = slots.of(key);
-        // Two dispatchers would together exceed a rate.
-        let is_allowed = self.can_set_aside(now)
-            && self.policy.rate == 0
-            && !self.policy.has_bug(DeliveryBug::NothingWaitsAside);
         // The rejections of one key are no reason to move a whole lane.
         let is_too_wide = is_proven && slots.0.is_some();
-        if !is_allowed || is_too_wide || !self.queue.set_aside(slot, |key| slots.of(key) == slot) {
+        if !self.can_hold(now) || is_too_wide || !self.queue.set_aside(slot, |key| slots.of(key) == slot) {
             return false;
         }
         self.holds.held.insert(slot, Hold::new(now, is_proven));
@@ -154,15 +157,18 @@ impl Dispatcher {
         true
     }
 
-    /// Holds the keys of all unfinished messages, so that the backlog after them can be read.
-    pub(super) fn hold_blocking_keys(&mut self, now: Mono) -> bool {
-        let keys = BTreeSet::from_iter(self.queue.unfinished_keys());
-        keys.into_iter().all(|key| self.holds.held_slot(key).is_some() || self.hold(now, key, false))
-    }
-
     /// Whether a message of this size may move to the side queue now. A single failing slot is not a sign of an outage.
     pub(in crate::connector) fn admit_move(&mut self, now: Mono, bytes: usize) -> bool {
-        self.holds.unproven <= 1 || self.holds.trickle.admit(now, bytes, &self.policy)
+        let is_admitted = self.holds.unproven <= 1 || self.holds.trickle.admit(now, bytes, &self.policy);
+        if !is_admitted && self.holds.slots.0.is_none() {
+            self.rejections.begin_sweep(self.last_request);
+        }
+        is_admitted
+    }
+
+    /// The slot of each message that is to be set aside.
+    pub(in crate::connector) fn aside_slots(&self) -> impl Iterator<Item = u32> {
+        self.queue.aside_slots()
     }
 
     /// The slot of the oldest message, if that is to be set aside.

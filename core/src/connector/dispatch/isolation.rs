@@ -28,6 +28,8 @@ pub(super) struct Isolation {
     /// The suspect needs a witness that has not failed, and none was pending.
     lacks_witness: bool,
     series_until: Mono,
+    /// The bad messages and held keys in that series.
+    series_length: u32,
 }
 
 impl Isolation {
@@ -37,6 +39,23 @@ impl Isolation {
 
     pub const fn acquit(&mut self, now: Mono, suspicion: &Suspicion) {
         self.evidence.acquit(now, suspicion);
+        if suspicion.failures() > 0 {
+            self.series_length = 0;
+        }
+    }
+
+    /// The target has accepted a message that failed in a sweep.
+    pub const fn acquit_swept(&mut self, now: Mono) {
+        self.evidence.note_unreliable(now);
+        self.series_length = 0;
+    }
+
+    pub const fn evidence(&self) -> &Evidence {
+        &self.evidence
+    }
+
+    pub fn series_length(&self, now: Mono) -> u32 {
+        if now < self.series_until { self.series_length } else { 0 }
     }
 
     /// The oldest message has ended, whatever its outcome.
@@ -185,8 +204,9 @@ impl Dispatcher {
     }
 
     /// A message that has left the queue was the cause of the latest failures.
-    const fn explain_failures(&mut self, now: Mono) {
+    pub(super) fn explain_failures(&mut self, now: Mono) {
         self.isolation.evidence.explained();
+        self.isolation.series_length = self.isolation.series_length(now).saturating_add(1);
         self.isolation.series_until = now.after_millis(SERIES_MS);
         self.backoff.reset();
     }

@@ -5,6 +5,7 @@
 //! - Batch size and concurrency shrink after a failure and grow with each success (`pace.rs`).
 //! - A message that keeps failing moves to a side queue with the rest of its key, if the connector has one (`holds.rs`).
 //! - Messages are given up only while the target takes others (`rejections.rs`, `evidence.rs`).
+//! - A run of bad messages is tried once without pauses, however long it is, to find one that the target takes (`sweep.rs`).
 //! - The last copies of the messages with one key are in order (`queue.rs`).
 
 mod evidence;
@@ -14,8 +15,10 @@ mod isolation;
 mod pace;
 mod queue;
 mod rejections;
+mod sweep;
 
 pub use interface::{Channel, DeliveryBug, Item, Message, Outcome, Policy, Reply, Request, RequestId};
+pub(super) use sweep::Search;
 
 use crate::time::Mono;
 use alloc::collections::BTreeMap;
@@ -44,6 +47,14 @@ struct Flight {
     is_witness: bool,
 }
 
+/// How a request has ended.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Ending {
+    Replied,
+    /// It has timed out or lost its connection.
+    Broken,
+}
+
 /// The delivery state of one connector. It outlives the connections to the target.
 #[derive(Debug, Default)]
 pub struct Dispatcher {
@@ -61,6 +72,7 @@ pub struct Dispatcher {
     backoff: Backoff,
     isolation: isolation::Isolation,
     rejections: rejections::Rejections,
+    sweep: sweep::Sweep,
     holds: holds::Holds,
     /// Messages have to be sent again, and other requests have yet to end.
     is_draining: bool,
@@ -106,9 +118,13 @@ impl Dispatcher {
 
     /// Adds the session's next pending message. One with an `outcome` is not sent.
     pub fn push(&mut self, message: Message, outcome: Option<Outcome>) {
+        let seq = self.queue.end();
+        let is_useless = self.queue.is_preview(seq) && !message.is_acknowledged;
+        let outcome = if is_useless { Some(Outcome::Skipped) } else { outcome };
         if self.queue.push(message, outcome, self.holds.held_slot(message.key)) {
             self.isolation.untried_arrived();
         }
+        self.recall_preview(seq);
     }
 
     pub(super) fn front_outcome(&self) -> Option<&Outcome> {
@@ -154,7 +170,7 @@ impl Dispatcher {
     pub fn connection_lost(&mut self, now: Mono, reply: Reply) {
         let mut acknowledged = self.flights.iter().filter(|(_, flight)| self.awaits_acknowledgement(flight));
         match (acknowledged.next().map(|(id, _)| *id), acknowledged.next().is_some()) {
-            (Some(only), false) => self.reply(now, only, reply),
+            (Some(only), false) => self.end_request(now, only, reply, Ending::Broken),
             (Some(_), true) if !self.is_draining => {
                 self.window.collapse(&self.policy);
                 self.isolation.other_failure();
@@ -185,21 +201,16 @@ impl Dispatcher {
         if self.is_draining || is_exclusive || self.flights.len() >= concurrency || now < self.resume_at {
             return None;
         }
+        // A batch that is refused shows nothing about its messages.
+        let batch = if self.rejections.is_outage() { 1 } else { batch };
         let allowance = self.rate.allowance(now, self.policy.rate).min(batch);
         if allowance == 0 {
             return None;
         }
-        let Some(mut first) = self.queue.first_waiting() else {
+        let Some(first) = self.first_sendable(now, channel) else {
             let delivered = self.review_rejections(now)?;
             return Some(self.start(now, [delivered].into(), channel, (true, false)));
         };
-        loop {
-            let is_idle = |key| !self.busy_lanes.get(channel.lane_of(key)).is_some_and(|is_busy| *is_busy);
-            first = self.queue.next_waiting(first, is_idle)?;
-            if !self.queue.expire(first, now) {
-                break;
-            }
-        }
         if !self.must_travel_alone(first) {
             let seqs = self.batch_from(first, allowance, channel, now);
             return Some(self.start(now, seqs, channel, (false, false)));
@@ -209,6 +220,18 @@ impl Dispatcher {
         }
         let seq = self.suspect_or_witness(now, first, channel)?;
         Some(self.start(now, [seq].into(), channel, (true, seq != first)))
+    }
+
+    /// The oldest waiting message whose lane is idle.
+    fn first_sendable(&mut self, now: Mono, channel: Channel) -> Option<u64> {
+        let mut seq = self.queue.first_waiting()?;
+        loop {
+            let is_idle = |key| !self.busy_lanes.get(channel.lane_of(key)).is_some_and(|is_busy| *is_busy);
+            seq = self.queue.next_waiting(seq, is_idle)?;
+            if !self.queue.expire(seq, now) && !self.skip_in_sweep(now, seq) {
+                return Some(seq);
+            }
+        }
     }
 
     fn must_travel_alone(&self, seq: u64) -> bool {
@@ -266,6 +289,10 @@ impl Dispatcher {
 
     /// Ends a request. A reply to one that has already ended is ignored.
     pub fn reply(&mut self, now: Mono, request: RequestId, reply: Reply) {
+        self.end_request(now, request, reply, Ending::Replied);
+    }
+
+    fn end_request(&mut self, now: Mono, request: RequestId, reply: Reply, ending: Ending) {
         let is_oldest = self.oldest_request() == Some(request);
         let (Some(channel), Some(mut flight)) = (self.channel, self.flights.remove(&request)) else { return };
         self.set_busy(flight.lane, false);
@@ -306,9 +333,13 @@ impl Dispatcher {
             }
             Reply::Failed(reason)
                 if is_alone
+                    && !self.queue.is_preview(first)
                     && self.holds.verdict(self.queue.entry(first).message.key) == holds::Verdict::Overdue =>
             {
                 self.give_up_singled_out(first, reason + ", while other messages were accepted");
+            }
+            Reply::Failed(reason) if is_alone && self.is_swept(now, &flight, ending, channel) => {
+                self.fail_in_sweep(now, request, first, &reason, ending, channel);
             }
             // One of its messages may be the cause, so the pause starts only when one fails alone.
             Reply::Failed(_) if !is_alone && self.failures == 0 => {
@@ -333,7 +364,11 @@ impl Dispatcher {
         channel: Channel,
     ) {
         for seq in &flight.seqs {
-            self.rejections.forget(self.queue.entry(*seq).message.key);
+            let message = self.queue.entry(*seq).message;
+            self.rejections.forget(message.key);
+            if message.is_acknowledged {
+                self.accept_in_sweep(now, *seq);
+            }
             if let Some(suspicion) = self.queue.deliver(*seq, position) {
                 self.isolation.acquit(now, &suspicion);
             }
@@ -353,7 +388,7 @@ impl Dispatcher {
         if self.awaits_acknowledgement(flight) {
             self.isolation.accepted(channel.domain_of(key), request);
             self.holds.accepted(now);
-            self.end_streak(request);
+            self.note_witness(request);
             self.backoff.reset();
             self.failures = 0;
         }
@@ -420,7 +455,7 @@ impl Dispatcher {
         if !self.is_draining {
             self.window.overloaded(self.flights.len());
         }
-        self.reply(now, request, Reply::Failed(TIMED_OUT.into()));
+        self.end_request(now, request, Reply::Failed(TIMED_OUT.into()), Ending::Broken);
         self.failure = Some(TIMED_OUT.into());
         self.is_draining = true;
         true
@@ -430,8 +465,8 @@ impl Dispatcher {
     #[must_use]
     pub fn wake_at(&self, now: Mono) -> Option<Mono> {
         let gate = Some(self.resume_at.max(self.rate.due())).filter(|at| *at > now && !self.is_empty());
-        let review = self.rejections.review_at().filter(|at| *at > now);
-        gate.into_iter().chain(review).chain(self.deadline()).min()
+        let reviews = self.rejections.review_at().into_iter().chain(self.sweep.deadline());
+        gate.into_iter().chain(reviews.filter(|at| *at > now)).chain(self.deadline()).min()
     }
 
     /// The reason of the latest failure, once all requests have ended.

@@ -68,6 +68,11 @@ impl Window {
         }
     }
 
+    /// Allows one more concurrent request. A sweep has no successes that could do so.
+    pub const fn widen(&mut self) {
+        self.requests = self.requests.saturating_add(1);
+    }
+
     pub fn halve_batch(&mut self, messages: usize) {
         self.batch = (messages / 2).max(1);
     }

@@ -34,6 +34,8 @@ pub(super) struct Entry {
     repetition: u32,
     /// The target has rejected it, and has accepted another message since.
     was_refused: bool,
+    /// How often it has failed in a sweep before the target accepted another message. `None` if no sweep has reached it.
+    rounds: Option<u32>,
     /// Where a stream has stored it.
     position: Option<u64>,
     pub suspicion: Option<Box<Suspicion>>,
@@ -52,7 +54,26 @@ impl Entry {
         self.was_refused
     }
 
-    const fn is_delivered(&self) -> bool {
+    pub const fn rounds(&self) -> Option<u32> {
+        self.rounds
+    }
+
+    /// Whether it has failed in a sweep, and has been sent again.
+    pub const fn is_retried_in_sweep(&self) -> bool {
+        self.rounds.is_some() && self.sends > 1
+    }
+
+    /// Notes that its preview was refused before the target accepted another. Returns false if that is known.
+    pub fn note_refused_preview(&mut self) -> bool {
+        let is_new = !self.was_refused && self.rounds.is_none();
+        if is_new {
+            self.was_refused = true;
+            self.rounds = Some(1);
+        }
+        is_new
+    }
+
+    pub const fn is_delivered(&self) -> bool {
         matches!(self.state, State::Done(Outcome::Delivered))
     }
 
@@ -91,6 +112,8 @@ pub(super) struct Queue {
     front: u64,
     /// No entry before this one is waiting.
     cursor: u64,
+    /// The entries from this one on are previews, if any are shown.
+    previews_from: Option<u64>,
     /// No entry from this one on is delivered.
     delivered_end: u64,
     /// The entries of messages that were returned to the broker after they had been sent, by ID.
@@ -106,7 +129,7 @@ impl Queue {
         self.entries.len()
     }
 
-    fn end(&self) -> u64 {
+    pub fn end(&self) -> u64 {
         self.front + self.entries.len() as u64
     }
 
@@ -129,12 +152,15 @@ impl Queue {
             Some(entry) if outcome.is_none() || entry.state != State::Waiting => Entry { message, ..entry },
             _ => {
                 let state = outcome.map_or(State::Waiting, State::Done);
+                // A preview can overtake messages that have not arrived. As retries, they restore the order.
+                let is_overtaken = state == State::Waiting && self.returned_keys.contains(&message.key);
                 Entry {
                     message,
                     state,
-                    sends: 0,
+                    sends: is_overtaken.into(),
                     repetition: 0,
                     was_refused: false,
+                    rounds: None,
                     position: None,
                     suspicion: None,
                 }
@@ -180,8 +206,14 @@ impl Queue {
 
     /// Removes the entries from index `len` on, and remembers them until their messages come back.
     pub fn truncate(&mut self, len: usize) {
-        for entry in self.entries.drain(len.min(self.entries.len())..).filter(Entry::is_retry) {
+        let first_preview = self.previews_from.map_or(usize::MAX, |seq| (seq - self.front) as usize);
+        for (index, entry) in (len..).zip(self.entries.drain(len.min(self.entries.len())..)) {
             debug_assert!(entry.state != State::Sent);
+            // Any number of previews can be refused, so those are not remembered.
+            let may_be_stored = entry.is_delivered() || entry.is_waiting();
+            if !entry.is_retry() || index >= first_preview && !may_be_stored {
+                continue;
+            }
             let Some(id) = entry.message.id else { continue };
             self.returned_keys.extend(entry.is_delivered().then_some(entry.message.key));
             self.returned.insert(id, entry);
@@ -191,6 +223,29 @@ impl Queue {
         }
         self.entries.shrink_to_fit();
         self.cursor = self.cursor.min(self.end());
+    }
+
+    /// Makes previews of the messages that are pushed from now on.
+    pub fn begin_previews(&mut self) {
+        self.previews_from = Some(self.end());
+    }
+
+    pub fn is_preview(&self, seq: u64) -> bool {
+        self.previews_from.is_some_and(|first| seq >= first)
+    }
+
+    /// The number of previews before `seq`.
+    pub fn previews_before(&self, seq: u64) -> u64 {
+        self.previews_from.map_or(0, |first| seq.saturating_sub(first))
+    }
+
+    /// Removes the previews, none of which may be in flight. Returns how many precede the first that still waits.
+    pub fn remove_previews(&mut self) -> usize {
+        let Some(first) = self.previews_from else { return 0 };
+        let tried = self.from(first).take_while(|(_, entry)| !entry.is_waiting()).count();
+        self.truncate((first - self.front) as usize);
+        self.previews_from = None;
+        tried
     }
 
     /// The oldest waiting message.
@@ -253,6 +308,11 @@ impl Queue {
         }
     }
 
+    /// Makes a refused message a part of the sweep.
+    pub fn note_swept(&mut self, seq: u64) {
+        self.entry_mut(seq).rounds.get_or_insert(0);
+    }
+
     /// The messages that are rejected provisionally, each with its reason.
     pub fn refused(&self) -> impl Iterator<Item = (u64, &str)> {
         self.from(self.front).filter_map(|(seq, entry)| {
@@ -274,15 +334,28 @@ impl Queue {
         }
     }
 
-    pub fn retry_refused(&mut self) {
+    /// Notes that the target has accepted a message after the refused ones.
+    pub fn count_round(&mut self) {
         for entry in self.all_mut().filter(|entry| matches!(entry.state, State::Refused(_))) {
-            entry.state = State::Waiting;
             entry.was_refused = true;
+            entry.rounds = entry.rounds.map(|rounds| rounds.saturating_add(1));
         }
     }
 
-    pub fn unfinished_keys(&self) -> impl Iterator<Item = u32> {
-        self.entries.iter().filter(|entry| entry.is_unfinished()).map(|entry| entry.message.key)
+    pub fn forget_rounds(&mut self) {
+        self.all_mut().for_each(|entry| entry.rounds = None);
+    }
+
+    pub fn retry_refused(&mut self) {
+        for entry in self.all_mut().filter(|entry| matches!(entry.state, State::Refused(_))) {
+            entry.state = State::Waiting;
+        }
+    }
+
+    /// The slot of each message that waits to be set aside.
+    pub fn aside_slots(&self) -> impl Iterator<Item = u32> {
+        let received = self.from(self.front).filter(|(seq, _)| !self.is_preview(*seq));
+        received.filter_map(|(_, entry)| if let State::Aside(slot) = entry.state { Some(slot) } else { None })
     }
 
     /// Marks the unfinished messages whose key is `in_slot` for the side queue. Returns false if there is none, or if one is in
@@ -328,6 +401,7 @@ impl Queue {
         entry.state = State::Done(Outcome::Delivered);
         entry.position = position;
         entry.was_refused = false;
+        entry.rounds = None;
         entry.suspicion.take()
     }
 

@@ -105,6 +105,9 @@ impl Session {
     /// `keep_bytes`.
     pub fn pause(&mut self, keep_bytes: usize) -> Option<Incoming> {
         debug_assert!(self.flow.limit.is_some());
+        if self.buffered() > keep_bytes {
+            self.hide_previews();
+        }
         let mut first_removed = None;
         while self.buffered() > keep_bytes
             && let Some(delivery) = self.pending.pop_back()
@@ -121,8 +124,9 @@ impl Session {
             Awaited::DeadLetter(packet_id) | Awaited::SetAside(packet_id) => Some(*packet_id),
             Awaited::Inbound(_) | Awaited::Dropped(_) | Awaited::Nothing => None,
         });
-        let mut kept = dead_letters.chain(self.pending.iter().map(Delivery::packet_id));
-        WindowUpdate::Close { last_kept: kept.rfind(|id| *id != 0).unwrap_or(0) }.encode(&mut self.output);
+        let last_kept =
+            dead_letters.chain(self.received().map(Delivery::packet_id)).rfind(|id| *id != 0).unwrap_or(0);
+        WindowUpdate::Close { last_kept }.encode(&mut self.output);
         self.flow.is_paused = true;
         self.flow.unconfirmed_pauses += 1;
         first_removed
@@ -137,7 +141,7 @@ impl Session {
     /// The memory that the pending messages occupy, in bytes.
     #[must_use]
     pub fn buffered(&self) -> usize {
-        self.pending_bytes + DELIVERY_OVERHEAD * self.pending.len()
+        self.pending_bytes + DELIVERY_OVERHEAD * self.received_len()
     }
 
     /// Makes [`Session::receive`] stop at a message that would raise [`Session::buffered`] above `bytes`.
@@ -167,9 +171,12 @@ impl Session {
     /// Whether [`Session::receive`] will accept this message once it is complete.
     #[must_use]
     pub fn has_room_for(&self, message: Incoming) -> bool {
-        self.flow
-            .limit
-            .is_none_or(|limit| self.wants_input() && self.buffered() + message.buffered_bytes <= limit)
+        // The memory for previews is reserved before they are requested.
+        self.previews.is_receiving()
+            || self
+                .flow
+                .limit
+                .is_none_or(|limit| self.wants_input() && self.buffered() + message.buffered_bytes <= limit)
     }
 
     /// Drops and counts the QoS 0 message that [`Session::incoming`] returned, so that later packets can be read.
@@ -208,7 +215,11 @@ impl Session {
             input.advance(discarded);
             self.flow.discarding -= discarded;
             match Session::incoming(input) {
-                Some(message) if message.is_stored && self.flow.unconfirmed_pauses > 0 => {
+                Some(message)
+                    if message.is_stored
+                        && self.flow.unconfirmed_pauses > 0
+                        && !self.previews.is_receiving() =>
+                {
                     self.flow.discarding = message.packet_bytes;
                 }
                 message => return message.is_none_or(|message| self.has_room_for(message)),

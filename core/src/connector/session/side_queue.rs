@@ -13,6 +13,7 @@ use crate::identity::{RESERVED_PREFIX, SIDE_QUEUE_SUFFIX};
 use crate::message::QoS;
 use crate::time::{Mono, Now};
 use alloc::collections::BTreeMap;
+use alloc::collections::btree_map::Entry;
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -217,12 +218,7 @@ impl Session {
             return false;
         }
         if recorded.is_none() {
-            if self.side.slots.is_empty() {
-                // The side queue's dead letters are resent to this session.
-                self.subscribe_to_returns();
-            }
-            self.side.slots.insert(slot, None);
-            self.change(format!("{}/{slot}", self.side.topic), Some(SubOptions::new(QoS::AtMostOnce)));
+            self.record_slots();
         }
         if !self.side.is_open || self.side.release.is_some() || !self.is_ready() || !self.can_publish() {
             return false;
@@ -242,6 +238,22 @@ impl Session {
         }
         self.side.slots.insert(slot, Some(self.side.last_ticket));
         self.pop().is_some()
+    }
+
+    /// Records all slots that have a message to set aside.
+    fn record_slots(&mut self) {
+        if self.side.slots.is_empty() {
+            // The side queue's dead letters are resent to this session.
+            self.subscribe_to_returns();
+        }
+        let mut filters = Vec::new();
+        for slot in self.dispatcher.aside_slots() {
+            if let Entry::Vacant(unrecorded) = self.side.slots.entry(slot) {
+                unrecorded.insert(None);
+                filters.push(format!("{}/{slot}", self.side.topic));
+            }
+        }
+        self.change_all(filters, Some(SubOptions::new(QoS::AtMostOnce)));
     }
 
     fn publish_aside(&mut self, now: Mono, delivery: &Delivery) -> Result<(), &'static str> {

@@ -1,11 +1,15 @@
 //! Changes a connector's subscriptions, one request at a time.
 
-use super::{Retained, SUBSCRIPTION_ID, Session, subscription_options};
-use crate::codec::{FiltersBuf, NamesBuf, Packet, Props, SubOptions, Subscribe, Unsubscribe, Version};
+use super::{Retained, SUBSCRIPTION_ID, Session, SessionError, subscription_options};
+use crate::codec::{
+    FiltersBuf, NamesBuf, Packet, Props, Reason, SubOptions, Subscribe, Unsubscribe, Version,
+};
+use crate::time::Mono;
 use alloc::string::{String, ToString};
+use alloc::vec::Vec;
 
-/// Bounds the commit of one UNSUBSCRIBE.
-const MAX_UNSUBSCRIBE_BYTES: u32 = 4 << 10;
+/// Bounds the commit of one SUBSCRIBE or UNSUBSCRIBE.
+const MAX_CHANGE_BYTES: u32 = 4 << 10;
 
 impl Session {
     /// Subscribes to `wanted`, and unsubscribes from the rest of `existing`. With `retained`, a new subscription also
@@ -53,36 +57,61 @@ impl Session {
         }
     }
 
-    /// How many of the next changes release a held slot and fit into one packet. An outage can leave thousands, and a paused
-    /// session resumes only after the last.
-    fn releases_in_one_packet(&self) -> usize {
-        let max_bytes = self.max_packet.min(MAX_UNSUBSCRIBE_BYTES) as usize;
+    /// Like [`Session::change`], for filters that can share a packet.
+    pub(super) fn change_all(&mut self, filters: Vec<String>, options: Option<SubOptions>) {
+        let was_idle = self.changes.is_empty();
+        self.changes.extend(filters.into_iter().map(|filter| (filter, options)));
+        if was_idle {
+            self.send_change();
+        }
+    }
+
+    /// How many of the next changes go into one packet. Only those of held slots share one. There can be thousands, and each
+    /// packet waits for a commit.
+    fn changes_in_one_packet(&self) -> usize {
+        let Some((_, first_options)) = self.changes.front() else { return 0 };
+        let max_bytes = self.max_packet.min(MAX_CHANGE_BYTES) as usize;
         // The fixed header, packet ID and property length.
         let mut bytes = 8;
-        let releases = self.changes.iter().take_while(|(filter, options)| {
-            bytes += 2 + filter.len();
-            options.is_none() && self.side.slot_of(filter).is_some() && bytes <= max_bytes
+        let slots = self.changes.iter().take_while(|(filter, options)| {
+            bytes += 3 + filter.len();
+            options == first_options && self.side.slot_of(filter).is_some() && bytes <= max_bytes
         });
-        releases.count()
+        slots.take(self.options.broker.max_filters_per_subscribe as usize).count().max(1)
     }
 
     pub(super) fn send_change(&mut self) {
-        let Some((filter, options)) = self.changes.front() else { return };
+        let Some((_, options)) = self.changes.front() else { return };
+        let batch = self.changes.iter().take(self.changes_in_one_packet()).map(|(filter, _)| filter);
         let (mut filters, mut names) = (FiltersBuf::new(), NamesBuf::new());
         let (packet_id, props) = (SUBSCRIPTION_ID, Props::EMPTY);
         let packet = match options {
             Some(options) => {
-                filters.push(filter, *options).unwrap_or_default();
+                batch.for_each(|filter| filters.push(filter, *options).unwrap_or_default());
                 Packet::Subscribe(Subscribe { packet_id, props, filters: filters.as_filters() })
             }
             None => {
-                names.push(filter).unwrap_or_default();
-                for (further, _) in self.changes.iter().take(self.releases_in_one_packet()).skip(1) {
-                    names.push(further).unwrap_or_default();
-                }
+                batch.for_each(|filter| names.push(filter).unwrap_or_default());
                 Packet::Unsubscribe(Unsubscribe { packet_id, props, filters: names.as_names() })
             }
         };
         packet.encode(Version::V5, &mut self.output).unwrap_or_default();
+    }
+
+    /// Handles a SUBACK or an UNSUBACK.
+    pub(super) fn changes_acknowledged(&mut self, now: Mono, codes: &[u8]) -> Result<(), SessionError> {
+        if codes.is_empty() || codes.len() > self.changes.len() {
+            return Err(SessionError::Protocol);
+        }
+        let changes = Vec::from_iter(self.changes.drain(..codes.len()));
+        self.send_change();
+        for ((filter, _), code) in changes.into_iter().zip(codes.iter().copied().map(Reason)) {
+            let is_optional =
+                self.dead_letters.subscribed(&filter, code) || self.slot_recorded(now, &filter, code);
+            if !is_optional && code.is_error() {
+                return Err(SessionError::Filter(filter, code));
+            }
+        }
+        Ok(())
     }
 }

@@ -1,0 +1,24 @@
+//! Provides the memory for the previews with which a connector looks past a long run of bad messages.
+
+use super::Link;
+use super::read_ahead::copies_of;
+use mast_config::connector::Connector;
+use mast_core::connector::Session;
+use std::convert::Infallible;
+
+/// Reserves memory for each page of previews, from its request until the session has freed it.
+pub(super) async fn provide(link: &Link, connector: &Connector) -> Infallible {
+    link.update(Session::enable_previews);
+    let is_freed = |session: &Session| !session.holds_previews();
+    loop {
+        link.watch(|session| session.wanted_preview_bytes().is_some()).await;
+        let Some(bytes) = link.update(|session| session.wanted_preview_bytes()) else { continue };
+        let reservation = link.account().reserve_outbound(copies_of(connector) * bytes).await;
+        link.update(|session| session.request_previews(bytes));
+        tokio::select! {
+            () = link.watch(is_freed) => {}
+            _ = link.account().revoked(Some(&reservation)) => link.update(Session::discard_previews),
+        }
+        link.watch(is_freed).await;
+    }
+}
