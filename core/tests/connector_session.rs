@@ -3,9 +3,11 @@
 use crate::shard_support::{Client, Node, text};
 use bytes::BytesMut;
 use mast_core::codec::Version;
-use mast_core::connector::dispatch::{Channel, Message, Reply};
+use mast_core::connector::dispatch::{Channel, Message, Outcome, Reply};
 use mast_core::connector::{Session, SessionOptions};
+use mast_core::erasure::{Boundary, Erasure};
 use mast_core::settings::Settings;
+use mast_core::sys::Drop;
 use std::sync::Arc;
 
 const FLOW_CONTROL: &str = "mast-flow-control";
@@ -76,7 +78,8 @@ impl Rig {
             let now = self.node.now.mono;
             let (dispatcher, pending) = self.session.dispatch();
             for delivery in pending.range(dispatcher.len()..) {
-                dispatcher.push(Message::new(delivery.id(), 0, delivery.size()), None);
+                let outcome = delivery.is_erased().then_some(Outcome::Skipped);
+                dispatcher.push(Message::new(delivery.id(), 0, delivery.size()), outcome);
             }
             while let Some(request) = dispatcher.next_request(now) {
                 let payload = pending[request.items[0].index].publish().payload;
@@ -125,4 +128,36 @@ fn previews_include_the_messages_that_the_connector_has_returned() {
     rig.session.pause(rig.session.buffered() / 2);
     rig.deliver();
     assert_eq!(rig.stored, ["good"]);
+}
+
+#[test]
+fn an_erasure_removes_only_its_own_messages_from_a_running_connector() {
+    let mut rig = Rig::new(100);
+    let erasure = |filter| [Erasure::new(None, Some(filter), Boundary::Number(1))];
+    let publish_round = |rig: &mut Rig, round: &str| {
+        for qos in [0, 1] {
+            rig.publish("t/gone", "secret", qos);
+            rig.publish("t/kept", &format!("{round} {qos}"), qos);
+        }
+    };
+    publish_round(&mut rig, "pending");
+    rig.exchange();
+    rig.session.erase(&erasure("other"));
+    assert_eq!((rig.session.erasure_hits(), rig.session.pending().len()), (0, 4));
+
+    let (dispatcher, pending) = rig.session.dispatch();
+    dispatcher.connected(Channel::Pipeline { depth: 10 });
+    pending.iter().for_each(|delivery| dispatcher.push(Message::new(delivery.id(), 0, 1), None));
+    assert!(dispatcher.next_request(rig.node.now.mono).is_some());
+    publish_round(&mut rig, "in the socket");
+    rig.session.erase(&erasure("t/gone"));
+    assert_eq!((rig.session.erasure_hits(), rig.session.dispatcher().in_flight()), (1, 0));
+    rig.exchange();
+    assert!(rig.session.pending().iter().all(|delivery| delivery.publish().payload != b"secret"));
+
+    rig.publish("t/gone", "later", 0);
+    rig.deliver();
+    assert_eq!(rig.seen, ["pending 0", "pending 1", "in the socket 0", "in the socket 1", "later"]);
+    assert_eq!(rig.session.take_erased_qos0(), 2);
+    assert_eq!(rig.node.counters()[0].drops[Drop::NotAuthorized as usize], 2);
 }

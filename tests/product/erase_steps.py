@@ -62,7 +62,7 @@ def erase(world, client, of, edge):
 
 @step("mirrors", weight=0, connectors=[48], edge=[0, 1])
 def erase_mirrored(world: World, connectors: int, edge: int) -> None:
-    """The erasure restarts the connectors, and each must still pass on the deletion of a retained message."""
+    """Each connector must pass on the deletion of a retained message."""
     topic = f"mirrored/{next(world.numbers)}"
     names = {f"mirror{index}" for index in range(connectors)}
     notified = set()

@@ -2,6 +2,7 @@
 
 mod dead_letters;
 mod delivery;
+mod erasures;
 mod flow;
 mod previews;
 mod routes;
@@ -183,6 +184,8 @@ pub struct Session {
     route_change: routes::RouteChange,
     side: side_queue::SideQueue,
     previews: previews::Previews,
+    erasures: erasures::Erasures,
+    /// See [`Session::take_news`].
     has_news: bool,
 }
 
@@ -215,6 +218,7 @@ impl Session {
             route_change: routes::RouteChange::new(now),
             side: side_queue::SideQueue::default(),
             previews: previews::Previews::default(),
+            erasures: erasures::Erasures::default(),
             has_news: false,
         }
     }
@@ -272,6 +276,7 @@ impl Session {
                     let is_returned = self.dead_letters.is_retry_topic(publish.topic);
                     let delivery =
                         is_returned.then(|| dead_letters::unwrapped(&delivery)).flatten().unwrap_or(delivery);
+                    let delivery = self.erasures.applied_to(delivery);
                     if self.previews.is_receiving() {
                         self.previews.add(delivery);
                     } else {
@@ -296,7 +301,7 @@ impl Session {
                     Some(mark) => self.preview_marked(mark)?,
                     None => self.pause_confirmed()?,
                 },
-                Packet::PingResp => {}
+                Packet::PingResp => self.erasures.ping_answered(),
                 _ => return Err(SessionError::Protocol),
             }
         }
@@ -349,7 +354,7 @@ impl Session {
         self.grow_window();
         if now >= self.ping_at {
             self.ping_at = now.after_millis(PING_INTERVAL_MS);
-            Packet::PingReq.encode(Version::V5, &mut self.output).unwrap_or_default();
+            self.ping();
         }
         core::mem::take(&mut self.output)
     }
@@ -426,6 +431,9 @@ impl Session {
                     self.reject(&why);
                 }
                 Outcome::Expired => self.expire(),
+                Outcome::Skipped if self.pending.front().is_some_and(Delivery::is_erased) => {
+                    self.skip_erased()
+                }
                 Outcome::Skipped => self.skip_unrouted(),
                 Outcome::Filtered => {
                     self.filtered += 1;

@@ -58,11 +58,16 @@ pub(crate) fn pubacks(
     Ok(())
 }
 
-/// Counts a message in flight for which its connector has no route any more.
-pub(crate) fn count_unrouted(cx: &mut Context, id: SessionId, packet_id: u16) {
+/// Counts a message in flight that its connector has dropped, because it has no route any more or was erased.
+pub(crate) fn count_dropped_by_connector(cx: &mut Context, id: SessionId, packet_id: u16, code: Reason) {
+    let reason = match code {
+        Reason::NO_MATCHING_SUBSCRIBERS => Drop::Purged,
+        Reason::NOT_AUTHORIZED => Drop::NotAuthorized,
+        _ => return,
+    };
     if cx.clients.session(id).is_some_and(|session| session.window().find(packet_id).is_some()) {
         // With an entry for each topic, most of the connector's count would be evicted.
-        cx.clients.dropped_of(id, Role::Receiver, Drop::Purged, &Lost::unseen(1, Some(QoS::AtLeastOnce)));
+        cx.clients.dropped_of(id, Role::Receiver, reason, &Lost::unseen(1, Some(QoS::AtLeastOnce)));
     }
 }
 

@@ -297,10 +297,10 @@ impl Shard {
         match packet {
             Packet::Publish(publish) => self.handle_publish(id, session, publish),
             Packet::PubAck(ack) => {
-                if ack.reason == Reason::NO_MATCHING_SUBSCRIBERS
+                if ack.reason != Reason::SUCCESS
                     && self.cx.clients.conn(id).is_some_and(|conn| conn.is_connector())
                 {
-                    qos::count_unrouted(&mut self.cx, session, ack.packet_id);
+                    qos::count_dropped_by_connector(&mut self.cx, session, ack.packet_id, ack.reason);
                 }
                 qos::puback(&mut self.cx, session, ack.packet_id)
             }

@@ -5,7 +5,7 @@ use super::local::number_of;
 use super::target::{Fault, Kind, Target};
 use bytes::BytesMut;
 use mast_core::codec::{self, Packet, Version};
-use mast_core::connector::dispatch::{Channel, Message, Reply, RequestId};
+use mast_core::connector::dispatch::{Channel, Message, Outcome, Reply, RequestId};
 use mast_core::connector::{Bridge, BridgeOptions, Route, Session};
 use mast_core::message::QoS;
 use mast_core::rng::Rng;
@@ -161,7 +161,8 @@ impl Connection {
                 .topic
                 .bytes()
                 .fold(0, |key: u32, byte| key.wrapping_mul(31).wrapping_add(byte.into()));
-            dispatcher.push(Message::new(delivery.id(), key, delivery.size()), None);
+            let outcome = delivery.is_erased().then_some(Outcome::Skipped);
+            dispatcher.push(Message::new(delivery.id(), key, delivery.size()), outcome);
         }
         while let Some(request) = dispatcher.next_request(now) {
             if self.is_closing {

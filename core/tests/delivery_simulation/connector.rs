@@ -5,6 +5,7 @@ use super::local::{Local, Logged, clock};
 use super::target::Target;
 use super::{Published, RETRY_MS};
 use mast_core::connector::dispatch::Policy;
+use mast_core::erasure::{Boundary, Erasure};
 use mast_core::rng::Rng;
 use mast_core::time::Mono;
 
@@ -83,6 +84,17 @@ impl Connector {
         }
     }
 
+    /// Erases a topic whose messages have all been moved to the side queue.
+    pub fn erase_side_queue(&mut self, topic: u64) {
+        self.side.local.drop_unsent();
+        self.side.local.session.erase(&[Erasure::new(
+            None,
+            Some(&format!("t/{topic}")),
+            Boundary::Number(1),
+        )]);
+        self.side.connection = None;
+    }
+
     pub fn is_drained(&self) -> bool {
         self.main.local.is_drained() && self.side.local.is_drained()
     }
@@ -114,8 +126,10 @@ impl Connector {
         if self.held_slots() > 0 && self.now_ms >= self.exchange_at_ms {
             self.exchange_at_ms = self.now_ms + EXCHANGE_INTERVAL_MS;
             let main = &mut self.main.local.session;
-            if self.side.local.is_drained() {
-                main.side_queue_emptied();
+            if let Some(ticket) = main.unfinished_ticket()
+                && self.side.local.is_drained()
+            {
+                main.side_queue_emptied(ticket);
             }
             if !main.exchange(Mono(1000 * self.now_ms), &mut self.side.local.session) {
                 assert!(self.side.local.is_drained(), "the side queue was closed with a backlog");

@@ -118,6 +118,10 @@ impl Local {
         self.cursor == self.log.len() && self.unacknowledged.is_empty()
     }
 
+    pub fn drop_unsent(&mut self) {
+        self.log.truncate(self.cursor);
+    }
+
     pub fn store_cursor(&mut self) {
         self.stored_cursor = self.unacknowledged.first().copied().unwrap_or(self.cursor);
     }
@@ -165,6 +169,7 @@ impl Local {
                     codec::SubAck { packet_id: request.packet_id, props: codec::Props::EMPTY, codes: &codes };
                 Packet::SubAck(ack).encode(Version::V5, responses).expect("a packet");
             }
+            Packet::PingReq => responses.extend([0xD0, 0]),
             Packet::Auth(auth) => {
                 if let Some(request) = auth.props.auth_method().and_then(|text| text.strip_prefix("preview "))
                 {

@@ -156,3 +156,18 @@ fn a_short_repair_does_not_turn_the_backlog_into_dead_letters() {
         assert!(run.dead_letters().len() <= 20, "{kind:?}: {}", run.dead_letters().len());
     }
 }
+
+#[test]
+fn a_topic_returns_from_the_side_queue_when_its_last_message_is_erased() {
+    // The last message is in the connector's memory, or only in the log.
+    for count in [5, 50] {
+        let mut run = Run::new(Kind::Webhook, Fault::Fail, 20, (0..=count).map(|n| (n / count, n < count)));
+        assert!(run.delivers_good_messages_within(MINUTE_MS));
+        run.until(10_000, |_| false);
+        assert_eq!((run.connector.held_slots(), run.connector.moved()), (1, count as usize));
+        run.connector.erase_side_queue(0);
+        let requested = run.target.arrivals_ms.len();
+        assert!(run.until(11 * MINUTE_MS, |run| run.connector.held_slots() == 0), "{count} messages");
+        assert_eq!((run.target.arrivals_ms.len(), run.dead_letters()), (requested, Vec::new()));
+    }
+}

@@ -21,6 +21,14 @@ async fn first_is_back(link: &Link, target: &Arc<Target>, interval: Duration) {
     }
 }
 
+/// Frees the copies of the messages that are erased during a pause, which can last an hour.
+async fn keep_forgetting(link: &Link, progress: &mut Progress, erasure_hits: &mut u64) -> Infallible {
+    loop {
+        link.erased(erasure_hits).await;
+        progress.forget_erased(link);
+    }
+}
+
 /// Moves messages until it is cancelled.
 pub fn deliver<'a>(link: &'a Link, target: &'a Arc<Target>) -> BoxFuture<'a, Infallible> {
     Box::pin(async move {
@@ -49,12 +57,17 @@ fn attempt_in_turn<'a>(link: &'a Link, target: &'a Arc<Target>) -> BoxFuture<'a,
         };
         let mut backoff = keys.retry_min;
         let mut return_interval = RETURN_INTERVALS.0;
+        let mut erasure_hits = 0;
         'round: loop {
             // The dispatcher's pause applies if a request has failed, and the backoff if only connections have.
             let mut pause = None;
             for (index, address) in addresses.iter().enumerate() {
                 let (started, finished_count) = (Instant::now(), link.finished_count());
+                let hits_before = erasure_hits;
                 let ended = tokio::select! {
+                    biased;
+                    // A request with an erased message must not be completed.
+                    () = link.erased(&mut erasure_hits) => Ok(()),
                     ended = target.run(link, address, &mut progress) => ended,
                     failure = link.revoked() => Err(failure),
                     () = first_is_back(link, target, return_interval), if prefers_first && index > 0 => {
@@ -68,6 +81,9 @@ fn attempt_in_turn<'a>(link: &'a Link, target: &'a Arc<Target>) -> BoxFuture<'a,
                     session.settle();
                     session.dispatcher().take_pause(link.now()).map(Duration::from_millis)
                 }));
+                if erasure_hits != hits_before {
+                    progress.forget_erased(link);
+                }
                 let Err(failure) = ended else { continue 'round };
                 link.release_memory();
                 link.update(|session| progress.records.follow(session));
@@ -89,6 +105,7 @@ fn attempt_in_turn<'a>(link: &'a Link, target: &'a Arc<Target>) -> BoxFuture<'a,
                 link.watch(|session| !session.pending().is_empty()).await;
             };
             tokio::select! {
+                never = keep_forgetting(link, &mut progress, &mut erasure_hits) => match never {},
                 () = tokio::time::sleep(pause.map_or(jittered, |pause| pause + pause * jitter / 2000)) => {}
                 () = first_message, if pause.is_none() && !link.has_backlog() => {}
             }

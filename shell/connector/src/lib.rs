@@ -7,6 +7,7 @@
 
 mod attempts;
 mod dial;
+mod erasures;
 mod http;
 #[cfg(feature = "kafka")]
 mod kafka;
@@ -96,6 +97,15 @@ struct Progress {
     plain_mqtt: bool,
     #[cfg(feature = "kafka")]
     kafka: Arc<kafka::State>,
+}
+
+impl Progress {
+    /// Frees its copies of erased messages. No request may be in flight.
+    fn forget_erased(&mut self, link: &Link) {
+        link.update(|session| self.records.follow(session));
+        #[cfg(feature = "kafka")]
+        self.kafka.abandon_unconfirmed();
+    }
 }
 
 impl Target {

@@ -186,7 +186,28 @@ impl Link {
 
     fn with_read_ahead<T>(&self, read: impl FnOnce(&mut Session, &mut ReadAhead) -> T) -> T {
         let (session, read_ahead) = &mut *self.session.lock().unwrap_or_else(PoisonError::into_inner);
+        self.apply_erasures(session);
         read(session, read_ahead)
+    }
+
+    /// Runs before each use of the session, so that no task can pick up an erased message.
+    fn apply_erasures(&self, session: &mut Session) {
+        let erasures = self.account.erasures().take();
+        if erasures.is_empty() {
+            return;
+        }
+        session.erase(&erasures);
+        self.status.forget_error();
+        // A batch can hold messages that were returned to the broker.
+        #[cfg(feature = "kafka")]
+        self.kafka.abandon_unconfirmed();
+    }
+
+    /// Returns when [`Session::erasure_hits`] differs from `seen`, and updates that.
+    pub(super) async fn erased(&self, seen: &mut u64) {
+        let before = *seen;
+        self.watch(|session| session.erasure_hits() != before).await;
+        *seen = self.with(|session| session.erasure_hits());
     }
 
     pub(super) fn account(&self) -> &Arc<Account> {
@@ -339,6 +360,7 @@ impl Link {
                         Err(error) => return self.reason_for(error, &mut reader, &mut input.bytes).await,
                     },
                     () = self.updated.notified() => continue,
+                    () = self.account.erasures().arrived() => continue,
                     () = granted => continue,
                     _ = busy_tick.tick(), if is_busy => continue,
                     _ = idle_tick.tick() => {
@@ -374,10 +396,15 @@ impl Link {
     fn report(&self, session: &mut Session, read_ahead: &ReadAhead) {
         let ((counts, warning), now) = (session.take_counts(), self.clock.now());
         let filtered = session.take_filtered();
+        let erased = session.take_erased_qos0();
         self.status.count(|status| {
             status.add(counts);
             status.filtered += filtered;
+            status.interrupted += erased;
         });
+        if erased > 0 {
+            self.own_tenant.count_erased(erased);
+        }
         let mut status = self.status.lock();
         status.oldest =
             read_ahead.oldest(session).map(|at| now.wall.0.saturating_sub(now.mono.micros_since(at) / 1000));

@@ -136,6 +136,9 @@ fn check_row(connector: &Connector, row: &[Value], payload: &[u8]) -> Result<(),
 impl Record {
     /// Encodes a delivery, and adds the work of its expressions to `work`. The error says why it is not sent.
     pub fn new(connector: &Connector, delivery: &Delivery, work: &mut usize) -> Result<Record, Outcome> {
+        if delivery.is_erased() {
+            return Err(Outcome::Skipped);
+        }
         let (id, publish, origin) = (id_of(delivery), delivery.publish(), delivery.origin());
         // The No Local option hides only the dead letters of this session.
         if connector.keys.dead_letter_topic.as_deref() == Some(publish.topic)

@@ -66,10 +66,12 @@ pub(super) struct Records {
     bytes: usize,
     /// [`Session::finished`] when the first record's message was the oldest.
     finished: u64,
+    /// [`Session::erasure_hits`] when the records of erased messages were last freed.
+    erasure_hits: u64,
 }
 
 impl Records {
-    /// Frees the records of messages that are finished or were returned to the broker.
+    /// Frees the records of messages that are finished or erased, or were returned to the broker.
     pub fn follow(&mut self, session: &mut Session) {
         let finished = session.finished() - std::mem::replace(&mut self.finished, session.finished());
         let size = |record: Arc<Record>| record.size();
@@ -77,6 +79,13 @@ impl Records {
             self.records.drain(..self.records.len().min(finished as usize)).map(size).sum::<usize>();
         self.bytes -=
             self.records.drain(self.records.len().min(session.dispatcher().len())..).map(size).sum::<usize>();
+        if std::mem::replace(&mut self.erasure_hits, session.erasure_hits()) != session.erasure_hits() {
+            for (record, delivery) in self.records.iter_mut().zip(session.pending()) {
+                if delivery.is_erased() {
+                    self.bytes -= std::mem::take(record).size();
+                }
+            }
+        }
     }
 
     /// Adds further pending messages to the dispatcher. Returns its work, in bytes.

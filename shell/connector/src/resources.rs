@@ -3,9 +3,11 @@
 //! A connector may always buffer [`FREE_BYTES`], so it can move small messages whatever others hold. More is charged to
 //! its tenant. A message that does not fit into the tenant's share waits for a [`Slot`], which allows one of any size.
 
+use super::erasures::{Inboxes, Receiver};
 use super::{Failure, Status};
 use mast_base::shares::{Charge, Pool, Shares, Turn, Turns};
 use mast_base::sync::lock;
+use mast_core::erasure::Erasure;
 use mast_net::listen::admission::{Admission, Descriptors};
 use mast_obs::budget::Budget;
 use std::collections::BTreeMap;
@@ -45,6 +47,7 @@ pub struct Resources {
     /// The time of the connector threads that goes into expressions.
     expressions: Arc<Turns>,
     max_packet: AtomicUsize,
+    erasures: Arc<Inboxes>,
 }
 
 impl Resources {
@@ -69,7 +72,14 @@ impl Resources {
             expressions: Turns::new(shares, "connector_expressions", (threads, threads), MAX_WAITING),
             admission,
             max_packet: max_packet.into(),
+            erasures: Arc::default(),
         }
+    }
+
+    /// Once this returns, the tenant's connectors start no request with a message that `erasure` covers. The shards must have
+    /// applied it already.
+    pub fn erase(&self, tenant: &str, erasure: &Erasure) {
+        self.erasures.send(tenant, erasure);
     }
 
     pub fn set_max_packet(&self, bytes: usize) {
@@ -187,12 +197,19 @@ pub struct Account {
     tenant: Arc<str>,
     status: Arc<Status>,
     slot_time: Mutex<Duration>,
+    erasures: Receiver,
 }
 
 impl Account {
     pub fn new(resources: &Arc<Resources>, tenant: &str, status: Arc<Status>) -> Arc<Account> {
         let (resources, slot_time) = (Arc::clone(resources), Mutex::new(MIN_SLOT_TIME));
-        Arc::new(Account { resources, tenant: tenant.into(), status, slot_time })
+        let erasures = Receiver::new(&resources.erasures, tenant);
+        Arc::new(Account { resources, tenant: tenant.into(), status, slot_time, erasures })
+    }
+
+    /// The tenant's erasures since the account was created.
+    pub(super) const fn erasures(&self) -> &Receiver {
+        &self.erasures
     }
 
     pub(super) fn status(&self) -> &Arc<Status> {

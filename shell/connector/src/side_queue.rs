@@ -33,7 +33,7 @@ pub fn coordinate<'a>(main: &'a Link, side: &'a Link) -> BoxFuture<'a, ()> {
         let _last_counts = LastCounts { main, side };
         tokio::select! {
             () = exchange(main, side) => main.account().status().lock().side = None,
-            never = watch_earlier_messages(main, side) => match never {},
+            never = watch_for_emptiness(main, side) => match never {},
         }
     })
 }
@@ -98,13 +98,17 @@ fn report(main: &Link, side: &Link, accepted_at: u64) {
     });
 }
 
-/// Finds out when the messages from before the connector's start are finished.
-async fn watch_earlier_messages(main: &Link, side: &Link) -> Infallible {
-    while main.update(|session| session.may_have_earlier_messages()) {
+/// Finds out when the messages are finished that the side queue's session has not reported: those from before the connector's
+/// start, and those that the broker has dropped.
+async fn watch_for_emptiness(main: &Link, side: &Link) -> Infallible {
+    loop {
+        let ticket = main.update(|session| session.unfinished_ticket());
         tokio::time::sleep(BACKLOG_INTERVAL).await;
-        if !side.has_backlog() && side.backlog().await == 0 {
-            main.update(|session| session.side_queue_emptied());
+        if let Some(ticket) = ticket
+            && !side.has_backlog()
+            && side.backlog().await == 0
+        {
+            main.update(|session| session.side_queue_emptied(ticket));
         }
     }
-    std::future::pending().await
 }

@@ -26,7 +26,7 @@ pub struct Snapshot {
     pub counts: Counts,
     /// The messages that were rejected since the last one that was delivered.
     pub(super) rejected_in_a_row: u64,
-    /// The QoS 0 messages that it held when it stopped. Unlike `counts`, they are also in the tenant's drop statistics.
+    /// The QoS 0 messages that it held when it stopped or when they were erased. Unlike `counts`, they are also in the tenant's drop statistics.
     pub interrupted: u64,
     /// Messages for which `where` was false.
     pub filtered: u64,

@@ -3,6 +3,7 @@
 mod access;
 mod bridges;
 mod databases;
+mod erasures;
 mod expressions;
 pub mod faults;
 mod hostile_servers;

@@ -32,11 +32,7 @@ fn a_connector_that_restarts_counts_its_waiting_qos0_messages() {
     let mut device = broker.client("device");
     let mut published = 0;
     // The large messages exceed the connector's buffer, so some wait in its socket.
-    for (command, size) in [
-        ("mast connector set c batch=7", 10),
-        ("mast erase --client unrelated", 10),
-        ("mast connector disable c", 2500),
-    ] {
+    for (command, size) in [("mast connector set c batch=7", 10), ("mast connector disable c", 2500)] {
         broker.until("the start", || api.get(PATH).ok()["state"] != "standby");
         for _ in 0..40 {
             device.publish("t", "x".repeat(size), 0);

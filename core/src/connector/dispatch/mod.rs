@@ -150,6 +150,18 @@ impl Dispatcher {
         }
     }
 
+    /// Ends the message at `index` without sending it again. No request may be in flight. Returns its slot if it was to be set
+    /// aside.
+    pub(super) fn erase(&mut self, index: usize) -> Option<u32> {
+        debug_assert!(self.flights.is_empty());
+        self.queue.erase(index)
+    }
+
+    /// The target's reason for refusing a message can quote it.
+    pub(super) fn forget_returned_reasons(&mut self) {
+        self.queue.retry_returned();
+    }
+
     /// Starts to send over a new connection. The caller has already waited for [`Dispatcher::take_pause`].
     pub fn connected(&mut self, channel: Channel) {
         self.abandon_flights();

@@ -23,6 +23,8 @@ enum State {
     /// It goes to the side queue, because this slot is held.
     Aside(u32),
     Done(Outcome),
+    /// It was delivered and then erased, so it cannot be sent again.
+    Forgotten,
 }
 
 #[derive(Clone, Debug)]
@@ -184,7 +186,11 @@ impl Queue {
 
     /// The outcome of the oldest message, if it has one.
     pub fn front_outcome(&self) -> Option<&Outcome> {
-        if let State::Done(outcome) = &self.entries.front()?.state { Some(outcome) } else { None }
+        match &self.entries.front()?.state {
+            State::Done(outcome) => Some(outcome),
+            State::Forgotten => Some(&Outcome::Delivered),
+            State::Waiting | State::Sent | State::Refused(_) | State::Aside(_) => None,
+        }
     }
 
     pub fn front_key(&self) -> Option<u32> {
@@ -297,6 +303,22 @@ impl Queue {
         let entry = self.entry_mut(seq);
         if !entry.is_delivered() {
             entry.state = State::Done(Outcome::Rejected(reason));
+        }
+    }
+
+    /// Ends the message at `index`, which must not be in flight. Returns its slot if it was to be set aside.
+    pub fn erase(&mut self, index: usize) -> Option<u32> {
+        let entry = self.entries.get_mut(index)?;
+        let erased = if entry.is_delivered() { State::Forgotten } else { State::Done(Outcome::Skipped) };
+        if let State::Aside(slot) = core::mem::replace(&mut entry.state, erased) { Some(slot) } else { None }
+    }
+
+    /// Makes the rejected messages that were returned to the broker wait again.
+    pub fn retry_returned(&mut self) {
+        for entry in self.returned.values_mut() {
+            if matches!(entry.state, State::Refused(_) | State::Done(Outcome::Rejected(_))) {
+                entry.state = State::Waiting;
+            }
         }
     }
 

@@ -3,9 +3,11 @@
 use crate::codec::{self, Packet, Property, Props, Publish, Version};
 use crate::conn::message_id;
 use crate::connector::dispatch::Outcome;
+use crate::erasure::{Erasure, is_covered};
 use crate::message::QoS;
 use crate::origin::{self, Origin};
 use crate::time::Mono;
+use alloc::vec::Vec;
 use bytes::Bytes;
 use core::ops::Range;
 
@@ -23,6 +25,7 @@ pub struct Delivery {
     /// Its number in the side queue.
     ticket: Option<u64>,
     is_resent: bool,
+    is_erased: bool,
 }
 
 /// The fields of a message without properties, which is then not decoded again.
@@ -82,6 +85,7 @@ impl Delivery {
             prepared: None,
             ticket: None,
             is_resent: false,
+            is_erased: false,
         }
     }
 
@@ -94,6 +98,40 @@ impl Delivery {
     #[must_use]
     pub const fn is_resent(&self) -> bool {
         self.is_resent
+    }
+
+    /// Whether it is the placeholder of an erased message. Its outcome must be [`Outcome::Skipped`].
+    #[doc(hidden)]
+    #[must_use]
+    pub const fn is_erased(&self) -> bool {
+        self.is_erased
+    }
+
+    pub(super) fn is_covered(&self, erasures: &[Erasure]) -> bool {
+        if erasures.is_empty() || self.is_erased {
+            return false;
+        }
+        let publish = self.publish();
+        is_covered(erasures, publish.topic, &[self.part(&self.origin), publish.props.raw()].concat())
+    }
+
+    /// What remains of it after an erasure.
+    pub(super) fn placeholder(&self) -> Delivery {
+        let publish =
+            Publish { topic: "erased", retain: false, props: Props::EMPTY, payload: &[], ..self.publish() };
+        let mut packet = Vec::new();
+        Packet::Publish(publish).encode(Version::V5, &mut packet).unwrap_or_default();
+        Delivery {
+            prepared: Some(Prepared::Ended(Outcome::Skipped)),
+            ticket: self.ticket,
+            is_erased: true,
+            ..Delivery::new(packet.into(), &publish, self.received)
+        }
+    }
+
+    /// Copies its packet out of the buffer in which it arrived.
+    pub(super) fn detach(&mut self) {
+        self.packet = Bytes::copy_from_slice(&self.packet);
     }
 
     pub(super) const fn ticket(&self) -> Option<u64> {

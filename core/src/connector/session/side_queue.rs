@@ -114,15 +114,17 @@ impl Session {
         self.side.was_refused
     }
 
-    /// Whether the side queue may still have messages from before this connection.
+    /// The latest ticket that the broker has stored, unless the side queue has finished it. The side queue never sees a
+    /// message that expires or is erased in the broker, so the caller must report when it finds it empty.
     #[must_use]
-    pub const fn may_have_earlier_messages(&self) -> bool {
-        self.side.finished.is_none()
+    pub fn unfinished_ticket(&self) -> Option<u64> {
+        let unstored = self.awaited.iter().filter(|awaited| matches!(awaited, Awaited::SetAside(_))).count();
+        Some(self.side.last_ticket - unstored as u64).filter(|ticket| self.side.finished < Some(*ticket))
     }
 
-    /// Reports that the side queue was seen empty.
-    pub fn side_queue_emptied(&mut self) {
-        self.side.finished.get_or_insert(self.side.first_ticket);
+    /// Reports that the side queue was seen empty after [`Session::unfinished_ticket`] had returned `ticket`.
+    pub fn side_queue_emptied(&mut self, ticket: u64) {
+        self.side.finished = self.side.finished.max(Some(ticket));
     }
 
     /// Tells both queues of the other's progress, and releases the slots that have recovered. Returns false when the side
@@ -135,7 +137,7 @@ impl Session {
             .finished
             .is_some_and(|ticket| ticket > self.side.first_ticket && ticket <= self.side.last_ticket)
         {
-            self.side.finished = side.side.finished;
+            self.side.finished = self.side.finished.max(side.side.finished);
         }
         if side.is_ready() {
             self.side.release = self.advance_release(now, side);
@@ -190,6 +192,13 @@ impl Session {
         self.dispatcher.release(slot);
         if self.side.slots.remove(&slot).is_some() {
             self.change(format!("{}/{slot}", self.side.topic), None);
+        }
+    }
+
+    /// Releases a slot that may have lost its last message before it was recorded.
+    pub(super) fn release_if_unrecorded(&mut self, slot: u32) {
+        if !self.side.slots.contains_key(&slot) {
+            self.dispatcher.release(slot);
         }
     }
 

@@ -24,7 +24,7 @@ use mast_config::connector::{Address, Compression};
 use mast_core::connector::dispatch::{Channel, Reply};
 use partition::{Partition, Step};
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicI32, Ordering};
+use std::sync::atomic::{AtomicI32, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::time::{Instant, timeout_at};
@@ -44,6 +44,20 @@ pub(super) struct State {
     producer_id: tokio::sync::Mutex<Option<(i64, i16)>>,
     /// A request locks its partition, because both queues can write to one after partitions were added.
     partitions: Mutex<BTreeMap<usize, Arc<tokio::sync::Mutex<Partition>>>>,
+    /// Counts the calls of [`State::abandon_unconfirmed`].
+    erasures: AtomicU64,
+}
+
+impl State {
+    /// Gives up the unconfirmed batches, which may hold an erased message. A partition in use does so before its next attempt.
+    pub fn abandon_unconfirmed(&self) {
+        let erasures = self.erasures.fetch_add(1, Ordering::Relaxed) + 1;
+        for partition in lock(&self.partitions).values() {
+            if let Ok(mut partition) = partition.try_lock() {
+                partition.follow_erasures(erasures);
+            }
+        }
+    }
 }
 
 pub(super) struct Producer {
@@ -194,6 +208,7 @@ impl Producer {
         };
         let keys = &self.target.connector.keys;
         loop {
+            partition.follow_erasures(self.state.erasures.load(Ordering::Relaxed));
             let mut next = || partition.step(records, keys, Clock::wall());
             let step = if keys.compression == Compression::None {
                 next()

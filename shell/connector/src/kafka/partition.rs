@@ -28,6 +28,8 @@ pub(super) struct Partition {
     unconfirmed: Option<Batch>,
     /// Records that Kafka has confirmed, but that the dispatcher will still send.
     stored: HashSet<String>,
+    /// The number of erasures that precede the unconfirmed batch.
+    erasures: u64,
 }
 
 /// What a request needs next.
@@ -94,6 +96,13 @@ impl Partition {
         match self.epoch.checked_add(1) {
             Some(epoch) => self.epoch = epoch,
             None => self.producer_id = None,
+        }
+    }
+
+    /// Gives up the unconfirmed batch if it was built before the latest of this many erasures.
+    pub fn follow_erasures(&mut self, erasures: u64) {
+        if std::mem::replace(&mut self.erasures, erasures) != erasures && self.unconfirmed.is_some() {
+            self.abandon();
         }
     }
 

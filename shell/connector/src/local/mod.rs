@@ -43,6 +43,9 @@ pub trait OwnTenant: Send + Sync {
     /// Adds the QoS 0 messages that the connector held when it stopped to the tenant's drop statistics.
     fn count_interrupted(&self, count: u64);
 
+    /// The same for those that were erased.
+    fn count_erased(&self, count: u64);
+
     /// The steps of the clock that stamps its messages.
     fn timeline(&self) -> Arc<Timeline>;
 
@@ -92,7 +95,9 @@ pub(super) async fn run(
             let mut plans: Vec<Plan> = Vec::new();
             let mut work = 0;
             for (delivery, skip) in due.iter().zip(&replaced) {
-                plans.push(if *skip {
+                plans.push(if delivery.is_erased() {
+                    Err(Outcome::Skipped)
+                } else if *skip {
                     Err(Outcome::Filtered)
                 } else {
                     packets.add(connector, delivery, stored, now, &mut work)
@@ -143,7 +148,7 @@ pub(super) async fn run(
 /// The time until a message is due. The time spent in memory also counts, so a time from a wrong clock does not stop the backlog.
 fn remaining(delivery: &Delivery, delay: Duration, now: Now, timeline: &Timeline) -> Duration {
     let in_memory = Duration::from_micros(now.mono.micros_since(delivery.received()));
-    if in_memory >= delay {
+    if in_memory >= delay || delivery.is_erased() {
         return Duration::ZERO;
     }
     // The origin's time and a step's size are both rounded.

@@ -58,6 +58,22 @@ impl TenantAccess {
         let connector = ConnectorName::of(connector);
         TenantAccess { admin: Arc::clone(admin), tenant, owner, connector }
     }
+
+    fn count_qos0_drops(&self, reason: &str, count: u64) {
+        let now = self.admin.now();
+        let entry = DropEntry {
+            reason: reason.to_owned(),
+            role: Role::Receiver.as_str().to_owned(),
+            client: client_id(&self.connector.name),
+            topic: String::new(),
+            qos: Some(0),
+            count,
+            bytes: 0,
+            first: now,
+            last: now,
+        };
+        self.admin.drops.note(self.tenant, entry);
+    }
 }
 
 impl OwnTenant for TenantAccess {
@@ -77,19 +93,11 @@ impl OwnTenant for TenantAccess {
         } else {
             Cause::SessionDeleted.as_str()
         };
-        let now = self.admin.now();
-        let entry = DropEntry {
-            reason: reason.to_owned(),
-            role: Role::Receiver.as_str().to_owned(),
-            client: client_id(&self.connector.name),
-            topic: String::new(),
-            qos: Some(0),
-            count,
-            bytes: 0,
-            first: now,
-            last: now,
-        };
-        self.admin.drops.note(self.tenant, entry);
+        self.count_qos0_drops(reason, count);
+    }
+
+    fn count_erased(&self, count: u64) {
+        self.count_qos0_drops(Drop::NotAuthorized.as_str(), count);
     }
 
     fn timeline(&self) -> Arc<Timeline> {

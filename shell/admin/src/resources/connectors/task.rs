@@ -89,8 +89,9 @@ pub(super) fn connect(
         .take_descriptors(1)
         .ok_or_else(|| io::Error::other("the limit on open files is reached"))?;
     let identity = connector_identity(tenant, ClientType::Application, target.owner);
-    let stream = local::attach(acceptor, identity, &connect, SOURCE)?;
+    // It receives the erasures that may cover a message in the socket, so it must exist first.
     let account = admin.connectors.account(admin, &target.connector.tenant, status);
+    let stream = local::attach(acceptor, identity, &connect, SOURCE)?;
     let own = (Arc::clone(admin), client.to_owned());
     let count_backlog = Box::new(move || {
         let (admin, client) = own.clone();
