@@ -278,11 +278,11 @@ impl Resource for ErasureObject {
         admin.apply_shard_options().await?;
         for name in changed {
             let object = ErasureObject::table(&admin.state()).get(&name).map(|stored| stored.value.clone());
-            if let Some(ErasureObject { tenant, client, filter, finished: None, .. }) = object
-                && let Some(id) = admin.control.tenant(&tenant)
+            if let Some(object @ ErasureObject { tenant, client, filter, finished: None, .. }) = &object
+                && let Some(id) = admin.control.tenant(tenant)
             {
-                admin.connectors.restart_running(admin, &tenant);
-                admin.past_alarms.erase_errors(&tenant);
+                admin.connectors.erase(tenant, &object.erasure());
+                admin.past_alarms.erase_errors(tenant);
                 admin.control.auth.activity().erase(id, client.as_deref(), filter.as_deref());
             }
         }

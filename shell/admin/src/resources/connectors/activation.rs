@@ -52,29 +52,3 @@ pub async fn activate(
     }
     Err(ActivationError::TimedOut)
 }
-
-/// Returns once the change with `revision` has restarted a tenant's connectors, and each has subscribed or failed. The
-/// caller must set a timeout.
-pub(crate) async fn await_restarts(admin: &Admin, tenant: &str, revision: u64) {
-    let connectors = admin.connectors.list(|name| name.tenant == tenant);
-    if connectors.is_empty() {
-        return;
-    }
-    // A change is in the state before it is applied.
-    if admin.is_shared() {
-        drop(admin.applied(revision).await);
-    } else {
-        drop(admin.lock_changes().await);
-    }
-    for (target, _) in connectors {
-        let name = ConnectorName::of(&target.connector);
-        loop {
-            let others = propagation::confirm(admin, revision..=revision, Some(&name)).await;
-            if admin.connectors.start_of(&name) != Start::Pending && !others.starts.contains(&Start::Pending)
-            {
-                break;
-            }
-            tokio::time::sleep(POLL_INTERVAL).await;
-        }
-    }
-}

@@ -7,6 +7,7 @@ use crate::objects::connector_name::ConnectorName;
 use mast_base::sync::lock;
 use mast_cluster::members::{Question, Recipients};
 use mast_connector::{Account, Resources, Snapshot, State, Status, Target};
+use mast_core::erasure::Erasure;
 use mast_core::ids::TenantId;
 use mast_jobs::ownership::{ANNOUNCE_INTERVAL, Action, Event, Ownership, Progress};
 use mast_obs::budget::Budget;
@@ -208,16 +209,14 @@ impl Connectors {
         lock(&self.table).update(admin, [Event::Claimed(name.clone())]);
     }
 
-    /// Restarts a tenant's connectors that run here, which makes them forget the messages that they are retrying. All
-    /// of its connectors forget their last error, which can quote a message.
-    pub(crate) fn restart_running(&self, admin: &Arc<Admin>, tenant: &str) {
-        let mut table = lock(&self.table);
-        let mut events = Vec::new();
-        for (name, entry) in table.entries.iter().filter(|(name, _)| name.tenant == tenant) {
-            entry.status.forget_error();
-            events.push(Event::Changed(name.clone()));
+    /// Makes a tenant's connectors forget the messages that `erasure` covers, and their last error, which can quote one.
+    pub(crate) fn erase(&self, tenant: &str, erasure: &Erasure) {
+        if let Some(resources) = self.resources.get() {
+            resources.erase(tenant, erasure);
         }
-        table.update(admin, events);
+        for (_, entry) in lock(&self.table).entries.iter().filter(|(name, _)| name.tenant == tenant) {
+            entry.status.forget_error();
+        }
     }
 
     /// Notes the connectors that another edge runs, and returns those that run here.
