@@ -116,6 +116,8 @@ pub(super) struct Queue {
     cursor: u64,
     /// The entries from this one on are previews, if any are shown.
     previews_from: Option<u64>,
+    /// At most this many of the messages that have yet to arrive were refused as previews. A target may have stored them anyway.
+    previewed: u64,
     /// No entry from this one on is delivered.
     delivered_end: u64,
     /// The entries of messages that were returned to the broker after they had been sent, by ID.
@@ -154,12 +156,13 @@ impl Queue {
             Some(entry) if outcome.is_none() || entry.state != State::Waiting => Entry { message, ..entry },
             _ => {
                 let state = outcome.map_or(State::Waiting, State::Done);
-                // A preview can overtake messages that have not arrived. As retries, they restore the order.
-                let is_overtaken = state == State::Waiting && self.returned_keys.contains(&message.key);
+                // As a retry, it restores the order if a preview has overtaken it or if its own was stored.
+                let is_retry = state == State::Waiting
+                    && (self.take_previewed() || self.returned_keys.contains(&message.key));
                 Entry {
                     message,
                     state,
-                    sends: is_overtaken.into(),
+                    sends: is_retry.into(),
                     repetition: 0,
                     was_refused: false,
                     rounds: None,
@@ -184,6 +187,13 @@ impl Queue {
         is_untried
     }
 
+    /// Whether the message that is being pushed may have been refused as a preview.
+    fn take_previewed(&mut self) -> bool {
+        let is_previewed = self.previewed > 0 && self.previews_from.is_none();
+        self.previewed -= u64::from(is_previewed);
+        is_previewed
+    }
+
     /// The outcome of the oldest message, if it has one.
     pub fn front_outcome(&self) -> Option<&Outcome> {
         match &self.entries.front()?.state {
@@ -204,8 +214,8 @@ impl Queue {
     pub fn pop(&mut self) {
         self.front += u64::from(self.entries.pop_front().is_some());
         self.cursor = self.cursor.max(self.front);
-        if self.returned.is_empty() && self.entries.is_empty() || self.retried_positions.len() > MAX_RETURNED
-        {
+        let has_no_retry = self.returned.is_empty() && self.entries.is_empty() && self.previewed == 0;
+        if has_no_retry || self.retried_positions.len() > MAX_RETURNED {
             self.retried_positions.clear();
         }
     }
@@ -215,9 +225,12 @@ impl Queue {
         let first_preview = self.previews_from.map_or(usize::MAX, |seq| (seq - self.front) as usize);
         for (index, entry) in (len..).zip(self.entries.drain(len.min(self.entries.len())..)) {
             debug_assert!(entry.state != State::Sent);
-            // Any number of previews can be refused, so those are not remembered.
-            let may_be_stored = entry.is_delivered() || entry.is_waiting();
-            if !entry.is_retry() || index >= first_preview && !may_be_stored {
+            // Any number of previews can be refused, so those are only counted.
+            if index >= first_preview && !entry.is_delivered() && !entry.is_waiting() {
+                self.previewed += 1;
+                continue;
+            }
+            if !entry.is_retry() {
                 continue;
             }
             let Some(id) = entry.message.id else { continue };

@@ -11,7 +11,6 @@ use super::{Dispatcher, Ending, Flight};
 use crate::time::Mono;
 use alloc::collections::BTreeSet;
 use alloc::format;
-use alloc::string::String;
 
 /// A sweep that has found nothing is repeated so rarely that it averages this many requests per pause.
 const TRIES_PER_PAUSE: u32 = 10;
