@@ -267,9 +267,7 @@ async fn erase(
         result.found =
             Some(counted.await.map_err(|_| Problem::slow())?.0.map_err(|_| super::queue::unreadable_log())?);
     } else {
-        let stored = store(caller, object).await?;
-        admin.connectors.ready(|connector| connector.tenant == stored.tenant).await;
-        result.erasure = Some(stored);
+        result.erasure = Some(store(caller, object).await?);
     }
     Ok(answer(200, &result))
 }
