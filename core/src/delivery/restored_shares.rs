@@ -5,11 +5,11 @@
 
 use crate::context::Context;
 use crate::history::STORED_PREFIX;
-use crate::ids::{SessionId, TenantId};
+use crate::ids::SessionId;
 use crate::message::{Message, QoS};
-use crate::options::ShardOptions;
 use crate::peer::delivery::{Claim, Delivery, Outcome};
 use crate::peer::{GroupRef, MemberRef};
+use crate::persistence::started::is_ordered;
 use crate::session::feed::Source;
 use crate::session::window::Inflight;
 use crate::store::position::{Partition, Seq};
@@ -20,13 +20,6 @@ use alloc::vec::Vec;
 /// The log position of a QoS 1 message that came from a group before the restart, and is not linked yet.
 fn unlinked_position(entry: &Inflight) -> Option<(Partition, Seq)> {
     if entry.source == Source::Live && entry.qos == QoS::AtLeastOnce { entry.pos } else { None }
-}
-
-/// Whether a subscription belongs to a declared group with an order.
-pub(super) fn is_ordered(options: &ShardOptions, tenant: TenantId, filter: &str) -> bool {
-    let Ok(Some(shared)) = topic::split_share(filter) else { return false };
-    let policy = options.declared(tenant).and_then(|declared| declared.groups.get(shared.group));
-    policy.is_some_and(|policy| *policy.filter == *shared.filter && policy.is_ordered())
 }
 
 /// Reports a session's unlinked messages to a group that it has rejoined. The group ignores those that it has finished.

@@ -190,16 +190,6 @@ pub(crate) fn close_window(cx: &mut Context, group: GroupRef, member: MemberRef)
     cx.send(group.leader, PeerMsg::GroupPresence { group, member, window: 0 });
 }
 
-/// The number of QoS 2 messages with which a session holds keys in the group of `filter`; 0 if that has no order.
-pub(crate) fn key_holding_deliveries(cx: &mut Context, id: SessionId, filter: &str) -> usize {
-    let Some(session) = cx.clients.session(id) else { return 0 };
-    if !restored_shares::is_ordered(&cx.options, session.tenant(), filter) {
-        return 0;
-    }
-    cx.meter.charge(session.window().inflight().len());
-    started_group_deliveries(&mut cx.clients, id, filter).len()
-}
-
 /// Empties a replay's queue before its group changes to `next`, because that sends those messages again.
 pub(crate) fn before_rejoin(cx: &mut Context, id: SessionId, filter: &str, next: Option<GroupRef>) {
     let group = cx.clients.session(id).and_then(|session| session.subscriptions().get(filter)?.group());
@@ -319,32 +309,6 @@ pub(crate) fn window_of(clients: &mut Clients, id: SessionId) -> u16 {
 /// is newer.
 pub(crate) fn revision_of(clients: &mut Clients, id: SessionId) -> Seq {
     clients.session(id).and_then(|s| s.stored().revision()).unwrap_or_default()
-}
-
-/// The QoS 2 messages that a session has started, and that the group of `filter` must therefore not send again. They stay with the
-/// session, even if it moves.
-pub(crate) fn started_group_deliveries(
-    clients: &mut Clients,
-    id: SessionId,
-    filter: &str,
-) -> Vec<(Partition, Seq)> {
-    let Some(session) = clients.session(id) else { return Vec::new() };
-    let inflight = session.window().inflight().iter().filter(|entry| entry.qos == QoS::ExactlyOnce);
-    let mut started = Vec::from_iter(inflight.filter_map(|entry| Some((entry.pos?, entry.source))));
-    if filter.starts_with(STORED_PREFIX) {
-        // The others are those of another replay, which may have ended.
-        let received = session.subscriptions().get(filter).and_then(|subscription| subscription.received());
-        started.retain(|((partition, seq), _)| {
-            received.is_some_and(|received| received.covers(*partition, *seq))
-        });
-    }
-    started.retain(|(_, source)| match *source {
-        Source::Group { group, .. } => session.membership(group).is_none_or(|(own, _)| own == filter),
-        // After a restart, a group delivery is restored as a live copy.
-        Source::Live => true,
-        Source::Log | Source::Retained { .. } => false,
-    });
-    started.into_iter().map(|(at, _)| at).collect()
 }
 
 /// Settles the QoS 2 deliveries in flight with the leader, so that they stay with this session. They are never reassigned,

@@ -14,6 +14,7 @@ use crate::field::{Field, Sink, Source};
 use crate::ids::{SessionId, TenantId};
 use crate::message::QoS;
 use crate::peer::{GroupRef, MemberRef, PeerMsg};
+use crate::persistence::started;
 use crate::topic;
 use alloc::boxed::Box;
 use alloc::collections::BTreeMap;
@@ -73,7 +74,7 @@ impl Departures {
 impl Groups {
     /// Handles a member of `group` that has no subscription to `filter` any more: it leaves or departs.
     pub(crate) fn unsubscribe(&mut self, cx: &mut Context, member: MemberRef, filter: &str, group: GroupRef) {
-        let unfinished = sharing::key_holding_deliveries(cx, member.session, filter);
+        let unfinished = started::key_holding_deliveries(cx, member.session, filter);
         let former = self.departures.remove(member.session, filter);
         if unfinished == 0 {
             return sharing::leave(cx, group, member);
@@ -88,7 +89,7 @@ impl Groups {
     /// Joins a session to the group of a removed filter, if it still holds keys there.
     pub(crate) fn resume_departure(&mut self, cx: &mut Context, id: SessionId, filter: &str) {
         let Ok(Some(shared)) = topic::split_share(filter) else { return };
-        let unfinished = sharing::key_holding_deliveries(cx, id, filter);
+        let unfinished = started::key_holding_deliveries(cx, id, filter);
         let Some(session) = cx.clients.sessions.get(id.idx, id.generation) else { return };
         if unfinished == 0 || session.subscriptions().contains_key(filter) {
             return;
@@ -147,7 +148,7 @@ impl Groups {
                 }
                 continue;
             }
-            let unfinished = sharing::key_holding_deliveries(cx, id, &filter);
+            let unfinished = started::key_holding_deliveries(cx, id, &filter);
             match departure.group {
                 Some(group) if unfinished == 0 => {
                     cx.send(group.leader, PeerMsg::GroupLeave { group, member: departure.member })

@@ -9,6 +9,7 @@ use crate::ids::{NodeId, SessionId, SessionUid, ShardIx};
 use crate::message::QoS;
 use crate::peer::{GroupJoin, GroupName, GroupRef, MemberRef, PeerMsg};
 use crate::pending::timer::Timer;
+use crate::persistence::started;
 use crate::quota::Quotas;
 use crate::store::position::Position;
 use crate::topic::{self, Shared};
@@ -248,7 +249,7 @@ impl Groups {
         let me = cx.me;
         let attached = cx.clients.is_attached(id);
         let filter = alloc::format!("$share/{}/{}", shared.group, shared.filter);
-        let holds = sharing::started_group_deliveries(&mut cx.clients, id, &filter);
+        let holds = started::started_group_deliveries(&mut cx.clients, id, &filter);
         let since = sharing::revision_of(&mut cx.clients, id);
         let window = sharing::window_of(&mut cx.clients, id);
         let Some(session) = cx.clients.live_session(id) else { return token };

@@ -3,11 +3,11 @@
 
 use crate::clients::Clients;
 use crate::context::Context;
-use crate::delivery::sharing;
 use crate::ids::SessionId;
 use crate::pending::ops::Op;
 use crate::pending::timer::Timer;
 use crate::persistence;
+use crate::persistence::started;
 use crate::session::Session;
 use crate::session::record::RawFilter;
 use crate::session::window::Stage;
@@ -116,7 +116,7 @@ fn has_in_flight(session: &Session, filter: &str) -> bool {
 /// and a restored session has to rejoin an ordered group in which it holds keys.
 fn needs_record(cx: &mut Context, id: SessionId, filter: &str) -> bool {
     cx.clients.session(id).is_some_and(|session| has_in_flight(session, filter))
-        || sharing::key_holding_deliveries(cx, id, filter) > 0
+        || started::key_holding_deliveries(cx, id, filter) > 0
 }
 
 /// Restores the record of a removed filter if a delivery began while it was being deleted.

@@ -11,6 +11,7 @@
 
 pub(crate) mod cursor_pages;
 pub(crate) mod filters;
+pub(crate) mod started;
 
 use crate::clients::Followup;
 use crate::codec::{AckKind, Reason};

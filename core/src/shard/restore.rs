@@ -7,6 +7,7 @@ use crate::effect::LogEvent;
 use crate::ids::{SessionId, SessionUid, TenantId};
 use crate::invariant::DebugExpect;
 use crate::peer::{GroupJoin, InterestChange, MemberRef, PeerMsg};
+use crate::persistence::started;
 use crate::planted::{Planted, is_planted};
 use crate::report::client_events;
 use crate::session::feed::{Feed, Source};
@@ -438,7 +439,7 @@ impl Shard {
             }
             Some(shared) => {
                 let token = self.cx.new_token();
-                let holds = sharing::started_group_deliveries(&mut self.cx.clients, id, &filter);
+                let holds = started::started_group_deliveries(&mut self.cx.clients, id, &filter);
                 let since = sharing::revision_of(&mut self.cx.clients, id);
                 self.groups.expect_rejoin(token, filter.clone());
                 let join = GroupJoin {

@@ -59,7 +59,12 @@ fn next_text(reader: &mut Client) -> String {
 
 fn assert_unreadable(broker: &Broker, api: &Api) {
     for list in LISTS {
-        assert_eq!(topics(api, list), ["dev/kept/state"], "{list}");
+        let mut topics = topics(api, list);
+        // A connector repeats its last second after a crash.
+        if list.ends_with("dead-letters") {
+            topics.dedup();
+        }
+        assert_eq!(topics, ["dev/kept/state"], "{list}");
     }
     assert_eq!(api.get(&format!("{BASE}/sessions/gone")).status, 404);
     assert!(!api.get("/api/v1/devices?search=gon").ok().to_string().contains("gone"));

@@ -22,10 +22,12 @@ impl Admin {
     /// Refuses the first tenant's clients and starts its deletion, unless that has happened already.
     pub(super) fn close(self: &Arc<Admin>) {
         let mut state = lock(&self.state);
-        if std::mem::replace(&mut state.is_closed, true) {
+        // An edge that started without the record has never served the tenant, but must still confirm.
+        let was_served = !std::mem::replace(&mut state.is_closed, true);
+        if state.deletion.is_some() {
             return;
         }
-        let mut deletion = Deletion::new(Some(self.first_id()), self.shards, Store::Cluster);
+        let mut deletion = Deletion::new(was_served.then(|| self.first_id()), self.shards, Store::Cluster);
         if state.record.is_none_or(|record| record.created != FIRST) {
             deletion.release();
         }
