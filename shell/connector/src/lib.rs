@@ -9,6 +9,7 @@ mod attempts;
 mod dial;
 mod erasures;
 mod http;
+mod idle;
 #[cfg(feature = "kafka")]
 mod kafka;
 mod link;
@@ -95,6 +96,7 @@ struct Progress {
     token: Arc<http::oauth::Token>,
     /// The remote broker has refused Mosquitto's bridge flag.
     plain_mqtt: bool,
+    nats_idle: idle::IdleTimer,
     #[cfg(feature = "kafka")]
     kafka: Arc<kafka::State>,
 }
@@ -181,12 +183,15 @@ impl Target {
         address: &Address,
         progress: &mut Progress,
     ) -> Result<(), Failure> {
-        let Progress { records, token, plain_mqtt, .. } = progress;
+        let Progress { records, token, plain_mqtt, nats_idle, .. } = progress;
         let Err(failure) = match self.connector.kind {
             ConnectorType::Mqtt => mqtt::run(link, self, address, plain_mqtt).await,
             ConnectorType::Http => {
                 let webhook = http::Webhook::open(self, link.account(), address, token).await?;
-                requests::run(&webhook, link, self, records).await
+                tokio::select! {
+                    ended = requests::run(&webhook, link, self, records) => ended,
+                    never = webhook.close_idle() => match never {},
+                }
             }
             #[cfg(feature = "kafka")]
             ConnectorType::Kafka => {
@@ -194,6 +199,7 @@ impl Target {
                 tokio::select! {
                     ended = requests::run(&producer, link, self, records) => ended,
                     () = producer.partitions_changed(link) => return Ok(()),
+                    never = producer.close_idle() => match never {},
                 }
             }
             #[cfg(not(feature = "kafka"))]
@@ -201,11 +207,20 @@ impl Target {
             #[cfg(feature = "postgres")]
             ConnectorType::Postgres => {
                 let database = postgres::Database::open(self, link.account(), address).await?;
-                requests::run(&database, link, self, records).await
+                tokio::select! {
+                    ended = requests::run(&database, link, self, records) => ended,
+                    never = database.close_idle() => match never {},
+                }
             }
             #[cfg(not(feature = "postgres"))]
             ConnectorType::Postgres => Err(Failure::new(NO_POSTGRES)),
-            ConnectorType::Nats => nats::run(link, self, address, records).await,
+            ConnectorType::Nats => tokio::select! {
+                ended = nats::run(link, self, address, records) => ended,
+                () = nats_idle.expired(link), if nats::only_sends(self) => {
+                    link.watch(|session| !session.pending().is_empty()).await;
+                    return Ok(());
+                }
+            },
             ConnectorType::Local => local::run(link, self, &mut progress.copies).await,
         };
         Err(failure)

@@ -5,6 +5,7 @@ pub(super) mod line_protocol;
 pub(super) mod oauth;
 mod partial_write;
 
+use super::idle::IdlePool;
 use super::record::{Record, is_encoded};
 use super::requests::{Replies, Request, Sink};
 use super::resources::Connections;
@@ -24,6 +25,7 @@ use mast_core::connector::dispatch::{Channel, Reply};
 use mast_core::identity::ALARM_TOPIC;
 use mast_net::egress::http::{AGENT, Connection, HEAD_TOO_LARGE, RequestSender};
 use oauth::Token;
+use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
 use tokio::sync::Mutex;
@@ -48,7 +50,7 @@ pub(super) struct Webhook {
     /// The dispatcher gives each one request at a time.
     senders: Vec<Mutex<Sender>>,
     /// Any sender uses these before it opens another, because an idle connection blocks a server with one thread.
-    idle: Mutex<Vec<Connection>>,
+    idle: IdlePool<Connection>,
     records_per_request: usize,
     _connections: Connections,
 }
@@ -86,14 +88,18 @@ impl Webhook {
         target.timed(token.header(target, None)).await?;
         target.timed(senders[0].get_mut().connect()).await?;
         let records_per_request = if is_encoded(&target.connector) { keys.batch } else { 1 };
-        let idle = Mutex::new(Vec::from_iter(senders[0].get_mut().reusable_connection()));
+        let idle = IdlePool::new(senders[0].get_mut().reusable_connection());
         Ok(Webhook { senders, idle, records_per_request, _connections: connections })
+    }
+
+    pub async fn close_idle(&self) -> Infallible {
+        self.idle.keep_closing().await
     }
 
     /// Sends the sample if people read it. InfluxDB gets a request without points, which shows a wrong database or login.
     pub async fn test(mut self, sample: Option<&Record>) -> Result<(), Failure> {
         let sender = self.senders[0].get_mut();
-        sender.connection = self.idle.get_mut().pop();
+        sender.connection = self.idle.take();
         let is_influx = sender.target.connector.keys.format == Format::Influx;
         let reply = match sample {
             Some(record) if sender.target.sends_test_message() => sender.post(&[record]).await,
@@ -124,11 +130,14 @@ impl Sink for Webhook {
             let send = async move {
                 let records = Vec::from_iter(records.iter().map(|(record, _)| &**record));
                 let mut sender = self.senders[lane].lock().await;
+                self.idle.note_use();
                 if sender.connection.is_none() {
-                    sender.connection = self.idle.lock().await.pop();
+                    sender.connection = self.idle.take();
                 }
                 let reply = sender.post(&records).await;
-                self.idle.lock().await.extend(sender.reusable_connection());
+                if let Some(connection) = sender.reusable_connection() {
+                    self.idle.put(connection);
+                }
                 vec![(id, reply)]
             };
             replies.push(send.boxed());

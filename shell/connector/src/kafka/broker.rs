@@ -43,6 +43,13 @@ impl Broker {
         Broker { client, address, connection: tokio::sync::Mutex::new(None), waiting: Mutex::default() }
     }
 
+    /// Closes the connection, unless a request is using it.
+    pub fn close_unused(&self) {
+        if let Ok(mut slot) = self.connection.try_lock() {
+            *slot = None;
+        }
+    }
+
     pub async fn call<A: Api>(&self, request: &A) -> Result<A::Response, Failure> {
         let mut slot = self.connection.lock().await;
         self.call_on(&mut slot, request).await

@@ -45,6 +45,12 @@ impl Cluster {
         lock(&self.leaders).get(partition).cloned().flatten()
     }
 
+    pub fn close_unused(&self) {
+        for broker in lock(&self.brokers).values() {
+            broker.close_unused();
+        }
+    }
+
     fn broker(&self, address: &Address) -> Arc<Broker> {
         let create = || Arc::new(Broker::new(self.client.clone(), address.clone()));
         Arc::clone(lock(&self.brokers).entry(address.authority()).or_insert_with(create))

@@ -7,6 +7,7 @@ mod connection;
 mod partition;
 
 use super::http::oauth::Token;
+use super::idle::{CHECK_INTERVAL, IdleTimer};
 use super::record::Record;
 use super::requests::{Replies, Request, Sink};
 use super::{Account, Failure, Target};
@@ -24,6 +25,7 @@ use mast_config::connector::{Address, Compression};
 use mast_core::connector::dispatch::{Channel, Reply};
 use partition::{Partition, Step};
 use std::collections::BTreeMap;
+use std::convert::Infallible;
 use std::sync::atomic::{AtomicI32, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -69,6 +71,7 @@ pub(super) struct Producer {
     lanes: usize,
     /// The longest throttle time since it was last taken.
     throttle_ms: AtomicI32,
+    idle: Mutex<IdleTimer>,
 }
 
 fn topic(target: &Target) -> &str {
@@ -129,6 +132,7 @@ impl Producer {
             lanes: cluster.partitions(),
             cluster,
             throttle_ms: AtomicI32::new(0),
+            idle: Mutex::default(),
         })
     }
 
@@ -140,6 +144,16 @@ impl Producer {
             link.watch(|session| !session.pending().is_empty() || session.finished() != finished).await;
             if self.cluster.refresh().await.is_ok() && self.cluster.partitions() != self.lanes {
                 return link.finish_requests().await;
+            }
+        }
+    }
+
+    /// Closes the connections whenever nothing has been sent for a while. The next request opens them again.
+    pub async fn close_idle(&self) -> Infallible {
+        loop {
+            tokio::time::sleep(CHECK_INTERVAL).await;
+            if lock(&self.idle).has_expired(Instant::now()) {
+                self.cluster.close_unused();
             }
         }
     }
@@ -277,6 +291,7 @@ impl Sink for Producer {
     }
 
     async fn submit<'a>(&'a self, requests: Vec<Request>, replies: &mut Replies<'a>) -> Result<(), Failure> {
+        lock(&self.idle).note_use(Instant::now());
         for request in requests {
             replies.push(async move { vec![(request.id, self.produce(request).await)] }.boxed());
         }

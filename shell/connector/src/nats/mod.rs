@@ -75,6 +75,11 @@ pub(super) fn check(target: &Target) -> Result<(), Failure> {
     }
 }
 
+/// Whether the connector needs no connection while it has nothing to send.
+pub(super) fn only_sends(target: &Target) -> bool {
+    target.connector.keys.stream.is_none() && target.connector.routes.remote_filters().next().is_none()
+}
+
 fn exceeds_max_ack_pending(kind: &ConsumerErrorKind) -> bool {
     matches!(kind, ConsumerErrorKind::JetStream(error) if error.error_code() == jetstream::ErrorCode::CONSUMER_MAX_PENDING_ACK_EXCESS)
 }

@@ -4,8 +4,10 @@ mod cell;
 mod guard;
 mod insert;
 mod login;
+mod turn;
 mod unverified;
 
+use super::idle::{CHECK_INTERVAL, IdlePool};
 use super::record::Record;
 use super::requests::{Replies, Request, Sink};
 use super::resources::Connections;
@@ -13,14 +15,19 @@ use super::{Account, Failure, Status, Target};
 use futures_util::FutureExt;
 use insert::Insert;
 use login::LoginError;
+use mast_base::sync::lock;
 use mast_config::connector::Address;
 use mast_core::connector::dispatch::{Channel, Reply};
-use std::sync::Arc;
+use std::convert::Infallible;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
-use tokio::sync::{Mutex, Semaphore};
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
+use tokio::time::Instant;
 use tokio_postgres::Client;
 use tokio_postgres::error::SqlState;
+use turn::Turn;
 
 /// The classes of errors that a row causes: invalid data, a violated constraint, and a value that is too large or too deep.
 const ROW_ERRORS: [&str; 3] = [DATA_EXCEPTION, "23", "54"];
@@ -34,7 +41,9 @@ const SERVER_ERRORS: [&str; 8] = ["08", "25", "40", "53", "55", "57", "58", "XX"
 const OUTAGE_ROUTINES: [&str; 4] = ["GetNewTransactionId", "GetNewMultiXactId", "mdextend", "mdzeroextend"];
 
 pub(super) struct Database {
-    idle: Mutex<Vec<Writer>>,
+    idle: IdlePool<Writer>,
+    /// The end of the pause after its latest turn at a full server.
+    resumes_at: Mutex<Option<Instant>>,
     /// One permit for each connection that may be open, and their number. It falls if the server refuses connections.
     permits: Semaphore,
     allowed: AtomicUsize,
@@ -48,6 +57,7 @@ pub(super) struct Database {
 struct Writer {
     client: Client,
     insert: Insert,
+    turn: Turn,
     /// Owns the connection's task, and aborts it on drop.
     _task: JoinSet<()>,
 }
@@ -93,7 +103,7 @@ impl Writer {
     async fn connect(target: &Target, address: &Address) -> Result<Writer, LoginError> {
         let (client, task) = login::connect(target, address).await?;
         let insert = Insert::prepare(&client, &target.connector).await?;
-        Ok(Writer { client, insert, _task: task })
+        Ok(Writer { client, insert, turn: Turn::first(), _task: task })
     }
 
     /// The error is the reply if the table may have been altered since [`Writer::connect`].
@@ -122,10 +132,10 @@ pub(super) async fn test(
     address: &Address,
     sample: Option<&Record>,
 ) -> Result<(), Failure> {
-    let Some(record) = sample else { return Database::open(target, account, address).await.map(drop) };
     let _connections = account.connections(1, 0)?;
     let attempt = async {
         let writer = Writer::connect(target, address).await?;
+        let Some(record) = sample else { return Ok(()) };
         let columns = writer.insert.parameters(&[record]).map_err(Failure::of_sample)?;
         let inserted = writer.insert.execute(&writer.client, &columns, insert::ROLLBACK).await;
         inserted.map(drop).map_err(|error| Failure::of_sample(describe(&error)))
@@ -153,16 +163,25 @@ fn reply_to(error: &tokio_postgres::Error) -> Result<Reply, Reply> {
 }
 
 impl Database {
-    /// Connects once. The other connections open when they are needed.
+    /// Connects once, unless the server is full. The other connections open when they are needed.
     pub async fn open(
         target: &Arc<Target>,
         account: &Account,
         address: &Address,
     ) -> Result<Database, Failure> {
         let connections = account.connections(target.connector.keys.concurrency, 0)?;
-        let first = target.timed(async { Ok(Writer::connect(target, address).await?) }).await?;
+        let connect = async {
+            match Writer::connect(target, address).await {
+                Ok(writer) => Ok(Some(writer)),
+                // That is a failure only once a message has waited for too long.
+                Err(LoginError::TooMany(_)) => Ok(None),
+                Err(error) => Err(Failure::from(error)),
+            }
+        };
+        let first = target.timed(connect).await?;
         Ok(Database {
-            idle: Mutex::new(vec![first]),
+            idle: IdlePool::new(first),
+            resumes_at: Mutex::new(None),
             permits: Semaphore::new(connections.count()),
             allowed: connections.count().into(),
             target: Arc::clone(target),
@@ -172,17 +191,74 @@ impl Database {
         })
     }
 
+    /// Closes the connections that have been idle for too long, or at a full server, until it is cancelled.
+    pub async fn close_idle(&self) -> Infallible {
+        let check_turns = async {
+            loop {
+                tokio::time::sleep(CHECK_INTERVAL).await;
+                let is_idle = self.permits.available_permits() == self.allowed.load(Relaxed);
+                if is_idle
+                    && let Ok(_permit) = self.permits.try_acquire()
+                    && let Some(writer) = self.idle.take()
+                {
+                    self.release(writer, true).await;
+                }
+            }
+        };
+        tokio::select! {
+            never = check_turns => never,
+            never = self.idle.keep_closing() => never,
+        }
+    }
+
+    fn remaining_pause(&self) -> Duration {
+        lock(&self.resumes_at).map_or(Duration::ZERO, |at| at.duration_since(Instant::now()))
+    }
+
+    /// Returns a connection to the pool. If its turn is over and the server is full, the connector closes all and pauses.
+    async fn release(&self, mut writer: Writer, is_idle: bool) {
+        if writer.turn.is_over(is_idle) && self.remaining_pause().is_zero() {
+            let timeout = self.target.connector.keys.timeout / 10;
+            let checked = tokio::time::timeout(timeout, writer.turn.renew(&writer.client)).await;
+            match checked {
+                Ok(true) => {
+                    *lock(&self.resumes_at) = Some(Instant::now() + turn::PAUSE);
+                    while self.idle.take().is_some() {}
+                }
+                Ok(false) => self.regain_connection(),
+                Err(_) => return,
+            }
+        }
+        if self.remaining_pause().is_zero() {
+            self.idle.put(writer);
+        }
+    }
+
+    /// Takes back a connection that it gave up while the server was full. A pooler's limit stays, because no check sees it.
+    fn regain_connection(&self) {
+        let raise = |count: usize| (count < self.connections.count()).then_some(count + 1);
+        if lock(&self.resumes_at).is_some() && self.allowed.fetch_update(Relaxed, Relaxed, raise).is_ok() {
+            self.permits.add_permits(1);
+        }
+    }
+
     async fn write(&self, records: &[&Record]) -> Reply {
+        self.idle.note_use();
+        // The dispatcher's backoff alone would miss the pauses between other connectors' turns.
+        let last_login = Instant::now() + self.target.connector.keys.timeout / 2;
         let give_up_one =
             || self.allowed.fetch_update(Relaxed, Relaxed, |count| (count > 1).then(|| count - 1)).is_ok();
         loop {
             let permit = self.permits.acquire().await.expect("the semaphore is never closed");
             match self.write_on_any(records).await {
                 Ok((writer, reply)) => {
-                    self.idle.lock().await.push(writer);
+                    self.release(writer, false).await;
                     return reply;
                 }
                 Err(LoginError::TooMany(_)) if give_up_one() => permit.forget(),
+                Err(LoginError::TooMany(_)) if Instant::now() + turn::PAUSE < last_login => {
+                    tokio::time::sleep(turn::retry_delay()).await;
+                }
                 Err(error) => return Reply::Busy { reason: Failure::from(error).message, retry_after_ms: 0 },
             }
         }
@@ -200,12 +276,12 @@ impl Database {
                 .map_err(Failure::from)?;
         }
         let insert = Insert::prepare(&client, connector).await?;
-        Ok(Writer { client, insert, _task: task })
+        Ok(Writer { client, insert, turn: Turn::first(), _task: task })
     }
 
     /// Uses an idle connection, or else a new one.
     async fn write_on_any(&self, records: &[&Record]) -> Result<(Writer, Reply), LoginError> {
-        let idle = self.idle.lock().await.pop();
+        let idle = self.idle.take();
         // The server may have closed it.
         if let Some(writer) = idle.filter(|writer| !writer.client.is_closed())
             && let Ok(reply) = writer.write(records, &self.status).await
@@ -225,6 +301,10 @@ impl Sink for Database {
             batch: self.target.connector.keys.batch,
             fail_separately: false,
         }
+    }
+
+    fn take_pause(&self) -> Duration {
+        self.remaining_pause()
     }
 
     async fn submit<'a>(&'a self, requests: Vec<Request>, replies: &mut Replies<'a>) -> Result<(), Failure> {
