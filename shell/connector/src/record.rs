@@ -4,7 +4,7 @@ use super::http::{chat, line_protocol};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
-use mast_config::connector::{Connector, Format};
+use mast_config::connector::{Connector, ConnectorType, Format};
 use mast_config::mapping::Layout;
 use mast_core::codec::Publish;
 use mast_core::connector::dispatch::Outcome;
@@ -21,6 +21,8 @@ const HEADER_VALUE: &AsciiSet = &CONTROLS.add(b'%').add(b' ');
 /// The usual size of an envelope without its message.
 const ENVELOPE_BYTES: usize = 224;
 pub(super) const PROPERTY_PREFIX: &str = "Mast-Property-";
+/// Names the connector's tenant in every format. No message or setting can change it.
+pub(super) const TENANT_HEADER: &str = "Mast-Tenant";
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct Record {
@@ -136,6 +138,15 @@ fn check_row(connector: &Connector, row: &[Value], payload: &[u8]) -> Result<(),
 impl Record {
     /// Encodes a delivery, and adds the work of its expressions to `work`. The error says why it is not sent.
     pub fn new(connector: &Connector, delivery: &Delivery, work: &mut usize) -> Result<Record, Outcome> {
+        let mut record = Record::of_delivery(connector, delivery, work)?;
+        // A webhook sets it once for each request.
+        if matches!(connector.kind, ConnectorType::Kafka | ConnectorType::Nats) {
+            record.headers.push((TENANT_HEADER.to_owned(), connector.tenant.clone()));
+        }
+        Ok(record)
+    }
+
+    fn of_delivery(connector: &Connector, delivery: &Delivery, work: &mut usize) -> Result<Record, Outcome> {
         if delivery.is_erased() {
             return Err(Outcome::Skipped);
         }

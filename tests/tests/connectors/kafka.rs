@@ -76,6 +76,7 @@ fn the_recipe_uses_the_sensor_as_the_key(kafka: &Kafka) {
     broker.until("the record", || !kafka.records(TOPIC).is_empty());
     let record = &kafka.records(TOPIC)[0];
     assert_eq!([&record.key, &record.value], ["7", "warm"]);
+    assert_eq!(record.headers["Mast-Tenant"], "default");
 }
 
 fn a_backlog_keeps_its_receive_time(kafka: &Kafka) {

@@ -6,7 +6,7 @@ pub(super) mod oauth;
 mod partial_write;
 
 use super::idle::IdlePool;
-use super::record::{Record, is_encoded};
+use super::record::{Record, TENANT_HEADER, is_encoded};
 use super::requests::{Replies, Request, Sink};
 use super::resources::Connections;
 use super::{Account, Failure, Status, Target, dial};
@@ -209,10 +209,13 @@ impl Sender {
         }
         for (name, value) in keys.headers.iter().filter_map(|text| mast_config::http_request::header(text)) {
             // Configured headers must not change how the body is framed.
-            if !["content-length", "transfer-encoding"].contains(&name.as_str()) {
+            let is_framing = ["content-length", "transfer-encoding"].contains(&name.as_str());
+            if !is_framing && !is_tenant_header(&name) {
                 headers.insert(name, value);
             }
         }
+        headers
+            .try_insert(HeaderName::try_from(TENANT_HEADER)?, HeaderValue::from_str(&connector.tenant)?)?;
         let mut request = hyper::Request::post(&self.address.path).body(Full::new(body))?;
         *request.headers_mut() = headers;
         Ok(request)
@@ -338,6 +341,13 @@ impl Sender {
             (_, None) => Reply::Failed(reason()),
         }
     }
+}
+
+/// Servers that pass headers as variables, as CGI does, read other punctuation in a name like a hyphen.
+fn is_tenant_header(name: &HeaderName) -> bool {
+    let name = name.as_str();
+    name.len() == TENANT_HEADER.len()
+        && name.replace(|c: char| !c.is_ascii_alphanumeric(), "-").eq_ignore_ascii_case(TENANT_HEADER)
 }
 
 /// The reply if the target has not seen the request.

@@ -146,12 +146,15 @@ async fn check_id_type(client: &Client, column: &Column) -> Result<(), Failure> 
     }
 }
 
-/// A statement must not outlive its request, and a commit must be on disk before mast forgets its messages.
+/// A statement must not outlive its request, and a commit must be on disk before mast forgets its messages. Column defaults
+/// and triggers can read `mast.tenant`; a tenant's name has no characters that need escaping.
 fn begin(connector: &Connector) -> String {
     format!(
-        "BEGIN; SET LOCAL statement_timeout = {}; SET LOCAL client_min_messages = error; SELECT WHERE \
+        "BEGIN; SET LOCAL statement_timeout = {}; SET LOCAL client_min_messages = error; \
+         SET LOCAL mast.tenant = '{}'; SELECT WHERE \
          set_config('synchronous_commit', replace(current_setting('synchronous_commit'), 'off', 'local'), true) IS NULL",
-        connector.keys.timeout.as_millis() * 9 / 10
+        connector.keys.timeout.as_millis() * 9 / 10,
+        connector.tenant
     )
 }
 
