@@ -12,6 +12,7 @@ use mast_admin::Admin;
 use mast_admin::node::limit_layers::{LimitSource, ResolvedLimit};
 use mast_base::model::problem::Problem;
 use mast_base::model::records::LimitObject;
+use mast_config::limit_ceilings;
 use mast_config::limit_table::LimitId;
 use mast_config::tenant_limits::node_default;
 use mast_core::ask::{Answer, Ask};
@@ -53,12 +54,22 @@ struct LimitDetails {
     limit: LimitView,
     /// The node's setting that applies if the tenant has no value. Null if there is none.
     node_default: Option<u64>,
+    /// Names a setting of the node that keeps the value from taking effect.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    warnings: Vec<String>,
 }
 
 impl LimitDetails {
     fn of(admin: &Admin, limit: LimitView) -> LimitDetails {
         let node_default = Row::named(&limit.name).and_then(|row| node_default(&admin.control.config(), row));
-        LimitDetails { limit, node_default }
+        let value = match limit.source {
+            Source::Api => limit.value.or(Some(Limit::NONE)),
+            _ => limit.value,
+        };
+        let warning = LimitId::named(&limit.name)
+            .zip(value)
+            .and_then(|(id, value)| limit_ceilings::warning(&admin.control.config(), id, value));
+        LimitDetails { limit, node_default, warnings: Vec::from_iter(warning) }
     }
 }
 
@@ -234,6 +245,12 @@ fn check(
 /// Checks a limit as setting it would.
 pub(super) fn check_stored(admin: &Admin, limit: &LimitObject) -> Result<(), Problem> {
     check(admin, &limit.tenant, named(&limit.name)?, Some(limit.value), limit.observe)
+}
+
+/// Names the node's setting that keeps a stored limit from taking effect.
+pub(super) fn ceiling_warning(admin: &Admin, tenant: &str, name: &str) -> Option<String> {
+    let value = admin.state().get::<LimitObject>(&[tenant, name])?.value.value;
+    limit_ceilings::warning(&admin.control.config(), LimitId::named(name)?, value)
 }
 
 pub(super) fn routes(handle: &AdminHandle) -> Routes {

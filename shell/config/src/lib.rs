@@ -21,6 +21,7 @@ pub mod identity;
 pub mod keys;
 pub mod kind;
 mod layers;
+pub mod limit_ceilings;
 pub mod limit_table;
 pub mod limits;
 mod listener_clients;
@@ -291,7 +292,7 @@ impl Sources {
             let what = "there is no home directory to put the data in; specify a directory";
             invalid(layers, &["node", "data_dir"], what.into());
         }
-        Some(Config {
+        let mut config = Config {
             node_name: node.name.clone().unwrap_or_else(|| self.place.node_name()),
             data_dir: data_dir?,
             node,
@@ -321,7 +322,10 @@ impl Sources {
             default_tenant: tenants.default,
             file: self.file.clone(),
             remarks,
-        })
+        };
+        let about_limits = limit_ceilings::remarks(&config);
+        config.remarks.extend(about_limits);
+        Some(config)
     }
 }
 

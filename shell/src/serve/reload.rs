@@ -4,7 +4,7 @@ use super::lifecycle::{Host, Prepared, log_warnings};
 use super::{Engine, ServeError, TlsByName};
 use mast_admin::process::ADMIN_LISTENER;
 use mast_cluster::credentials::{Credentials, User};
-use mast_config::{Config, Listener, Role};
+use mast_config::{Config, Listener, Role, limit_ceilings};
 use mast_net::auth::{AuthState, Checked};
 use mast_net::listen::member_tls::MemberTls;
 use mast_net::listen::tls::{PreparedTls, TlsListener};
@@ -72,7 +72,9 @@ impl Reloader {
         if let Some(files) = MemberTls::of(&config.cluster) {
             files.inspect()?;
         }
-        let mut remarks = [checked.remarks(), needs_restart(&self.started, &config)].concat();
+        let mut remarks =
+            [checked.remarks(), limit_ceilings::remarks(&config), needs_restart(&self.started, &config)]
+                .concat();
         let passwords = cluster_passwords(&config);
         if passwords != self.cluster_passwords {
             remarks.push(

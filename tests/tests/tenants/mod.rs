@@ -8,6 +8,7 @@ mod identity;
 mod impersonation;
 mod incidents;
 mod isolation;
+mod limit_ceilings;
 mod limits;
 mod ownership;
 mod removal;

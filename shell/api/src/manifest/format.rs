@@ -220,7 +220,8 @@ pub struct Outcome {
 pub struct Applied {
     /// In the order of the request's resources. If any has a mistake, nothing was changed.
     pub items: Vec<Outcome>,
-    /// After a change of rules or users: rules that allow topics by client ID to clients that can choose it.
+    /// After a change of rules or users: rules that allow topics by client ID to clients that can choose it. After a
+    /// change of limits: the node's settings that keep them from taking effect.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub warnings: Vec<String>,
 }

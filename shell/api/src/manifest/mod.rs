@@ -146,7 +146,13 @@ async fn apply(caller: Caller, Body(request): Body<ApplyRequest>) -> Result<Resp
     let items = of_kind!(request.kind, boxed(&caller, &request)).await?;
     let is_stored = !request.dry_run && items.iter().all(|outcome| outcome.mistakes.is_empty());
     let mut warnings = Vec::new();
-    if is_stored && matches!(request.kind, Kind::Rule | Kind::User) {
+    if is_stored && request.kind == Kind::Limit {
+        let limits = request.resources.iter().filter_map(|limit| {
+            let tenant = limit.tenant.as_deref().filter(|tenant| caller.sees(tenant))?;
+            super::limits::ceiling_warning(&caller.admin, tenant, &limit.name)
+        });
+        warnings.extend(BTreeSet::from_iter(limits));
+    } else if is_stored && matches!(request.kind, Kind::Rule | Kind::User) {
         let requester = caller.requester();
         // The change is stored, so a failure of this check must not fail the request.
         warnings =

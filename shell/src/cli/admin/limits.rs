@@ -58,6 +58,14 @@ enum LimitCommand {
     },
 }
 
+#[derive(serde::Deserialize)]
+struct ChangedLimit {
+    #[serde(flatten)]
+    limit: LimitView,
+    #[serde(default)]
+    warnings: Vec<String>,
+}
+
 pub fn limit(args: LimitArgs) -> Result<(), Failure> {
     let job = args.access.job()?;
     let limits = format!("{}/limits", args.scope.base(&job)?);
@@ -84,7 +92,10 @@ pub fn limit(args: LimitArgs) -> Result<(), Failure> {
                     eprintln!("mast: {name} is still only observed; add --enforce to enforce it");
                 }
             }
-            job.change_with("PATCH", &at(&name), &given(&change), |limit: LimitView| {
+            job.change_with("PATCH", &at(&name), &given(&change), |ChangedLimit { limit, warnings }| {
+                for warning in warnings {
+                    eprintln!("mast: warning: {}", show::printable(&warning));
+                }
                 let mode = if limit.observe { "only observed" } else { "enforced from now on" };
                 format!("the limit {name} is {}, and is {mode}", show::cell(&json!(limit.value)))
             })
