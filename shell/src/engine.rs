@@ -554,6 +554,7 @@ impl Engine for AllInOne {
             admin.listeners().failures(),
             mast_admin::node::client_binding::further_warnings(admin),
             mast_admin::jobs::unloaded_tenants::warnings(admin),
+            Vec::from_iter(admin.control.missing_tenants_warning()),
         ]
         .concat()
     }

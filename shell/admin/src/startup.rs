@@ -27,6 +27,9 @@ impl Admin {
         for warning in [client_binding::further_warnings(self), unloaded_tenants::warnings(self)].concat() {
             mast_base::warn!("{warning}");
         }
+        if let Some(warning) = self.control.missing_tenants_warning() {
+            mast_base::warn!("{warning}");
+        }
         task::spawn(bans::remove_expired(Arc::clone(self)));
         task::spawn(rotations::remove_ended(Arc::clone(self)));
         task::spawn(ended_logins::keep_deleting(Arc::clone(self)));

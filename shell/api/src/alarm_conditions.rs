@@ -88,6 +88,9 @@ pub(super) fn node_alarms(admin: &Admin) -> Vec<Alarm> {
     for message in unloaded_tenants::warnings(admin) {
         raise("unloaded", false, message);
     }
+    if let Some(message) = admin.control.missing_tenants_warning() {
+        raise("missing_tenant", false, message);
+    }
     if let Some(cause) = admin.erasures.failure() {
         raise("erasure", true, format!("erased data is still on the disk: {cause}"));
     }

@@ -86,12 +86,12 @@ section! {
 }
 
 /// Builds the configured bans. Errors are added to `layers`.
-pub(super) fn bans(layers: &mut Layers, tenants: &[String]) -> Vec<Ban> {
+pub(super) fn bans(layers: &mut Layers) -> Vec<Ban> {
     let mut bans: Vec<Ban> = Vec::new();
     for name in layers.names("ban") {
         let path = ["ban", name.as_str()];
         let read = match BanKeys::build(&layers.section(&path, BanKeys::KEYS)) {
-            Ok(keys) => ban(&name, &keys, tenants),
+            Ok(keys) => ban(&name, &keys),
             Err(key) => Err((key, "invalid value for this key".to_owned())),
         };
         match read {
@@ -102,9 +102,9 @@ pub(super) fn bans(layers: &mut Layers, tenants: &[String]) -> Vec<Ban> {
     bans
 }
 
-fn ban(name: &str, keys: &BanKeys, tenants: &[String]) -> Result<Ban, (&'static str, String)> {
-    if let Some(tenant) = keys.tenant.as_ref().filter(|t| !tenants.contains(t)) {
-        return Err(("tenant", format!("no tenant \"{tenant}\"; there are: {}", tenants.join(", "))));
+fn ban(name: &str, keys: &BanKeys) -> Result<Ban, (&'static str, String)> {
+    if let Some(Err(what)) = keys.tenant.as_deref().map(crate::identity::check_reference) {
+        return Err(("tenant", what));
     }
     let who = Banned::named(keys.client_id.as_deref(), keys.user.as_deref(), keys.address.as_deref())?;
     let until = match &keys.until {

@@ -157,10 +157,20 @@ pub(super) fn tenants(layers: &mut Layers, tenants: &Tenants) -> (Vec<String>, B
         }
     }
     if let Some(default) = tenants.default.as_ref().filter(|d| !names.contains(d)) {
-        let what = format!("no tenant \"{default}\"; there are: {}", names.join(", "));
-        invalid(layers, &["tenants", "default"], what);
+        // Only the operator's own choice may send clients without a tenant to one that the API creates.
+        if !layers.is_set(&["tenants", "default"]) {
+            let what = format!("no tenant \"{default}\"; there are: {}", names.join(", "));
+            invalid(layers, &["tenants", "default"], what);
+        } else if let Err(what) = check_reference(default) {
+            invalid(layers, &["tenants", "default"], what);
+        }
     }
     (names, sections)
+}
+
+/// Checks a key that names a tenant. It [need not exist](crate::tenant_references).
+pub(super) fn check_reference(name: &str) -> Result<(), String> {
+    check_name(name).map_err(|error| name_problem(name, error))
 }
 
 fn name_problem(name: &str, error: NameError) -> String {
@@ -174,11 +184,7 @@ fn name_problem(name: &str, error: NameError) -> String {
 }
 
 /// Builds the client certificate rules, in evaluation order.
-pub(super) fn certificate_rules(
-    layers: &mut Layers,
-    tenants: &[String],
-    settings: &Settings,
-) -> Vec<CertificateRule> {
+pub(super) fn certificate_rules(layers: &mut Layers, settings: &Settings) -> Vec<CertificateRule> {
     let mut numbers = Vec::new();
     for name in layers.names("certificate") {
         match name.parse::<u32>() {
@@ -203,8 +209,7 @@ pub(super) fn certificate_rules(
                 continue;
             }
         };
-        if let Some(tenant) = keys.tenant.as_ref().filter(|t| !tenants.contains(t)) {
-            let what = format!("no tenant \"{tenant}\"; there are: {}", tenants.join(", "));
+        if let Some(Err(what)) = keys.tenant.as_deref().map(check_reference) {
             invalid(layers, &at("tenant"), what);
         }
         if let Some(before) = rules.iter().position(CertificateRule::matches_all).filter(|_| issuer.is_none())

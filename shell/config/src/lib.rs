@@ -41,6 +41,7 @@ pub mod settings;
 pub mod table;
 pub mod tenant_identity;
 pub mod tenant_limits;
+pub mod tenant_references;
 #[cfg(test)]
 mod tests;
 pub mod transport;
@@ -250,11 +251,11 @@ impl Sources {
                 settings.limits_by_tenant.insert(name.clone(), own);
             }
         }
-        let certificate_rules = identity::certificate_rules(layers, &names, &settings);
+        let certificate_rules = identity::certificate_rules(layers, &settings);
         let rules = rules::rules(layers, &names);
         identity::check_jwt(layers, &jwt);
         http_auth::check(layers, &http_auth);
-        let bans = bans::bans(layers, &names);
+        let bans = bans::bans(layers);
         let connectors = connector::all(layers, &names, &settings.connectors);
         check_memory(layers, &limits);
         check_store(layers, &store);
@@ -271,7 +272,6 @@ impl Sources {
             tls: &tls,
             jwt: &jwt,
             http: &http_auth,
-            tenants: &names,
             sections: &tenant_sections,
         };
         let mut remarks: Vec<String> =

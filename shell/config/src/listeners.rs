@@ -127,7 +127,6 @@ pub(super) struct Shared<'a> {
     pub tls: &'a Tls,
     pub jwt: &'a Jwt,
     pub http: &'a HttpAuth,
-    pub tenants: &'a [String],
     pub sections: &'a BTreeMap<String, Tenant>,
 }
 
@@ -291,13 +290,8 @@ fn build_listener(
     if ws.as_ref().is_some_and(|w| !w.path.is_empty() && !w.path.starts_with('/')) {
         invalid(layers, &[&at[..], &["path"]].concat(), "the path must begin with \"/\"".into());
     }
-    if let Some(tenant) = raw.keys.tenant.as_ref().filter(|t| !shared.tenants.contains(t)) {
-        let known = shared.tenants.join(", ");
-        invalid(
-            layers,
-            &[&at[..], &["tenant"]].concat(),
-            format!("no tenant \"{tenant}\"; there are: {known}"),
-        );
+    if let Some(Err(what)) = raw.keys.tenant.as_deref().map(identity::check_reference) {
+        invalid(layers, &[&at[..], &["tenant"]].concat(), what);
     }
     let available = Available {
         certificate: raw.proxy.client_identity || raw.client_ca().is_some(),

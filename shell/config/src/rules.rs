@@ -81,9 +81,9 @@ pub struct RuleLists {
 
 /// Reads the rules of the node and of all tenants.
 pub(super) fn rules(layers: &mut Layers, tenants: &[String]) -> RuleLists {
-    let mut lists = RuleLists { node: list(layers, &["rule"], tenants), ..RuleLists::default() };
+    let mut lists = RuleLists { node: list(layers, &["rule"]), ..RuleLists::default() };
     for tenant in tenants {
-        if let Some(list) = list(layers, &["tenant", tenant, "rule"], tenants) {
+        if let Some(list) = list(layers, &["tenant", tenant, "rule"]) {
             lists.tenants.insert(tenant.clone(), list);
         }
     }
@@ -105,7 +105,7 @@ pub(super) fn as_written(layers: &Layers, tenants: &[String]) -> BTreeMap<Option
 }
 
 /// Builds the rule list at `path`; `None` if there are no rules.
-fn list(layers: &mut Layers, path: &[&str], tenants: &[String]) -> Option<Arc<RuleList>> {
+fn list(layers: &mut Layers, path: &[&str]) -> Option<Arc<RuleList>> {
     let mut numbers = Vec::new();
     for name in layers.children(path) {
         match name.parse::<u32>() {
@@ -128,7 +128,7 @@ fn list(layers: &mut Layers, path: &[&str], tenants: &[String]) -> Option<Arc<Ru
                 continue;
             }
         };
-        match rule(layers, &rule_path, &keys, tenants) {
+        match rule(layers, &rule_path, &keys) {
             Err((key, problem)) => invalid(layers, &[&rule_path[..], &[key]].concat(), problem),
             Ok(rule) if !names.insert(rule.name.clone()) => {
                 let what = format!("\"{}\" is already the name of an earlier rule", rule.name);
@@ -143,12 +143,7 @@ fn list(layers: &mut Layers, path: &[&str], tenants: &[String]) -> Option<Arc<Ru
 type Problem = (&'static str, String);
 
 /// Builds one rule. The error holds the invalid key and a description of the problem.
-fn rule(
-    layers: &Layers,
-    rule_path: &[&str],
-    keys: &RuleKeys,
-    tenants: &[String],
-) -> Result<OrderedRule, Problem> {
+fn rule(layers: &Layers, rule_path: &[&str], keys: &RuleKeys) -> Result<OrderedRule, Problem> {
     let set = |key| layers.is_set(&[rule_path, &[key]].concat());
     if !set("effect") {
         return Err(("effect", "is required: \"allow\" or \"deny\"".into()));
@@ -180,11 +175,8 @@ fn rule(
     if !keys.tenants.is_empty() && rule_path.first() == Some(&"tenant") {
         return Err(("tenants", "a tenant's rules apply only to that tenant: remove this key".into()));
     }
-    for tenant in keys.tenants.iter().filter(|t| !t.contains(['*', '%', '$'])) {
-        if !tenants.contains(tenant) {
-            let what = format!("no tenant \"{tenant}\"; there are: {}", tenants.join(", "));
-            return Err(("tenants", what));
-        }
+    for tenant in keys.tenants.iter().filter(|item| crate::tenant_references::is_literal(item)) {
+        crate::identity::check_reference(tenant).map_err(|what| ("tenants", what))?;
     }
     let origin = layers.origin(&[rule_path, &["effect"]].concat());
     Ok(OrderedRule {

@@ -49,7 +49,7 @@ fn every_rule_error_gives_its_location_and_a_hint() {
         ("client_ids = [\"${\"]", "`rule.1.client_ids`", "${name}"),
         ("sources = [\"10.0.0.1/8\"]", "`rule.1.sources`", "10.0.0.0/8"),
         ("attributes = [\"site\"]", "`rule.1.attributes`", "name=value"),
-        ("tenants = [\"nobody\"]", "`rule.1.tenants`", "no tenant \"nobody\""),
+        ("tenants = [\"a/b\"]", "`rule.1.tenants`", "a tenant's name"),
         ("qos = [3]", "`rule.1.qos`", "a QoS from 0 to 2"),
         ("qos = 1\naction = \"receive\"", "`rule.1.qos`", "not of deliveries"),
         ("retain = true", "`rule.1.retain`", "action = \"publish\""),

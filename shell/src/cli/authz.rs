@@ -142,7 +142,9 @@ fn explain(args: &ExplainArgs, config: &Config, rights: &Rights) -> Result<(Verd
     let named = given.as_ref().or(config.default_tenant.as_ref());
     let tenant =
         named.ok_or_else(|| Failure::usage("there is no default tenant: specify one with --tenant"))?;
-    let names: Vec<&str> = config.tenants.iter().map(String::as_str).collect();
+    let mut names: Vec<&str> = config.tenants.iter().map(String::as_str).collect();
+    let undefined = mast_config::tenant_references::undefined(config);
+    names.extend(undefined.into_keys().filter(|name| *name == tenant.as_str()));
     let registry =
         Registry::new(&names).map_err(|(name, _)| Failure::new(format!("invalid tenant {name}")))?;
     let attributes = args.attr.iter().map(|(name, value)| (name.as_str().into(), value.as_str().into()));

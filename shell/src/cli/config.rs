@@ -50,7 +50,9 @@ fn check(args: ConfigArgs) -> Result<(), Failure> {
     }
     let mut out = String::from("the configuration is valid\n");
     let backup_remark = crate::doctor::backup_problem(&config);
-    for remark in checked.remarks().into_iter().chain(banner::advice(&config)).chain(backup_remark) {
+    let tenant_remark = mast_config::tenant_references::remark(&config);
+    let remarks = checked.remarks().into_iter().chain(banner::advice(&config));
+    for remark in remarks.chain(backup_remark).chain(tenant_remark) {
         out.push_str("remark: ");
         out.push_str(&remark);
         out.push('\n');

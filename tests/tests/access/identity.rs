@@ -181,7 +181,7 @@ fn invalid_tenant_and_authentication_settings_are_reported_with_their_key() {
         ("authenticators = [\"jwt\"]\n", "set jwt.secret_file"),
         ("authenticators = [\"certificate\"]\n", "client_ca"),
         ("[[certificate]]\ntenant = \"default\"\n", "`certificate.1.cn`: a rule needs a condition"),
-        ("[[certificate]]\ncn = \"a\"\ntenant = \"nobody\"\n", "no tenant \"nobody\""),
+        ("[[certificate]]\ncn = \"a\"\ntenant = \"a/b\"\n", "a tenant's name"),
         ("[jwt]\nalgorithms = [\"HS255\"]\n", "did you mean \"HS256\"?"),
         ("[jwt]\nalgorithms = [\"none\"]\n", "never accepted"),
         ("[jwt]\nsecret_file = \"x\"\n", "name the algorithms"),

@@ -11,6 +11,7 @@ mod isolation;
 mod limit_ceilings;
 mod limits;
 mod ownership;
+mod references;
 mod removal;
 mod shard_time;
 mod side_effects;

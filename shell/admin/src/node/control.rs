@@ -128,6 +128,12 @@ impl Control {
         self.config.load_full()
     }
 
+    /// A warning if the configuration names tenants that are not served.
+    pub fn missing_tenants_warning(&self) -> Option<String> {
+        let served = self.registry();
+        mast_config::tenant_references::warning(&self.config(), |name| served.id(name).is_some())
+    }
+
     /// The path of the configuration file. It is hidden from tenants.
     pub fn file_for(&self, reader: Reader) -> Option<PathBuf> {
         match reader {
