@@ -38,7 +38,7 @@ pub enum Store {
     Cluster,
 }
 
-/// What an edge has done with its own shards. All edges reach one milestone before any goes on to the next.
+/// What an edge has done with its own shards. The edges with a lease reach one milestone before any goes on to the next.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Milestone {
     SessionsEnded,
@@ -67,7 +67,8 @@ pub enum Action {
     /// Waits until this edge has received everything that was stored earlier, and has finished its current admin change.
     /// Results in [`Outcome::CaughtUp`], and fails if the tenant's record is gone.
     CatchUp,
-    /// Makes the writes fail that any other edge has in transit, except for these edges.
+    /// Makes the writes fail that any other edge has in transit, except for these edges. A fenced edge reads the latest records
+    /// and resends the writes of all tenants that still exist, so a needless fence does no harm.
     Fence {
         except: BTreeSet<String>,
     },
@@ -77,7 +78,8 @@ pub enum Action {
     },
     /// Results in [`Outcome::Remaining`] keys.
     CountKeys,
-    /// Removes some of the tenant's admin objects, and its own record last. It fails unless that record has `revision`.
+    /// Removes some of the tenant's admin objects, and its own record last. It fails unless that record has `revision`. Unfinished
+    /// [erasures](crate::erasures) get their successor in the same commit.
     RemoveRecords {
         revision: Option<Seq>,
     },
@@ -304,7 +306,7 @@ impl Deletion {
             }
             (Step::Verifying { .. }, Outcome::Remaining(_)) => {
                 pause = POLL_INTERVAL;
-                Step::CatchingUp
+                Step::Following
             }
             (step @ Step::RemovingRecords { .. }, Outcome::Done) => step,
 
@@ -315,7 +317,7 @@ impl Deletion {
                 );
                 pause = RETRY_PAUSE;
                 // The edge may no longer be responsible, and other edges may have joined.
-                if self.store == Store::Cluster && self.has_forgotten() { Step::Following } else { step }
+                if self.store == Store::Cluster && self.reached.is_some() { Step::Following } else { step }
             }
         };
         pause
