@@ -130,6 +130,8 @@ class Tenant:
         self.former_routes = set()
         self.rule = None
         self.limits = {}
+        # The limits of its plan, if it has one.
+        self.plan_limits: dict[str, int] | None = None
         self.retained = {}
         # The topics on which an empty message may announce the deletion of a retained one.
         self.cleared = set()
@@ -162,6 +164,10 @@ class Tenant:
         self.replayed = defaultdict(list)
         for group in GROUP_FILTERS:
             self.accounts[group].set_order("none")
+
+    @property
+    def active_limits(self) -> dict[str, int]:
+        return (self.plan_limits or {}) | self.limits
 
     def account_of(self, client):
         return self.accounts[WORKERS.get(client, client)]
@@ -346,7 +352,7 @@ class Tenant:
 
     def apply_limits(self):
         """Notes what the limits may drop. It must run whenever a backlog grows, before a consumer can shorten it."""
-        log_bytes = self.limits.get("log_bytes", float("inf"))
+        log_bytes = self.active_limits.get("log_bytes", float("inf"))
         if self.stream:
             self.stream.may_evict |= self.log.size > min(log_bytes, self.stream.max_size)
             if self.stream.may_evict or self.stream.may_hide:
@@ -356,7 +362,7 @@ class Tenant:
             if trimmed:
                 account.may_drop("log_trimmed", trimmed)
             is_limited = name in DEVICES and name in self.sessions and self.sessions[name].is_limited
-            if limit := self.limits.get("offline_messages") if is_limited else self.declared.get(name):
+            if limit := self.active_limits.get("offline_messages") if is_limited else self.declared.get(name):
                 account.limit_count(limit, has_total_order=not self.is_clustered)
 
     def apply_ages(self, now):

@@ -399,7 +399,7 @@ class World:
         for message in failing * 3:
             self.tenant.store(message, GENERATED_BYTES)
         copies = sum(account.owed[message] + account.optional[message] for message in failing) + len(account.deletions)
-        if copies > self.tenant.limits.get("offline_messages", copies):
+        if copies > self.tenant.active_limits.get("offline_messages", copies):
             account.may_drop("too many dead letters", failing)
 
     def settle(self):

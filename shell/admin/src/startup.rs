@@ -3,12 +3,12 @@
 use crate::access::{ended_logins, tokens};
 use crate::changes::reconcile::Cause;
 use crate::changes::remote_changes;
-use crate::jobs::{erasures, tenant_changes, tenant_deletion, unloaded_tenants};
+use crate::jobs::{erasures, plans, tenant_changes, tenant_deletion, unloaded_tenants};
 use crate::node::client_binding;
 use crate::resources::{bans, rotations, weak_hashes};
 use crate::{Admin, CHANGE_TIMEOUT, SELF};
 use mast_base::model::problem::Problem;
-use mast_base::model::records::{MarkObject, Object, TokenObject};
+use mast_base::model::records::{MarkObject, TokenObject};
 use mast_base::task;
 use std::sync::Arc;
 use std::time::Duration;
@@ -34,6 +34,7 @@ impl Admin {
         task::spawn(rotations::remove_ended(Arc::clone(self)));
         task::spawn(ended_logins::keep_deleting(Arc::clone(self)));
         task::spawn(erasures::run(Arc::clone(self)));
+        task::spawn(plans::run(Arc::clone(self)));
         if self.is_shared() {
             task::spawn(tenant_changes::receive_changes(Arc::clone(self)));
             task::spawn(remote_changes::apply_changes(Arc::clone(self)));

@@ -15,7 +15,6 @@ use mast_core::tenant::limits::Row;
 use mast_core::time::Wall;
 use mast_runtime::store_handle::StoreHandle;
 use mast_store::release::Holder;
-use utoipa_axum::router::UtoipaMethodRouterExt;
 
 /// A limit or the disk raises an alarm at this fraction of its capacity.
 const NEARLY_FULL: f64 = 0.9;

@@ -1,8 +1,10 @@
 //! The steps that the routes for groups and streams share.
 
 use super::change::describe_errors;
+use super::plans::owned_by_plan;
 use super::wire::Caller;
 use mast_admin::resources::declared::{self, Declaration};
+use mast_admin::resources::plans::copies::is_of_plan;
 use mast_admin::state::Stored;
 use mast_base::model::problem::Problem;
 use mast_config::declared::{GroupKeys, StreamKeys};
@@ -22,7 +24,7 @@ pub(super) struct DeclaredSettings {
 #[derive(Serialize, ToSchema)]
 pub(super) struct DeclarationView {
     name: String,
-    /// `file`: the configuration sets it. `store`: this API does.
+    /// `file`: the configuration sets it. `plan`: the tenant's plan does. `store`: this API does.
     pub owner: &'static str,
     /// All keys, including those that have their default.
     pub settings: BTreeMap<String, Value>,
@@ -32,7 +34,13 @@ pub(super) struct DeclarationView {
 impl DeclarationView {
     pub fn of<T: Declaration>(caller: &Caller, stored: &Stored<T>) -> DeclarationView {
         let mut name = stored.value.name();
-        let owner = if T::is_of_file(&caller.admin.control.config(), &name) { "file" } else { "store" };
+        let owner = if T::is_of_file(&caller.admin.control.config(), &name) {
+            "file"
+        } else if is_of_plan::<T>(&caller.admin.state(), &name[0], &name[1]) {
+            "plan"
+        } else {
+            "store"
+        };
         DeclarationView {
             name: name.pop().unwrap_or_default(),
             owner,
@@ -53,10 +61,13 @@ pub(super) fn may_change<T: Declaration>(caller: &Caller, tenant: &str, name: &s
         let (key, file) = (format!("[tenant.{tenant}.{kind}.{name}]"), control.file_for(caller.reader()));
         return Err(Problem::of_file(&format!("this {kind}"), &key, file.as_deref()));
     }
+    if is_of_plan::<T>(&caller.admin.state(), tenant, name) {
+        return Err(owned_by_plan(&format!("this {kind}")));
+    }
     Ok(())
 }
 
-fn parse<T: Declaration>(tenant: &str, name: &str, settings: &Settings) -> Result<T, Problem> {
+pub(super) fn parse<T: Declaration>(tenant: &str, name: &str, settings: &Settings) -> Result<T, Problem> {
     T::parse(tenant, name, settings).map_err(|errors| {
         let (key, what) = describe_errors(&errors, &format!("tenant.{tenant}.{}.{name}.", T::KIND));
         let field = GroupKeys::KEYS
@@ -80,9 +91,9 @@ pub(super) async fn write<T: Declaration>(
     merge: bool,
 ) -> Result<(Caller, Stored<T>), Problem> {
     caller.tenant(&tenant)?;
-    may_change::<T>(&caller, &tenant, &name)?;
     let stored = caller.requester().change(|admin| async move {
         caller.tenant(&tenant)?;
+        may_change::<T>(&caller, &tenant, &name)?;
         let former = admin.state().get::<T>(&[&tenant, &name]).cloned();
         caller.check_match(former.as_ref().map_or(0, |former| former.revision))?;
         let mut settings = match &former {

@@ -50,7 +50,7 @@ struct Rewind {
 struct GroupDetails {
     name: String,
     filter: String,
-    /// For a declared group: `file` if the configuration sets it, and `store` if this API does.
+    /// For a declared group: `file` if the configuration sets it, `plan` if the tenant's plan does, and `store` if this API does.
     owner: Option<&'static str>,
     /// For a declared group: all its keys.
     settings: Option<BTreeMap<String, serde_json::Value>>,

@@ -50,6 +50,8 @@ pub mod operators;
 pub mod origin;
 pub mod overview;
 mod ownership;
+mod plan_change;
+mod plans;
 pub mod presence;
 pub mod publish;
 pub mod queue;
@@ -148,6 +150,7 @@ fn routes(handle: &AdminHandle) -> Routes {
         .merge(busiest::routes(handle))
         .merge(configured::routes())
         .merge(devices::routes(handle))
+        .merge(plans::routes())
         .merge(presence::routes())
         .merge(sparkplug::routes())
         .merge(erasures::routes())

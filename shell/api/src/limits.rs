@@ -57,10 +57,13 @@ struct LimitDetails {
     /// Names a setting of the node that keeps the value from taking effect.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     warnings: Vec<String>,
+    /// The tenant's plan, if the value comes from there. `source` is then `all_tenants`, as for any inherited value.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    plan: Option<String>,
 }
 
 impl LimitDetails {
-    fn of(admin: &Admin, limit: LimitView) -> LimitDetails {
+    fn of(admin: &Admin, tenant: &str, limit: LimitView) -> LimitDetails {
         let node_default = Row::named(&limit.name).and_then(|row| node_default(&admin.control.config(), row));
         let value = match limit.source {
             Source::Api => limit.value.or(Some(Limit::NONE)),
@@ -69,7 +72,12 @@ impl LimitDetails {
         let warning = LimitId::named(&limit.name)
             .zip(value)
             .and_then(|(id, value)| limit_ceilings::warning(&admin.control.config(), id, value));
-        LimitDetails { limit, node_default, warnings: Vec::from_iter(warning) }
+        let resolved = LimitId::named(&limit.name).and_then(|id| admin.limit_layers(tenant, id).resolve());
+        let plan = match resolved.map(|resolved| resolved.source) {
+            Some(LimitSource::Plan) => admin.state().plan_name_of(tenant).map(str::to_owned),
+            Some(_) | None => None,
+        };
+        LimitDetails { limit, node_default, warnings: Vec::from_iter(warning), plan }
     }
 }
 
@@ -88,7 +96,7 @@ pub struct Hits {
 pub enum Source {
     /// There is no limit.
     None,
-    /// The configuration, for all tenants.
+    /// It is inherited: from the configuration for all tenants, or from the tenant's plan.
     AllTenants,
     /// The configuration, for this tenant.
     File,
@@ -183,7 +191,7 @@ fn view(admin: &Admin, usage: &TenantUsage, tenant: &str, id: TenantId, key: Lim
     let source = match resolved.map(|resolved| resolved.source) {
         Some(LimitSource::Configured) => Source::File,
         Some(LimitSource::Stored) => Source::Api,
-        Some(LimitSource::AllTenants) => Source::AllTenants,
+        Some(LimitSource::Plan | LimitSource::AllTenants) => Source::AllTenants,
         None => Source::None,
     };
     let (used, hits) = usage_and_hits(admin, usage, id, key);
@@ -233,6 +241,10 @@ fn check(
     observe: bool,
 ) -> Result<(), Problem> {
     admin.control.check_limit_owner(tenant, key)?;
+    check_value(key, value, observe)
+}
+
+pub(super) fn check_value(key: LimitId, value: Option<u64>, observe: bool) -> Result<(), Problem> {
     if observe && key.is_share() {
         let what = format!("{} cannot be observed", key.name());
         return Err(Problem::invalid(what, "set it without observe").at("observe"));
@@ -309,7 +321,7 @@ pub async fn list(caller: Caller, Names(tenant): Names<String>) -> Result<Respon
     let items = all(&caller.admin, &tenant, id)
         .await?
         .into_iter()
-        .map(|limit| LimitDetails::of(&caller.admin, limit));
+        .map(|limit| LimitDetails::of(&caller.admin, &tenant, limit));
     Ok(answer(200, &Page::whole(items.collect())))
 }
 
@@ -323,7 +335,7 @@ pub async fn read(
 ) -> Result<Response, Problem> {
     let id = caller.tenant(&tenant)?;
     let view = one(&caller.admin, &tenant, id, named(&name)?).await?;
-    Ok(answer_of(200, view.revision, &LimitDetails::of(&caller.admin, view)))
+    Ok(answer_of(200, view.revision, &LimitDetails::of(&caller.admin, &tenant, view)))
 }
 
 /// Sets a limit. Only the operator can do this; a tenant cannot set its own limits. A limit below the current
@@ -389,13 +401,13 @@ async fn update(
                 None => stored.iter().for_each(|stored| batch.delete(&stored.value)),
             }
             admin.commit(batch).await?;
-            Ok(LimitDetails::of(&admin, one(&admin, &tenant, id, key).await?))
+            Ok(LimitDetails::of(&admin, &tenant, one(&admin, &tenant, id, key).await?))
         })
         .await?;
     Ok(answer_of(200, view.limit.revision, &view))
 }
 
-/// Removes a limit, so the default for all tenants applies again.
+/// Removes a limit, so that of the plan or the default for all tenants applies again.
 #[utoipa::path(delete, path = "/api/v1/tenants/{tenant}/limits/{name}", tag = "limits",
     params(("tenant" = String, Path, description = "The tenant"), ("name" = String, Path, description = "Limit name")),
     responses((status = 204), (status = "4XX", body = Problem)))]

@@ -6,6 +6,7 @@ use crate::wire::Caller;
 use mast_base::model::operators::Role;
 use mast_base::model::problem::Problem;
 use mast_core::authz::{Principal, Request};
+use mast_core::declared::anchor_id;
 use mast_core::identity::CONNECTOR_PREFIX;
 use mast_core::ids::TenantId;
 use mast_core::message::Message;
@@ -83,6 +84,15 @@ impl MessageAccess {
 /// A connector's sessions hold its backlog and its dead letters, which only an admin may delete.
 pub(super) fn check_queue_delete(caller: &Caller, client: &str) -> Result<(), Problem> {
     crate::ownership::check_session(caller, client)?;
+    if let Some(tenant) = &caller.tenant {
+        let state = caller.admin.state();
+        if state
+            .plan_of(tenant)
+            .is_some_and(|plan| plan.groups.keys().any(|group| anchor_id(group) == client))
+        {
+            return Err(crate::plans::owned_by_plan("the group that this session keeps"));
+        }
+    }
     if client.starts_with(CONNECTOR_PREFIX) && caller.role < Role::Admin {
         let hint = "use a token or account with the role \"admin\"";
         return Err(Problem::new(403, "role", "an operator cannot delete a connector's messages", hint));

@@ -14,7 +14,7 @@ use utoipa_axum::routes;
 #[derive(Serialize, ToSchema)]
 struct PresenceView {
     enabled: bool,
-    /// `file`: the configuration turns it on. `store`: this API can change it.
+    /// `file`: the configuration turns it on. `plan`: the tenant's plan does. `store`: this API can change it.
     owner: &'static str,
 }
 
@@ -32,21 +32,30 @@ pub(super) fn is_of_file(admin: &Admin, tenant: &str) -> bool {
     admin.control.config().settings().declared.presence.iter().any(|own| own == tenant)
 }
 
+fn is_of_plan(admin: &Admin, tenant: &str) -> bool {
+    admin.state().plan_of(tenant).is_some_and(|plan| plan.presence)
+}
+
 pub(super) fn check_change(caller: &Caller, tenant: &str, enabled: bool) -> Result<(), Problem> {
     if is_of_file(&caller.admin, tenant) {
         let file = caller.admin.control.file_for(caller.reader());
         return Err(Problem::of_file("presence", &format!("[tenant.{tenant}.presence]"), file.as_deref()));
     }
+    if !enabled && is_of_plan(&caller.admin, tenant) {
+        return Err(super::plans::owned_by_plan("presence"));
+    }
     if enabled { caller.admin.require_format_level(DECLARATIONS, "presence messages") } else { Ok(()) }
 }
 
 fn respond(admin: &Admin, tenant: &str) -> Response {
-    let (of_file, is_stored) =
-        (is_of_file(admin, tenant), admin.state().get::<PresenceObject>(&[tenant]).is_some());
-    answer(
-        200,
-        &PresenceView { enabled: of_file || is_stored, owner: if of_file { "file" } else { "store" } },
-    )
+    let view = if is_of_file(admin, tenant) {
+        PresenceView { enabled: true, owner: "file" }
+    } else if is_of_plan(admin, tenant) {
+        PresenceView { enabled: true, owner: "plan" }
+    } else {
+        PresenceView { enabled: admin.state().get::<PresenceObject>(&[tenant]).is_some(), owner: "store" }
+    };
+    answer(200, &view)
 }
 
 /// Shows whether a tenant's clients have presence messages.

@@ -55,6 +55,9 @@ pub(super) fn identity(caller: &Caller, tenant: TenantId) -> Identity {
 }
 
 pub(super) fn connect(caller: &Caller, tenant: TenantId, keep_alive: u16) -> io::Result<LocalClient> {
+    if caller.admin.control.registry().name(tenant).is_some_and(|name| caller.admin.is_starting(name)) {
+        return Err(io::Error::other("the tenant is starting: its plan is not in place yet"));
+    }
     LocalClient::connect(caller.admin.control.acceptor(), identity(caller, tenant), keep_alive)
 }
 

@@ -47,6 +47,9 @@ struct RuleList {
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     #[schema(required = false)]
     empty: bool,
+    /// When reading a tenant's list: the rules of its plan, which follow its own.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    plan_rules: Option<Vec<RuleSpec>>,
     /// After a change: rules that allow topics by client ID to clients that can choose it.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     #[schema(required = false)]
@@ -81,11 +84,17 @@ pub struct DeniedView {
 fn read_list(caller: &Caller, of: &str) -> Response {
     let stored = caller.admin.state().get::<RulesObject>(&[of]).cloned();
     let (rules, revision) = stored.map(|stored| (stored.value.rules, stored.revision)).unwrap_or_default();
-    respond(RulesView { rules, revision }, Vec::new())
+    let plan_rules = caller.admin.state().plan_of(of).and_then(|plan| plan.rules.clone());
+    let empty = rules.is_empty() && revision > 0;
+    answer_of(200, revision, &RuleList { rules, revision, empty, plan_rules, warnings: Vec::new() })
 }
 
 fn respond(RulesView { rules, revision }: RulesView, warnings: Vec<String>) -> Response {
-    answer_of(200, revision, &RuleList { empty: rules.is_empty() && revision > 0, rules, revision, warnings })
+    answer_of(
+        200,
+        revision,
+        &RuleList { empty: rules.is_empty() && revision > 0, rules, revision, plan_rules: None, warnings },
+    )
 }
 
 async fn apply(caller: Caller, of: String, new: Replacement) -> Result<Response, Problem> {

@@ -5,11 +5,14 @@ use super::nodes;
 use super::wire::AdminHandle;
 use super::wire::{
     Body, Caller, Keyword, Names, Page, Params, Part, answer, answer_of, check_description, intern, page_of,
+    present,
 };
 use axum::middleware::from_fn_with_state;
 use axum::response::Response;
 use mast_admin::Admin;
 use mast_admin::jobs::{tenant_deletion, unloaded_tenants};
+use mast_admin::resources::plans::copies::roll_out;
+use mast_admin::resources::plans::{self, Joining};
 use mast_base::model::problem::Problem;
 use mast_base::model::records::{Object, TenantObject, UserObject};
 use mast_core::ask::{Answer, Ask};
@@ -20,6 +23,7 @@ use mast_core::tenant::registry::{NameError, check_name};
 use mast_obs::Metrics;
 use mast_runtime::driver::metrics::{add_tenant, discard_samples, drop_samples, tenant_samples};
 use serde::{Deserialize, Serialize};
+use std::sync::Arc;
 use utoipa_axum::router::UtoipaMethodRouterExt;
 use utoipa_axum::routes;
 
@@ -28,7 +32,7 @@ use utoipa_axum::routes;
 pub struct TenantView {
     pub name: String,
     pub description: String,
-    /// `serving`, `suspended`, `ending` while it is being deleted, or `unloaded` if it has stored data but was missing
+    /// `serving`, `starting` until its plan is in place, `suspended`, `ending` while it is being deleted, or `unloaded` if it has stored data but was missing
     /// from the configuration at startup.
     #[serde(deserialize_with = "intern")]
     #[schema(value_type = String)]
@@ -62,6 +66,55 @@ pub struct NewTenant {
 #[serde(deny_unknown_fields)]
 pub struct TenantChange {
     pub description: Option<String>,
+}
+
+/// A tenant.
+#[derive(Serialize, utoipa::ToSchema)]
+#[schema(as = TenantView)]
+struct TenantDetails {
+    #[serde(flatten)]
+    #[schema(inline)]
+    tenant: TenantView,
+    /// Absent if it has no plan.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    plan: Option<String>,
+}
+
+impl TenantDetails {
+    fn of(admin: &Admin, tenant: TenantView) -> TenantDetails {
+        let plan = admin.state().plan_name_of(&tenant.name).map(str::to_owned);
+        TenantDetails { tenant, plan }
+    }
+}
+
+fn respond(admin: &Admin, status: u16, view: TenantView) -> Response {
+    answer_of(status, view.revision, &TenantDetails::of(admin, view))
+}
+
+/// A tenant to create.
+#[derive(Serialize, Deserialize, utoipa::ToSchema)]
+#[serde(deny_unknown_fields)]
+#[schema(as = NewTenant)]
+pub struct TenantRequest {
+    /// 1 to 64 characters from A-Z, a-z, 0-9, _ and -.
+    pub name: String,
+    #[serde(default)]
+    pub description: String,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub plan: Option<String>,
+}
+
+/// Changes to a tenant.
+#[derive(Serialize, Deserialize, utoipa::ToSchema)]
+#[serde(deny_unknown_fields)]
+#[schema(as = TenantChange)]
+pub struct TenantUpdate {
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub description: Option<String>,
+    /// Null leaves the tenant without a plan. It keeps its streams and groups.
+    #[serde(default, deserialize_with = "present", skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = Option<String>)]
+    pub plan: Option<Option<String>>,
 }
 
 /// A tenant's current usage.
@@ -112,6 +165,7 @@ fn find_tenant(admin: &Admin, name: &str) -> Option<TenantView> {
     let state = match view.state {
         "serving" if is_unloaded => "unloaded",
         "serving" if is_suspended => "suspended",
+        "serving" if admin.is_starting(name) => "starting",
         other => other,
     };
     Some(TenantView { state, users_locked, ..view })
@@ -119,14 +173,14 @@ fn find_tenant(admin: &Admin, name: &str) -> Option<TenantView> {
 
 pub(super) fn routes(handle: &AdminHandle) -> Routes {
     Routes::new()
-        .routes(routes!(list, create))
-        .routes(routes!(read, change, delete))
+        .routes(routes!(list, post))
+        .routes(routes!(read, patch, delete))
         .routes(routes!(usage).layer(from_fn_with_state(handle.clone(), nodes::summed)))
 }
 
 /// Lists the tenants visible to the caller.
 #[utoipa::path(get, path = "/api/v1/tenants", tag = "tenants", params(Part),
-    responses((status = 200, body = Page<TenantView>), (status = "4XX", body = Problem)))]
+    responses((status = 200, body = Page<TenantDetails>), (status = "4XX", body = Problem)))]
 pub async fn list(caller: Caller, Params(part): Params<Part>) -> Result<Response, Problem> {
     let admin = &caller.admin;
     let unloaded = admin.control.unloaded_tenants();
@@ -143,8 +197,12 @@ pub async fn list(caller: Caller, Params(part): Params<Part>) -> Result<Response
     let Page { items, total, next } = page_of(names.into_iter().map(|name| (name.to_owned(), name)), &part)?;
     let names: Vec<String> = items.into_iter().map(str::to_owned).collect();
     drop(state);
-    let items = names.iter().filter_map(|name| find_tenant(admin, name)).collect();
-    Ok(answer(200, &Page::<TenantView> { items, total, next }))
+    let items = names
+        .iter()
+        .filter_map(|name| find_tenant(admin, name))
+        .map(|view| TenantDetails::of(admin, view))
+        .collect();
+    Ok(answer(200, &Page::<TenantDetails> { items, total, next }))
 }
 
 fn name_problem(error: NameError) -> Problem {
@@ -164,15 +222,38 @@ pub(super) fn check_tenant_name(name: &str) -> Result<(), Problem> {
 }
 
 /// Creates a tenant. Once the request returns, it is available to clients on every listener.
+#[utoipa::path(post, path = "/api/v1/tenants", tag = "tenants", operation_id = "create", request_body = TenantRequest,
+    responses((status = 201, body = TenantDetails), (status = "4XX", body = Problem)))]
+async fn post(caller: Caller, Body(new): Body<TenantRequest>) -> Result<Response, Problem> {
+    add(caller, new).await
+}
+
+/// Creates a tenant without a plan.
 #[utoipa::path(post, path = "/api/v1/tenants", tag = "tenants", request_body = NewTenant,
     responses((status = 201, body = TenantView), (status = "4XX", body = Problem)))]
 pub async fn create(caller: Caller, Body(new): Body<NewTenant>) -> Result<Response, Problem> {
+    add(caller, TenantRequest { name: new.name, description: new.description, plan: None }).await
+}
+
+/// Starts the groups that a tenant has got from its plan, and returns the tenant.
+async fn finish(admin: &Arc<Admin>, name: String, status: u16) -> Result<Response, Problem> {
+    if let Err(problem) = roll_out(admin, std::slice::from_ref(&name)).await {
+        let what = format!("the tenant is stored, but its plan is not in place yet: {}", problem.what);
+        let hint = format!("the broker keeps trying; {}", problem.way_out);
+        return Err(Problem::new(problem.status, "not_started", what, hint));
+    }
+    let view = find_tenant(admin, &name).ok_or_else(|| Problem::missing("tenant"))?;
+    Ok(respond(admin, status, view))
+}
+
+pub(super) async fn add(caller: Caller, new: TenantRequest) -> Result<Response, Problem> {
     caller.is_global()?;
     caller.may_write()?;
     check_tenant_name(&new.name)?;
     check_description(&new.description)?;
     let who = caller.who.clone();
-    let view = caller
+    let name = new.name.clone();
+    caller
         .requester()
         .change(|admin| async move {
             match find_tenant(&admin, &new.name).map(|view| view.state) {
@@ -191,24 +272,25 @@ pub async fn create(caller: Caller, Body(new): Body<NewTenant>) -> Result<Respon
                 ending: false,
             };
             let mut batch = admin.batch(&who);
+            plans::assign(&admin, &mut batch, &new.name, new.plan.as_deref(), Joining::NewTenant)?;
             batch.put(&admin.state(), object)?;
             admin.commit(batch).await?;
-            admin.control.open_tenants(&[&new.name]);
-            admin.settle().await?;
-            find_tenant(&admin, &new.name).ok_or_else(|| Problem::missing("tenant"))
+            admin.open_new_tenants(&[&new.name]);
+            admin.admit_ready_tenants().await?;
+            admin.settle().await
         })
         .await?;
-    Ok(answer_of(201, view.revision, &view))
+    finish(&caller.admin, name, 201).await
 }
 
 /// Returns a tenant.
 #[utoipa::path(get, path = "/api/v1/tenants/{tenant}", tag = "tenants",
     params(("tenant" = String, Path, description = "Tenant name")),
-    responses((status = 200, body = TenantView), (status = "4XX", body = Problem)))]
+    responses((status = 200, body = TenantDetails), (status = "4XX", body = Problem)))]
 pub async fn read(caller: Caller, Names(name): Names<String>) -> Result<Response, Problem> {
     let found = find_tenant(&caller.admin, &name).filter(|_| caller.sees(&name));
     let view = found.ok_or_else(|| Problem::missing("tenant"))?;
-    Ok(answer_of(200, view.revision, &view))
+    Ok(respond(&caller.admin, 200, view))
 }
 
 pub(super) fn owned_by_file(admin: &Admin, name: &str) -> Result<(), Problem> {
@@ -224,7 +306,19 @@ pub(super) fn owned_by_file(admin: &Admin, name: &str) -> Result<(), Problem> {
     Ok(())
 }
 
-/// Updates a tenant.
+/// Updates a tenant. One of the configuration file can change only its plan.
+#[utoipa::path(patch, path = "/api/v1/tenants/{tenant}", tag = "tenants", operation_id = "change", request_body = TenantUpdate,
+    params(("tenant" = String, Path, description = "Tenant name")),
+    responses((status = 200, body = TenantDetails), (status = "4XX", body = Problem)))]
+async fn patch(
+    caller: Caller,
+    Names(name): Names<String>,
+    Body(change): Body<TenantUpdate>,
+) -> Result<Response, Problem> {
+    update(caller, name, change).await
+}
+
+/// Updates a tenant's description.
 #[utoipa::path(patch, path = "/api/v1/tenants/{tenant}", tag = "tenants", request_body = TenantChange,
     params(("tenant" = String, Path, description = "Tenant name")),
     responses((status = 200, body = TenantView), (status = "4XX", body = Problem)))]
@@ -233,31 +327,52 @@ pub async fn change(
     Names(name): Names<String>,
     Body(change): Body<TenantChange>,
 ) -> Result<Response, Problem> {
+    update(caller, name, TenantUpdate { description: change.description, plan: None }).await
+}
+
+pub(super) async fn update(caller: Caller, name: String, change: TenantUpdate) -> Result<Response, Problem> {
     caller.tenant(&name)?;
     caller.is_global()?;
     caller.may_write()?;
     if let Some(description) = &change.description {
         check_description(description)?;
     }
-    let who = caller.who.clone();
-    let view = caller
-        .requester()
-        .change(|admin| async move {
-            owned_by_file(&admin, &name)?;
-            let stored = admin.state().get::<TenantObject>(&[&name]).cloned();
-            let stored = stored.filter(|k| !k.value.ending).ok_or_else(|| Problem::missing("tenant"))?;
-            caller.check_match(stored.revision)?;
-            let mut object = stored.value;
-            if let Some(description) = change.description {
-                object.description = description;
-            }
-            let mut batch = admin.batch(&who);
-            batch.put(&admin.state(), object)?;
-            admin.commit(batch).await?;
-            find_tenant(&admin, &name).ok_or_else(|| Problem::missing("tenant"))
-        })
-        .await?;
-    Ok(answer_of(200, view.revision, &view))
+    let admin = Arc::clone(&caller.admin);
+    let tenant = name.clone();
+    caller.requester().change(move |_| commit_update(caller, tenant, change)).await?;
+    finish(&admin, name, 200).await
+}
+
+async fn commit_update(caller: Caller, name: String, change: TenantUpdate) -> Result<(), Problem> {
+    let admin = &caller.admin;
+    let stored = admin.state().get::<TenantObject>(&[&name]).cloned();
+    let description = stored.as_ref().map_or("", |stored| stored.value.description.as_str());
+    let keeps_description = change.description.as_deref().is_none_or(|new| new == description);
+    if change.plan.is_none() || !keeps_description {
+        owned_by_file(admin, &name)?;
+    }
+    if !stored.as_ref().map_or_else(|| admin.control.is_of_file(&name), |stored| !stored.value.ending) {
+        return Err(Problem::missing("tenant"));
+    }
+    caller.check_match(stored.as_ref().map_or(0, |stored| stored.revision))?;
+    let mut batch = admin.batch(&caller.who);
+    if let Some(plan) = &change.plan {
+        let keeps_plan = admin.state().plan_name_of(&name) == plan.as_deref();
+        if keeps_plan && keeps_description {
+            return Ok(());
+        }
+        if !keeps_plan {
+            plans::assign(admin, &mut batch, &name, plan.as_deref(), Joining::RunningTenant)?;
+        }
+    }
+    if let Some(stored) = stored {
+        let mut object = stored.value;
+        if let Some(description) = change.description {
+            object.description = description;
+        }
+        batch.put(&admin.state(), object)?;
+    }
+    admin.commit(batch).await.map(|_| ())
 }
 
 /// Deletes a tenant and all its stored data: its clients are disconnected (0x98), its sessions end without
@@ -265,7 +380,7 @@ pub async fn change(
 /// tenant is `ending` until the deletion finishes.
 #[utoipa::path(delete, path = "/api/v1/tenants/{tenant}", tag = "tenants",
     params(("tenant" = String, Path, description = "Tenant name")),
-    responses((status = 202, body = TenantView), (status = "4XX", body = Problem)))]
+    responses((status = 202, body = TenantDetails), (status = "4XX", body = Problem)))]
 pub async fn delete(caller: Caller, Names(name): Names<String>) -> Result<Response, Problem> {
     if !caller.sees(&name) || find_tenant(&caller.admin, &name).is_none() {
         return Err(Problem::missing("tenant"));
@@ -318,7 +433,7 @@ pub async fn usage(caller: Caller, Names(name): Names<String>) -> Result<Respons
     let mut sum = Usage::default();
     for reply in answers {
         let Answer::Usage(counters) = reply else { return Err(Problem::missing("tenant")) };
-        add(&mut sum, &counters);
+        add_counters(&mut sum, &counters);
     }
     (sum.log_bytes, sum.log_messages) = caller.admin.control.log_of(id);
     sum.users = caller.admin.catalog().count(UserObject::KIND, &name) as u64;
@@ -354,7 +469,7 @@ pub async fn metrics(admin: &Admin, name: &str) -> Result<String, Problem> {
     Ok(own.render() + &backlog.into_text())
 }
 
-fn add(sum: &mut Usage, counters: &TenantCounters) {
+fn add_counters(sum: &mut Usage, counters: &TenantCounters) {
     sum.connections += counters.connected;
     sum.sessions += counters.sessions;
     sum.subscriptions += counters.subscriptions;

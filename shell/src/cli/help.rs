@@ -24,6 +24,7 @@ const GROUPS: [(&str, &[&str]); 7] = [
         "Tenants and access",
         &[
             "tenant",
+            "plan",
             "user",
             "rule",
             "limit",

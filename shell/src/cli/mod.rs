@@ -123,6 +123,8 @@ enum Command {
     Alarms(admin::AlarmsArgs),
     /// List, create, change and delete tenants of a running broker.
     Tenant(admin::TenantArgs),
+    /// Define limits, rules, presence, streams and groups once, for many tenants.
+    Plan(admin::PlanArgs),
     /// List, create, update and delete a tenant's users.
     User(Box<admin::UserArgs>),
     /// List, create and revoke API tokens.
@@ -385,6 +387,7 @@ fn run(cli: Cli, serve: impl FnOnce(&Sources) -> Result<(), Failure>) -> Result<
         Command::Busiest(args) => admin::busiest(args),
         Command::Alarms(args) => admin::alarms(args),
         Command::Tenant(args) => admin::tenant(args),
+        Command::Plan(args) => admin::plan(args),
         Command::User(args) => admin::user(*args),
         Command::Token(args) => admin::token(args),
         Command::Rule(args) => admin::rule(args),

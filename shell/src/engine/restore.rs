@@ -4,6 +4,7 @@
 use super::merge;
 use super::offline::Offline;
 use bytes::Bytes;
+use mast_admin::objects::plans::{AssignmentObject, PlanObject, SetupObject};
 use mast_admin::objects::rotations::RotationObject;
 use mast_admin::objects::tenant_identity::IdentityObject;
 use mast_admin::state::{State, Stored, StoredObject, UNFINISHED_RESTORE};
@@ -22,7 +23,7 @@ use mast_core::ids::TenantId;
 use mast_core::store::key::Key;
 use mast_core::store::position::Seq;
 use mast_core::tenant::registry::check_name;
-use mast_nats::cluster_record::{LOCKS, ORIGIN, ORIGIN_FIELDS};
+use mast_nats::cluster_record::{LOCKS, ORIGIN, ORIGIN_FIELDS, PLANS};
 use mast_runtime::backup::file::{FileError, Frame, Manifest, Reader, Totals};
 use mast_runtime::backup::history_gaps::HistoryGaps;
 use mast_runtime::backup::load::{delete, put};
@@ -162,6 +163,13 @@ impl Backup {
         }
         let mut evicted = Vec::new();
         if let Some(tenant) = &self.manifest.tenant {
+            if let Some(plan) = state.plan_name_of(tenant)
+                && target.get::<PlanObject>(&[plan]).is_none()
+            {
+                return Err(io::Error::other(format!(
+                    "tenant {tenant} has the plan {plan}, which the target lacks; create it there with `mast plan create`"
+                )));
+            }
             merge::keep_name_holders(&mut state, target, tenant);
             evicted = merge::append_audit(&mut state, target)?;
         }
@@ -237,6 +245,10 @@ impl Backup {
         }
         if plan.objects.iter().any(|object| object.value.first() == Some(&LOCKED_FORMAT)) {
             target.check_level(LOCKS)?;
+        }
+        let of_plans = [PlanObject::KIND, AssignmentObject::KIND, SetupObject::KIND];
+        if plan.objects.iter().any(|object| of_plans.contains(&object.kind)) {
+            target.check_level(PLANS)?;
         }
         if let Some(level) = self.origin_level {
             target.check_level(level)?;

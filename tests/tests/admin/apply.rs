@@ -6,8 +6,8 @@ use mast_admin::state::KINDS;
 use mast_tests::{Api, Broker};
 
 /// The kinds that record what has happened, or follow from another kind.
-const NOT_SETTINGS: [&str; 9] =
-    ["erasure", "rotation", "login", "mark", "audit", "drops", "recent_drops", "alarms", "claim"];
+const NOT_SETTINGS: [&str; 10] =
+    ["erasure", "rotation", "login", "mark", "audit", "drops", "recent_drops", "alarms", "claim", "setup"];
 
 const ACME: &str = r#"description = "Acme"
 
@@ -90,10 +90,12 @@ fn every_kind_is_exported_and_applied_to_an_empty_broker() {
     put(&second, "git/secrets/tenants/acme/connector.hook.headers", "X-Key: key-secret\n");
     sh(&second, "mast apply -f git");
     for kind in KINDS.iter().filter(|kind| !NOT_SETTINGS.contains(kind)) {
-        assert_contains(
-            &exported,
-            &[if *kind == "tenant" { "tenant = " } else { kind.trim_end_matches('s') }],
-        );
+        let text = match *kind {
+            "tenant" => "tenant = ",
+            "assignment" => "plan = ",
+            kind => kind.trim_end_matches('s'),
+        };
+        assert_contains(&exported, &[text]);
         second.until(kind, || is_in_effect(kind, &second));
     }
     sh(&second, "mast export again; diff -r -x '*.secret' -x '*.token' -x '*.headers' git again");

@@ -14,6 +14,7 @@ mod endpoint;
 mod listener_updates;
 mod logins;
 mod outcomes;
+mod plans;
 mod resources;
 mod responses;
 mod round_trips;

@@ -37,6 +37,24 @@ fn case(kind: &str) -> Case {
         "tenant" => global("mast tenant create globex", |node, first| {
             api(node, first).get("/api/v1/tenants/globex/usage").status == 200
         }),
+        "plan" => {
+            global("mast plan create pro; mast limit set subscriptions 77 --plan pro", |node, first| {
+                let plan = api(node, first).get("/api/v1/plans/pro");
+                plan.status == 200 && plan.json()["limits"]["subscriptions"]["value"] == 77
+            })
+        }
+        "assignment" => owned("mast tenant set acme --plan pro", |node, first| {
+            let limit = api(node, first).get("/api/v1/tenants/acme/limits/subscriptions");
+            limit.status == 200 && limit.json()["value"] == 77
+        }),
+        // The marker lasts only until the group has subscribed.
+        "setup" => global(
+            "mast plan create team; mast group create g jobs --plan team; mast tenant create initech --plan team",
+            |node, first| {
+                let tenant = api(node, first).get("/api/v1/tenants/initech");
+                tenant.status == 200 && tenant.json()["state"] == "serving"
+            },
+        ),
         "rules" => owned("mast rule set rules -t acme", |node, _| probe(node).subscribe("secret", 0) == 0x87),
         "limit" => owned("mast limit set max_qos 1 -t acme", |node, _| probe(node).subscribe("t", 2) == 1),
         "authenticator" => {

@@ -11,7 +11,7 @@ use std::io::{Read, Write};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 /// POST routes that create a new object or perform an action, and never change a stored one.
-const NOT_UPDATES: [&str; 35] = [
+const NOT_UPDATES: [&str; 36] = [
     // These seven have their own tests.
     "/tenants/{tenant}/connectors/{name}/lock",
     "/tenants/{tenant}/connectors/{name}/unlock",
@@ -30,6 +30,7 @@ const NOT_UPDATES: [&str; 35] = [
     "/listeners",
     "/login",
     "/operators",
+    "/plans",
     "/recordings",
     "/reload",
     "/tenants",
@@ -270,6 +271,12 @@ fn table() -> Vec<Row> {
             ("/tenants/{tenant}/streams/{name}", &["default", "s"]),
             "mast stream create s 'kept/#' --keep 30d",
             &[change(json!({ "settings": { "keep_qos0": false } })), put(), patch()],
+        ),
+        row(
+            "plan",
+            ("/plans/{name}", &["pro"]),
+            "mast plan create pro; mast limit set connections 5 --plan pro; mast stream create s 'kept/#' --plan pro",
+            &[change(json!({ "limits": { "connections": { "observe": true } } })), put(), patch()],
         ),
         row(
             "sparkplug",

@@ -3,7 +3,6 @@
 use crate::connectors::databases::settings;
 use crate::connectors::faults::{started, until_counts};
 use crate::connectors::integrations::{PATH, stream_messages, with_stream};
-use crate::support::*;
 use mast_tests::client::Out;
 use mast_tests::http::{Response, Server};
 use mast_tests::postgres::Postgres;

@@ -30,8 +30,8 @@ fn query(method: &str, path: &str) -> &'static str {
 /// Returns a request body for `path` that passes parsing.
 fn body(path: &str) -> &'static str {
     match path.rsplit('/').find(|part| !part.starts_with('{')).unwrap_or_default() {
-        "tenants" | "users" | "operators" if path.ends_with('}') => "{}",
-        "tenants" | "users" => r#"{"name": ""}"#,
+        "tenants" | "users" | "operators" | "plans" if path.ends_with('}') => "{}",
+        "tenants" | "users" | "plans" => r#"{"name": ""}"#,
         "operators" => r#"{"name": "", "role": "viewer", "password": ""}"#,
         "tokens" => r#"{"expires_in": 60}"#,
         "password" => r#"{"current": "password", "password": ""}"#,

@@ -17,6 +17,12 @@ fn a_limit_above_a_setting_of_the_node_names_that_setting() {
             assert!(!set(effective).contains("warning"), "{effective}");
         }
 
+        sh(&broker, "mast plan create pro");
+        assert_contains(
+            &sh(&broker, "mast limit set packet_size 10MB --plan pro"),
+            &["mqtt.max_packet_size"],
+        );
+
         let path = "/api/v1/tenants/default/limits/topic_levels";
         let written = api.put(path, &json!({ "value": 60_000 })).ok();
         assert_contains(&written["warnings"].to_string(), &["mqtt.max_topic_levels"]);

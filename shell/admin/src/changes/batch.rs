@@ -75,6 +75,16 @@ impl Batch {
         Ok(())
     }
 
+    /// Like [`Batch::put_unaudited`], even if the tenant has no room left. The batch must have an audit record, because the
+    /// entry is not checked against the tenant's deletion either.
+    pub(crate) fn put_assured<T: Kind + Send + 'static>(&mut self, value: T) -> Result<(), Problem> {
+        self.put_unaudited(value)?;
+        if let Some(entry) = self.entries.last_mut() {
+            entry.tenant = None;
+        }
+        Ok(())
+    }
+
     /// Deletes an object, and adds an audit record.
     pub fn delete<T: Kind + Send + 'static>(&mut self, value: &T) {
         let audit =

@@ -79,6 +79,9 @@ macro_rules! reconcile_kinds {
                     $(if cause.affects::<$kind>() {
                         result = result.and(<$kind>::reconcile(self, cause).await);
                     })*
+                    if cause.changes_state() {
+                        result = result.and(self.admit_ready_tenants().await);
+                    }
                     result
                 })
             }

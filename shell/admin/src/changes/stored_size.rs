@@ -1,5 +1,6 @@
 //! Charges the memory of stored objects to the tenants that own them.
 
+use crate::objects::plans::AssignmentObject;
 use crate::state::catalog::Catalog;
 use crate::state::catalog::footprint;
 use crate::state::{Kind, Visitor};
@@ -68,7 +69,7 @@ impl Visitor for Total {
 }
 
 impl Admin {
-    /// Checks that the tenants have room for what a batch adds. A tenant's own record, limits, drop statistics and
+    /// Checks that the tenants have room for what a batch adds. A tenant's own record, plan, limits, drop statistics and
     /// first console logins are charged, but never refused. Neither are the broker's own objects.
     pub(crate) fn check_growth(&self, batch: &Batch) -> Result<(), Problem> {
         let (state, mut tenants) = (self.state(), BTreeMap::<&str, (u64, Total)>::new());
@@ -77,7 +78,7 @@ impl Admin {
                 continue;
             };
             let is_assured = match kind_of(key).unwrap_or_default() {
-                TenantObject::KIND | LimitObject::KIND => true,
+                TenantObject::KIND | AssignmentObject::KIND | LimitObject::KIND => true,
                 LoginObject::KIND => self.catalog().count(LoginObject::KIND, tenant) < ASSURED_LOGINS,
                 kind => is_statistics(kind) || tenant.as_str() == OWN,
             };

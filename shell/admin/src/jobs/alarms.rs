@@ -26,7 +26,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// The most expired records of other nodes that one commit deletes.
 const MAX_EXPIRED_PER_COMMIT: usize = 16;
 /// These have a series even without an alarm.
-const KINDS: [&str; 16] = [
+const KINDS: [&str; 17] = [
     "authorization",
     "backup",
     "certificate",
@@ -40,6 +40,7 @@ const KINDS: [&str; 16] = [
     "listener",
     "memory",
     "metrics",
+    "missing_tenant",
     "storage",
     "tls",
     "unloaded",

@@ -37,7 +37,7 @@ pub async fn receive_changes(admin: Arc<Admin>) {
         }
         if !new.is_empty() {
             let names: Vec<&str> = new.iter().map(|tenant| tenant.name.as_str()).collect();
-            admin.control.open_tenants(&names);
+            admin.open_new_tenants(&names);
             for name in names {
                 admin.requeue_objects_of(name);
             }

@@ -283,6 +283,18 @@ impl Control {
         lock(&self.policies).set_limits(tenant, limits);
     }
 
+    /// Gives these tenants the limits and rules of their stored plans. The shards get them with the next update.
+    pub(crate) fn follow_plans(&self, state: &State, tenants: &[String]) {
+        let mut policies = lock(&self.policies);
+        for tenant in tenants {
+            policies.follow_plan_of(state, tenant);
+        }
+    }
+
+    pub(crate) fn forget_deleted_plans(&self, state: &State) {
+        lock(&self.policies).forget_deleted_plans(state);
+    }
+
     /// A tenant's active limits.
     pub fn limits_of(&self, tenant: &str) -> TenantLimits {
         let policies = lock(&self.policies);
@@ -349,6 +361,14 @@ impl Control {
         self.register_tenants(&names);
         self.update_shards();
         self.acceptor.authenticator.set_tenants(lock(&self.tenants).served());
+    }
+
+    /// Refuses the clients of a tenant that is about to be opened. Two tasks can open it, and the second must not hold it again.
+    pub(crate) fn hold_unless_open(&self, name: &str) {
+        let tenants = lock(&self.tenants);
+        if tenants.all.id(name).is_none() {
+            self.acceptor.authenticator.hold_tenant(name);
+        }
     }
 
     /// Stops accepting a tenant's clients, and returns its ID.

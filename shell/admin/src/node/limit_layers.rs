@@ -12,6 +12,8 @@ pub enum LimitSource {
     Configured,
     /// The tenant's value in the store, which the API sets.
     Stored,
+    /// The tenant's plan.
+    Plan,
     /// `[tenant_limits]` in the configuration.
     AllTenants,
 }
@@ -36,14 +38,22 @@ impl ResolvedLimit {
 pub struct LimitLayers {
     configured: Option<Limit>,
     stored: Option<Limit>,
+    plan: Option<Limit>,
     all_tenants: Option<Limit>,
 }
 
 impl LimitLayers {
-    pub(crate) fn new(config: &Config, tenant: &str, id: LimitId, stored: Option<Limit>) -> LimitLayers {
+    pub(crate) fn new(
+        config: &Config,
+        tenant: &str,
+        id: LimitId,
+        stored: Option<Limit>,
+        plan: Option<Limit>,
+    ) -> LimitLayers {
         LimitLayers {
             configured: config.own_limit(tenant, id),
             stored,
+            plan,
             all_tenants: config.default_limit(id),
         }
     }
@@ -53,6 +63,7 @@ impl LimitLayers {
         let highest_first = [
             (self.configured, LimitSource::Configured),
             (self.stored, LimitSource::Stored),
+            (self.plan, LimitSource::Plan),
             (self.all_tenants, LimitSource::AllTenants),
         ];
         highest_first
@@ -70,10 +81,11 @@ impl LimitLayers {
 mod tests {
     use super::*;
 
-    const UNSET: LimitLayers = LimitLayers { configured: None, stored: None, all_tenants: None };
+    const UNSET: LimitLayers = LimitLayers { configured: None, stored: None, plan: None, all_tenants: None };
     const ALL_SET: LimitLayers = LimitLayers {
         configured: Some(Limit::enforced(20)),
         stored: Some(Limit::enforced(30)),
+        plan: None,
         all_tenants: Some(Limit::enforced(10)),
     };
 
@@ -88,6 +100,18 @@ mod tests {
         for (layers, value, source) in cases {
             assert_eq!(layers.resolve(), Some(ResolvedLimit { limit: Limit::enforced(value), source }));
         }
+    }
+
+    #[test]
+    fn a_plan_overrides_only_the_default_for_all_tenants() {
+        let plan = Some(Limit::enforced(40));
+        let source = |layers: LimitLayers| layers.resolve().map(|resolved| resolved.source);
+        assert_eq!(source(LimitLayers { configured: None, plan, ..ALL_SET }), Some(LimitSource::Stored));
+        assert_eq!(
+            source(LimitLayers { configured: None, stored: None, plan, ..ALL_SET }),
+            Some(LimitSource::Plan)
+        );
+        assert_eq!(LimitLayers { plan, ..ALL_SET }.inherited(), plan);
     }
 
     #[test]

@@ -18,7 +18,8 @@ impl Admin {
     /// The values that the configuration and the store have for a tenant's limit.
     #[doc(hidden)]
     pub fn limit_layers(&self, tenant: &str, id: LimitId) -> LimitLayers {
-        LimitLayers::new(&self.control.config(), tenant, id, self.stored_limit(tenant, id))
+        let of_plan = self.state().plan_of(tenant).and_then(|plan| plan.limit(id));
+        LimitLayers::new(&self.control.config(), tenant, id, self.stored_limit(tenant, id), of_plan)
     }
 
     fn stored_limit(&self, tenant: &str, id: LimitId) -> Option<Limit> {
@@ -39,6 +40,11 @@ impl Admin {
             let stored = state.limits.values().filter(|stored| stored.value.name == id.name());
             tenants.extend(stored.map(|stored| stored.value.tenant.clone()));
         }
+        let state = self.state();
+        for plan in state.plans().filter(|plan| plan.has_share_limits()) {
+            tenants.extend(state.tenants_of_plan(&plan.name));
+        }
+        drop(state);
         let entitlements = tenants.iter().map(|tenant| (tenant.clone(), self.entitlement(tenant)));
         self.control.auth.shares().set_entitlements(entitlements.collect());
     }

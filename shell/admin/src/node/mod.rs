@@ -9,6 +9,7 @@ pub mod internal_client;
 pub mod limit_layers;
 pub(crate) mod limits;
 pub mod lockout;
+mod plan_policies;
 pub(crate) mod policies;
 pub mod request_pools;
 pub mod session_owners;

@@ -1,7 +1,9 @@
 //! The rules and limits that the shards use. They combine the configuration with the store, and change tenant by tenant.
 
 use super::limit_layers::{LimitLayers, LimitSource};
+use super::plan_policies::PlanPolicies;
 use crate::objects::rules::NODE;
+use crate::state::State;
 use mast_base::model::records::LimitObject;
 use mast_config::Config;
 use mast_config::limit_table::{LimitId, LimitValues};
@@ -21,7 +23,8 @@ pub(crate) struct Policies {
     rules: BTreeMap<String, Arc<RuleList>>,
     /// Stored limits by tenant.
     limits: BTreeMap<String, TenantLimits>,
-    /// The keys of `rules` and `limits` that `active` does not reflect yet.
+    plans: PlanPolicies,
+    /// The tenants, or [`NODE`], whose changes `active` does not reflect yet.
     changed: BTreeSet<String>,
     active: Tenancy,
 }
@@ -39,10 +42,17 @@ pub(crate) fn limits_from<'a>(stored: impl Iterator<Item = &'a LimitObject>) -> 
 }
 
 /// The limits in which a tenant departs from the default for all tenants. The shards share one copy of that default.
-fn overrides(config: &Config, tenant: &str, stored: Option<&TenantLimits>) -> TenantLimits {
+fn overrides(
+    config: &Config,
+    tenant: &str,
+    stored: Option<&TenantLimits>,
+    plan: Option<&TenantLimits>,
+) -> TenantLimits {
     let rows = LIMITS.map(|definition| {
         let stored = stored.and_then(|limits| limits.rows[definition.row as usize]);
-        let resolved = LimitLayers::new(config, tenant, LimitId::Row(definition.row), stored).resolve()?;
+        let plan = plan.and_then(|limits| limits.rows[definition.row as usize]);
+        let resolved =
+            LimitLayers::new(config, tenant, LimitId::Row(definition.row), stored, plan).resolve()?;
         (resolved.source != LimitSource::AllTenants).then_some(resolved.limit)
     });
     TenantLimits { rows }
@@ -68,6 +78,15 @@ impl Policies {
             true => self.limits.remove(tenant),
         };
         self.changed.insert(tenant.to_owned());
+    }
+
+    pub fn follow_plan_of(&mut self, state: &State, tenant: &str) {
+        self.plans.follow(state, tenant);
+        self.changed.insert(tenant.to_owned());
+    }
+
+    pub fn forget_deleted_plans(&mut self, state: &State) {
+        self.plans.forget_deleted(state);
     }
 
     pub fn clear_rules(&mut self) {
@@ -103,10 +122,14 @@ impl Policies {
         tenants.len()
     }
 
-    /// A tenant's rules and limits in the configuration take precedence over its stored ones.
+    /// A tenant's rules and limits in the configuration take precedence over its stored ones. Its plan comes last.
     fn activate(&mut self, id: TenantId, name: &str, config: &Config, rights: &Rights) {
         rights.give_tenant(&mut self.active.rules, id, name, self.rules.get(name));
-        let own = overrides(config, name, self.limits.get(name));
+        let own_rules = config.rules.tenants.get(name).or(self.rules.get(name));
+        if let Some(list) = self.plans.rules_of(name, own_rules) {
+            self.active.rules.give_ordered(id, list);
+        }
+        let own = overrides(config, name, self.limits.get(name), self.plans.limits_of(name));
         if own != TenantLimits::default() {
             self.active.limits.give(id, own);
         }

@@ -100,6 +100,11 @@ impl Inputs {
         }
         let presence = config.settings().declared.presence.iter().chain(state.presence.keys().flatten());
         presence.filter_map(|tenant| registry.id(tenant)).for_each(|tenant| options.show_presence(tenant));
+        for plan in state.plans().filter(|plan| plan.presence) {
+            for tenant in state.tenants_of_plan(&plan.name).iter().filter_map(|tenant| registry.id(tenant)) {
+                options.show_presence(tenant);
+            }
+        }
         let sparkplug = SparkplugObject::table(state).keys().flatten();
         sparkplug.filter_map(|tenant| registry.id(tenant)).for_each(|tenant| options.keep_births(tenant));
         for (tenant, (revision, cache_ttl)) in &self.services {

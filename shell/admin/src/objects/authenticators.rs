@@ -7,7 +7,6 @@ use mast_config::given::Settings;
 use mast_config::secret;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
-use std::fmt::Display;
 
 /// The settings of an authenticator.
 #[derive(Clone, Debug, Serialize, Deserialize)]

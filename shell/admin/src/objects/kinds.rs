@@ -6,6 +6,7 @@ pub(crate) use super::bans::BanObject;
 pub(crate) use super::connectors::ConnectorObject;
 pub(crate) use super::drops::{DropsObject, RecentDropsObject};
 pub(crate) use super::listeners::ListenerObject;
+pub(crate) use super::plans::{AssignmentObject, PlanObject, SetupObject};
 pub(crate) use super::rotations::RotationObject;
 pub(crate) use super::rules::RulesObject;
 pub(crate) use super::tenant_identity::{ClaimObject, IdentityObject};

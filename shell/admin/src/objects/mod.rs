@@ -11,6 +11,7 @@ pub(crate) mod kinds;
 pub mod listener_tls;
 pub mod listeners;
 pub mod ownership;
+pub mod plans;
 pub mod rotations;
 pub mod rules;
 pub mod tenant_identity;

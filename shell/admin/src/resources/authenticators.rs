@@ -8,7 +8,6 @@ use crate::objects::authenticators::{AuthenticatorObject, ChainObject};
 use crate::objects::listeners::ListenerObject;
 use crate::state::Stored;
 use mast_base::model::problem::Problem;
-use mast_base::model::records::Object;
 use mast_base::task;
 use mast_config::given::{self};
 use mast_config::login_settings::TokenBinding;

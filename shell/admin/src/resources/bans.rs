@@ -6,7 +6,6 @@ use crate::changes::reconcile::{Cause, Resource};
 use crate::node::eviction::evict;
 use crate::objects::bans::{BanObject, SUSPENSION_PREFIX};
 use mast_base::model::problem::Problem;
-use mast_base::model::records::Object;
 use mast_base::ticks::until_tick;
 use mast_config::bans::Ban;
 use mast_core::time::Wall;

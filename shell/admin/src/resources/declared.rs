@@ -3,6 +3,7 @@
 
 use crate::changes::reconcile::{Cause, Resource};
 use crate::node::internal_client::{ClientError, InternalClient, identity};
+use crate::objects::plans::PlanObject;
 use crate::state::{Kind, State};
 use crate::{Admin, SELF};
 use mast_base::model::declared::SparkplugObject;
@@ -22,6 +23,7 @@ use mast_core::topic;
 use mast_nats::cluster_record::DECLARATIONS;
 use mast_runtime::accept::local;
 use serde_json::json;
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -33,12 +35,16 @@ const MAX_ATTEMPTS: usize = 3;
 /// What groups and streams have in common.
 pub trait Declaration: Kind + Clone + PartialEq + Send + Sync + 'static {
     const MAX_PER_TENANT: usize;
+    /// Whether two of a tenant can match the same topic.
+    const MAY_OVERLAP: bool;
 
     fn parse(tenant: &str, name: &str, settings: &Settings) -> Result<Self, ConfigErrors>;
     /// All keys, in the form that [`Declaration::parse`] reads.
     fn settings(&self) -> Settings;
     fn filter(&self) -> &str;
     fn of_file(config: &Config) -> &[Self];
+    /// The settings of those that a plan declares, by name.
+    fn of_plan(plan: &PlanObject) -> &BTreeMap<String, Settings>;
     /// Sets the fields that are not settings.
     fn complete(self, admin: &Admin, former: Option<&Self>) -> Result<Self, Problem>;
     /// Makes a stored object collect messages.
@@ -55,6 +61,7 @@ fn settings_of(value: serde_json::Value) -> Settings {
 
 impl Declaration for GroupObject {
     const MAX_PER_TENANT: usize = MAX_GROUPS;
+    const MAY_OVERLAP: bool = true;
 
     fn parse(tenant: &str, name: &str, settings: &Settings) -> Result<Self, ConfigErrors> {
         keys::given_group(tenant, name, settings)
@@ -77,6 +84,10 @@ impl Declaration for GroupObject {
 
     fn of_file(config: &Config) -> &[Self] {
         &config.settings().declared.groups
+    }
+
+    fn of_plan(plan: &PlanObject) -> &BTreeMap<String, Settings> {
+        &plan.groups
     }
 
     fn complete(self, _: &Admin, _: Option<&Self>) -> Result<Self, Problem> {
@@ -103,6 +114,7 @@ impl Declaration for GroupObject {
 
 impl Declaration for StreamObject {
     const MAX_PER_TENANT: usize = MAX_STREAMS;
+    const MAY_OVERLAP: bool = false;
 
     fn parse(tenant: &str, name: &str, settings: &Settings) -> Result<Self, ConfigErrors> {
         keys::given_stream(tenant, name, settings)
@@ -123,6 +135,10 @@ impl Declaration for StreamObject {
 
     fn of_file(config: &Config) -> &[Self] {
         &config.settings().declared.streams
+    }
+
+    fn of_plan(plan: &PlanObject) -> &BTreeMap<String, Settings> {
+        &plan.streams
     }
 
     fn complete(mut self, admin: &Admin, former: Option<&Self>) -> Result<Self, Problem> {

@@ -6,6 +6,7 @@ pub(crate) mod closed_listeners;
 pub mod connectors;
 pub mod declared;
 pub mod listeners;
+pub mod plans;
 pub mod rotations;
 pub mod rules;
 pub mod tenant_identity;

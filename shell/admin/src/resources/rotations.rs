@@ -5,7 +5,7 @@ use crate::objects::rotations::RotationObject;
 use crate::state::{Kind, State};
 use crate::{Admin, Batch, SELF};
 use mast_base::model::problem::Problem;
-use mast_base::model::records::{Object, UserObject, key};
+use mast_base::model::records::{UserObject, key};
 use mast_base::ticks::until_tick;
 use mast_core::time::Wall;
 use mast_net::auth::hash::StoredHash;

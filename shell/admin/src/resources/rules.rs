@@ -4,7 +4,6 @@ use crate::Admin;
 use crate::changes::reconcile::{Cause, Resource};
 use crate::objects::rules::{RuleSpec, RulesObject, build, compile, invalid_rule};
 use mast_base::model::problem::Problem;
-use mast_base::model::records::Object;
 use mast_base::task;
 use mast_config::unfilled;
 use std::collections::BTreeSet;

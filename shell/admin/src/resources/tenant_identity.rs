@@ -4,7 +4,6 @@ use crate::Admin;
 use crate::changes::reconcile::{Cause, Resource};
 use crate::objects::tenant_identity::{ClaimObject, IdentityObject, hex, sha256};
 use mast_base::model::problem::Problem;
-use mast_base::model::records::Object;
 use mast_base::task;
 use mast_config::destinations::Destination;
 use mast_config::tenant_identity::{InvalidSetting, Part};

@@ -2,6 +2,7 @@
 
 pub mod audit;
 pub(crate) mod catalog;
+mod plans;
 
 use self::catalog::Catalog;
 use crate::objects::kinds::*;
@@ -119,6 +120,9 @@ tables! {
         sparkplug: SparkplugObject,
         erasures: ErasureObject,
         recent_drops: RecentDropsObject,
+        plans: PlanObject,
+        assignments: AssignmentObject,
+        setups: SetupObject,
     }
 }
 

@@ -9,7 +9,6 @@ use crate::objects::drops::{DropEntry, DropsObject};
 use crate::state::{Kind, State};
 use crate::{Admin, SELF};
 use mast_base::model::problem::Problem;
-use mast_base::model::records::Object;
 use mast_base::sync::lock;
 use mast_core::ask::{Answer, Ask};
 use mast_core::ids::TenantId;

@@ -97,6 +97,8 @@ pub enum Layout {
     Rules,
     /// One `[[ban]]` table.
     Ban,
+    /// A file of its own, `plans/NAME.toml`.
+    File,
 }
 
 /// The mistake of a resource that keeps a secret which the broker does not have.
@@ -135,6 +137,24 @@ impl Kind {
             Kind::Token => Some("digest"),
             _ => None,
         }
+    }
+}
+
+/// The kinds whose keys a plan's file can have. The tenant's is the description.
+pub const PLAN_PARTS: [Kind; 6] =
+    [Kind::Tenant, Kind::Limit, Kind::Presence, Kind::Rule, Kind::Stream, Kind::Group];
+
+/// The kind and name of what a key of a plan holds: `description`, `rules`, `presence`, `limits.NAME`, `stream.NAME` or
+/// `group.NAME`. The value of each but the first two is that kind's table.
+pub fn plan_part(key: &str) -> Option<(Kind, &str)> {
+    match key.split_once('.') {
+        None if key == "description" => Some((Kind::Tenant, "")),
+        None if key == RULES => Some((Kind::Rule, "")),
+        None if key == "presence" => Some((Kind::Presence, "")),
+        Some(("limits", name)) => Some((Kind::Limit, name)),
+        Some(("stream", name)) => Some((Kind::Stream, name)),
+        Some(("group", name)) => Some((Kind::Group, name)),
+        Some(_) | None => None,
     }
 }
 

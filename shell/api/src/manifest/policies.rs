@@ -32,7 +32,7 @@ pub(super) fn time_of(text: Option<String>) -> Result<Option<u64>, Mistakes> {
 #[derive(Default, Serialize, Deserialize, ToSchema)]
 #[serde(default)]
 pub(super) struct TenantKeys {
-    /// Only in a tenant's file.
+    /// In the file of a tenant or a plan.
     description: String,
 }
 
@@ -108,6 +108,18 @@ fn limit_kind(name: &str) -> Option<Kind> {
     own_keys().find(|key| key.name == name).map(|key| key.kind)
 }
 
+pub(super) fn parse_limit(tenant: String, name: String, spec: &Spec) -> Result<LimitObject, Mistakes> {
+    let LimitKeys { value, observe } = typed(spec, &json!({}))?;
+    let Some(kind) = limit_kind(&name) else {
+        return Err(Mistakes::at("", super::schema::unknown("limit", &name, own_keys().map(|key| key.name))));
+    };
+    let text = value.as_str().map_or_else(|| value.to_string(), str::to_owned);
+    let Some(Setting::Limit(_, Some(value))) = kind.parse(&Raw::Untyped(text)) else {
+        return Err(Mistakes::at("value", format!("{name} takes {}", kind.accepts())));
+    };
+    Ok(LimitObject { tenant, name, value, observe })
+}
+
 impl Declarable for LimitObject {
     const GLOBAL_ONLY: bool = true;
 
@@ -123,18 +135,7 @@ impl Declarable for LimitObject {
     }
 
     async fn build(wanted: &Wanted<'_>, _: Option<&Self>) -> Result<Self, Mistakes> {
-        let (LimitKeys { value, observe }, name) = (wanted.typed()?, wanted.name());
-        let Some(kind) = limit_kind(&name) else {
-            return Err(Mistakes::at(
-                "",
-                super::schema::unknown("limit", &name, own_keys().map(|key| key.name)),
-            ));
-        };
-        let text = value.as_str().map_or_else(|| value.to_string(), str::to_owned);
-        let Some(Setting::Limit(_, Some(value))) = kind.parse(&Raw::Untyped(text)) else {
-            return Err(Mistakes::at("value", format!("{name} takes {}", kind.accepts())));
-        };
-        let limit = LimitObject { tenant: wanted.tenant(), name, value, observe };
+        let limit = parse_limit(wanted.tenant(), wanted.name(), &wanted.spec)?;
         limits::check_stored(&wanted.caller.admin, &limit)?;
         Ok(limit)
     }
@@ -148,7 +149,7 @@ impl Declarable for LimitObject {
 #[serde(default)]
 pub(super) struct PresenceKeys {
     /// Keep a retained `$presence/CLIENT` message for each client.
-    enabled: bool,
+    pub enabled: bool,
 }
 
 /// A stored object means that presence is on. The tenant is empty if it is off.
@@ -189,7 +190,7 @@ impl Declarable for SparkplugObject {
     }
 }
 
-fn check_rules(admin: &Admin, of: &str, tables: Vec<Spec>) -> Result<Vec<RuleSpec>, Mistakes> {
+pub(super) fn check_rules(admin: &Admin, of: &str, tables: Vec<Spec>) -> Result<Vec<RuleSpec>, Mistakes> {
     let (mut list, mut mistakes) = (Vec::new(), Mistakes::default());
     let sample = json!({ "effect": "allow" });
     for (at, table) in tables.iter().enumerate() {

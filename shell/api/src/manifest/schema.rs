@@ -3,7 +3,8 @@
 use super::broker::ChainKeys;
 use super::credentials::{OperatorKeys, TokenKeys, UserKeys};
 use super::declarable::Mistakes;
-use super::format::{Kind, Layout, RULES};
+use super::format::{Kind, Layout, PLAN_PARTS, RULES, plan_part};
+use super::plans::AssignmentKeys;
 use super::policies::{BanKeys, LimitKeys, PresenceKeys, TenantKeys};
 use super::services::{APPROVED, LOCKED};
 use mast_admin::objects::listener_tls::ListenerTls;
@@ -62,6 +63,8 @@ fn properties(kind: Kind) -> Properties {
     let locked = (LOCKED.to_owned(), json!({ "type": "boolean", "description": description }));
     match kind {
         Kind::Tenant => of_type::<TenantKeys>(),
+        Kind::Plan => Properties::new(),
+        Kind::Assignment => of_type::<AssignmentKeys>(),
         Kind::Limit => of_type::<LimitKeys>(),
         Kind::Presence => of_type::<PresenceKeys>(),
         Kind::Sparkplug => of_type::<crate::sparkplug::Sparkplug>(),
@@ -129,7 +132,11 @@ pub fn unknown<'a>(what: &str, name: &str, known: impl IntoIterator<Item = &'a s
 
 pub(super) fn check_key(kind: Kind, key: &str) -> Result<(), Mistakes> {
     let known = &PROPERTIES[&kind];
-    let is_known = if kind == Kind::Rule { key == RULES } else { known.contains_key(key) };
+    let is_known = match kind {
+        Kind::Rule => key == RULES,
+        Kind::Plan => plan_part(key).is_some(),
+        _ => known.contains_key(key),
+    };
     is_known
         .then_some(())
         .ok_or_else(|| Mistakes::at(key, unknown("key", key, known.keys().map(String::as_str))))
@@ -158,13 +165,14 @@ fn with_references(kind: Kind) -> Properties {
     properties
 }
 
-/// The schema of `broker.toml` and of a tenant's file.
+/// The schema of `broker.toml` and of the files of tenants and plans.
 pub fn document() -> String {
     let mut tables = with_references(Kind::Tenant);
+    tables.extend(with_references(Kind::Assignment));
     for kind in Kind::ALL {
         let one = table(with_references(kind));
         let mut schema = match kind.layout() {
-            Layout::Root => continue,
+            Layout::Root | Layout::File => continue,
             Layout::Table => one,
             Layout::Named => json!({ "type": "object", "additionalProperties": one }),
             Layout::Limit => {
@@ -173,6 +181,8 @@ pub fn document() -> String {
             Layout::Rules | Layout::Ban => json!({ "type": "array", "items": one }),
         };
         schema["description"] = json!(match (kind.exists_in(true), kind.exists_in(false)) {
+            (true, true) if PLAN_PARTS.contains(&kind) => "In any file.",
+            (true, false) if PLAN_PARTS.contains(&kind) => "In the file of a tenant or a plan.",
             (true, true) => "In broker.toml or a tenant's file.",
             (true, false) => "Only in a tenant's file.",
             (false, _) => "Only in broker.toml.",

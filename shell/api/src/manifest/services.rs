@@ -12,6 +12,7 @@ use mast_admin::objects::connectors::ConnectorObject;
 use mast_admin::objects::ownership::Lockable;
 use mast_admin::objects::tenant_identity::IdentityObject;
 use mast_admin::resources::declared::Declaration;
+use mast_admin::resources::plans::copies::is_of_plan;
 use mast_base::model::declared::{GroupObject, StreamObject};
 use mast_base::model::problem::Problem;
 use mast_base::model::records::Object;
@@ -235,6 +236,7 @@ macro_rules! declarable {
 
             fn is_exported(&self, admin: &Admin) -> bool {
                 !Self::of_file(&admin.control.config()).iter().any(|own| own.id() == self.id())
+                    && !is_of_plan::<Self>(&admin.state(), &self.tenant, &self.name)
             }
 
             fn check_beside(&self, earlier: &[&Self]) -> Result<(), Mistakes> {

@@ -6,21 +6,22 @@
 /// `mast apply`, which `manifest/format.rs` in `mast-api` describes.
 ///
 /// The entries are in reconcile order. Access control precedes listeners. Users precede tenants, or a failed login could
-/// be recorded for a tenant that was already cleared.
+/// be recorded for a tenant that was already cleared. Plans precede rules and limits, which send both to the shards
+/// at startup.
 #[macro_export]
 macro_rules! with_resource_kinds {
     ($consumer:ident) => {
         $consumer! {
             BanObject {
                 stored: ResourceKind::new("ban").restricting().routes(&["/api/v1/bans"]),
-                apply: Ban { order: 5, layout: Ban, owner: Either, is_slow: false },
+                apply: Ban { order: 7, layout: Ban, owner: Either, is_slow: false },
             }
             UserObject {
                 stored: ResourceKind::new("user")
                     .named_by_tenant()
                     .restricting()
                     .routes(&["/api/v1/tenants/{tenant}/users", "/api/v1/tenants/{tenant}/users/{user}"]),
-                apply: User { order: 6, layout: Named, owner: Tenant, is_slow: false },
+                apply: User { order: 8, layout: Named, owner: Tenant, is_slow: false },
             }
             RotationObject {
                 stored: ResourceKind::new("rotation").named_by_tenant(),
@@ -30,30 +31,41 @@ macro_rules! with_resource_kinds {
                     .named_by_tenant()
                     .restricting()
                     .routes(&["/api/v1/tenants", "/api/v1/tenants/{tenant}"]),
-                apply: Tenant { order: 0, layout: Root, owner: Tenant, is_slow: false },
+                apply: Tenant { order: 2, layout: Root, owner: Tenant, is_slow: false },
+            }
+            PlanObject {
+                stored: ResourceKind::new("plan").restricting().routes(&["/api/v1/plans/{name}"]),
+                apply: Plan { order: 0, layout: File, owner: Broker, is_slow: true },
+            }
+            AssignmentObject {
+                stored: ResourceKind::new("assignment").named_by_tenant().restricting(),
+                apply: Assignment { order: 1, layout: Root, owner: Tenant, is_slow: true },
+            }
+            SetupObject {
+                stored: ResourceKind::new("setup").named_by_tenant(),
             }
             RulesObject {
                 stored: ResourceKind::new("rules")
                     .named_by_tenant()
                     .restricting()
                     .routes(&["/api/v1/rules", "/api/v1/tenants/{tenant}/rules"]),
-                apply: Rule { order: 4, layout: Rules, owner: Either, is_slow: false },
+                apply: Rule { order: 6, layout: Rules, owner: Either, is_slow: false },
             }
             LimitObject {
                 stored: ResourceKind::new("limit")
                     .named_by_tenant()
                     .routes(&["/api/v1/tenants/{tenant}/limits/{name}"]),
-                apply: Limit { order: 1, layout: Limit, owner: Tenant, is_slow: false },
+                apply: Limit { order: 3, layout: Limit, owner: Tenant, is_slow: false },
             }
             AuthenticatorObject {
                 stored: ResourceKind::new("authenticator").restricting().routes(&["/api/v1/authenticators/{name}"]),
-                apply: Authenticator { order: 9, layout: Named, owner: Broker, is_slow: true },
+                apply: Authenticator { order: 11, layout: Named, owner: Broker, is_slow: true },
             }
             IdentityObject {
                 stored: ResourceKind::new("identity")
                     .restricting()
                     .routes(&["/api/v1/tenants/{tenant}/identity/{name}"]),
-                apply: Identity { order: 10, layout: Named, owner: Tenant, is_slow: true },
+                apply: Identity { order: 12, layout: Named, owner: Tenant, is_slow: true },
             }
             ClaimObject {
                 stored: ResourceKind::new("claim"),
@@ -62,55 +74,55 @@ macro_rules! with_resource_kinds {
                 stored: ResourceKind::new("stream")
                     .named_by_tenant()
                     .routes(&["/api/v1/tenants/{tenant}/streams/{name}"]),
-                apply: Stream { order: 11, layout: Named, owner: Tenant, is_slow: false },
+                apply: Stream { order: 13, layout: Named, owner: Tenant, is_slow: false },
             }
             GroupObject {
                 stored: ResourceKind::new("group")
                     .named_by_tenant()
                     .routes(&["/api/v1/tenants/{tenant}/groups/{name}"]),
-                apply: Group { order: 12, layout: Named, owner: Tenant, is_slow: true },
+                apply: Group { order: 14, layout: Named, owner: Tenant, is_slow: true },
             }
             PresenceObject {
                 stored: ResourceKind::new("presence").named_by_tenant(),
-                apply: Presence { order: 2, layout: Table, owner: Tenant, is_slow: false },
+                apply: Presence { order: 4, layout: Table, owner: Tenant, is_slow: false },
             }
             SparkplugObject {
                 stored: ResourceKind::new("sparkplug").named_by_tenant(),
-                apply: Sparkplug { order: 16, layout: Table, owner: Tenant, is_slow: false },
+                apply: Sparkplug { order: 18, layout: Table, owner: Tenant, is_slow: false },
             }
             ErasureObject {
                 stored: ResourceKind::new("erasure").named_by_tenant().restricting(),
             }
             ListenerObject {
                 stored: ResourceKind::new("listener"),
-                apply: Listener { order: 13, layout: Named, owner: Broker, is_slow: true },
+                apply: Listener { order: 15, layout: Named, owner: Broker, is_slow: true },
             }
             ChainObject {
                 stored: ResourceKind::new("chain")
                     .restricting()
                     .routes(&["/api/v1/listeners/{name}/authenticators"]),
-                apply: Chain { order: 14, layout: Named, owner: Broker, is_slow: false },
+                apply: Chain { order: 16, layout: Named, owner: Broker, is_slow: false },
             }
             ConnectorObject {
                 stored: ResourceKind::new("connector")
                     .named_by_tenant()
                     .routes(&["/api/v1/tenants/{tenant}/connectors/{name}"]),
-                apply: Connector { order: 15, layout: Named, owner: Tenant, is_slow: true },
+                apply: Connector { order: 17, layout: Named, owner: Tenant, is_slow: true },
             }
             TokenObject {
                 stored: ResourceKind::new("token").admin_credential(),
-                apply: Token { order: 8, layout: Named, owner: Either, is_slow: false },
+                apply: Token { order: 10, layout: Named, owner: Either, is_slow: false },
             }
             OperatorObject {
                 stored: ResourceKind::new("operator").admin_credential().routes(&["/api/v1/operators/{id}"]),
-                apply: Operator { order: 7, layout: Named, owner: Either, is_slow: false },
+                apply: Operator { order: 9, layout: Named, owner: Either, is_slow: false },
             }
             LoginObject {
                 stored: ResourceKind::new("login").admin_credential(),
             }
             BrandingObject {
                 stored: ResourceKind::new("branding"),
-                apply: Branding { order: 3, layout: Table, owner: Broker, is_slow: false },
+                apply: Branding { order: 5, layout: Table, owner: Broker, is_slow: false },
             }
             MarkObject {
                 stored: ResourceKind::new("mark"),

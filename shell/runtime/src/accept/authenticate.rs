@@ -24,6 +24,7 @@ use mast_net::auth::{
     LoginDiagnostics, LoginGate, Owner, User,
 };
 use mast_obs::log::{ClientText, RateLimited};
+use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -55,6 +56,8 @@ pub struct Authenticator {
     pub state: Arc<AuthState>,
     /// The tenants that accept clients. A new tenant is added only after the store and the shards know it.
     pub(super) registry: ArcSwap<Registry>,
+    /// The new tenants whose clients are refused, because their plans are not in place yet.
+    held: ArcSwap<BTreeSet<String>>,
     pub(super) default_tenant: Option<String>,
     pub(super) gate: LoginGate,
     pub(super) renewals: Renewals,
@@ -73,7 +76,14 @@ impl Authenticator {
         let gate = LoginGate::new(&config.limits, log_limit);
         gate.set_tenants(registry.clone());
         let registry = ArcSwap::from_pointee(registry);
-        Authenticator { state, registry, default_tenant, gate, renewals: Renewals::default() }
+        Authenticator {
+            state,
+            registry,
+            held: ArcSwap::default(),
+            default_tenant,
+            gate,
+            renewals: Renewals::default(),
+        }
     }
 
     /// Whether a tenant's clients are spread over all shards.
@@ -99,6 +109,35 @@ impl Authenticator {
     pub fn set_tenants(&self, registry: Registry) {
         self.gate.set_tenants(registry.clone());
         self.registry.store(Arc::new(registry));
+    }
+
+    /// Refuses a tenant's clients with 0x88 until [`Authenticator::admit_tenant`].
+    #[doc(hidden)]
+    pub fn hold_tenant(&self, name: &str) {
+        self.held.rcu(|held| {
+            let mut held = BTreeSet::clone(held);
+            held.insert(name.to_owned());
+            held
+        });
+    }
+
+    #[doc(hidden)]
+    pub fn admit_tenant(&self, name: &str) {
+        self.held.rcu(|held| {
+            let mut held = BTreeSet::clone(held);
+            held.remove(name);
+            held
+        });
+    }
+
+    #[doc(hidden)]
+    pub fn is_held(&self, name: &str) -> bool {
+        self.held.load().contains(name)
+    }
+
+    #[doc(hidden)]
+    pub fn held_tenants(&self) -> Vec<String> {
+        self.held.load().iter().cloned().collect()
     }
 
     /// Authenticates a client. `ip` is `None` for Unix sockets.
@@ -490,6 +529,11 @@ impl Authenticator {
         trail.owner = name.map(|name| Owner::Tenant(name.to_owned()));
         if self.is_banned(name, client_id, user.as_ref().map(|u| u.name.as_str()), ip, now) {
             return banned(trail);
+        }
+        // A tenant is held before it is registered, so this check must follow the lookup.
+        if name.is_some_and(|name| self.is_held(name)) {
+            trail.say("tenant", "it is starting: its plan is not in place yet");
+            return refuse(reason(Denial::Unavailable));
         }
         let mut identity = Identity::new(tenant, None);
         identity.claims.source = ip;

@@ -61,6 +61,9 @@ pub enum TenantCommand {
         /// Free-form description.
         #[arg(long, default_value = "")]
         description: String,
+        /// Its plan, which is in place before its first client is admitted.
+        #[arg(long, value_name = "NAME")]
+        plan: Option<String>,
     },
     /// Change a tenant.
     #[command(group = clap::ArgGroup::new("change").required(true).multiple(true))]
@@ -70,6 +73,12 @@ pub enum TenantCommand {
         /// Free-form description.
         #[arg(long, group = "change")]
         description: Option<String>,
+        /// Move it to this plan. It keeps the streams and groups of its former plan.
+        #[arg(long, group = "change", value_name = "NAME")]
+        plan: Option<String>,
+        /// Take it out of its plan. It keeps its streams and groups.
+        #[arg(long, group = "change", conflicts_with = "plan")]
+        no_plan: bool,
         /// Keep a retained `$presence/CLIENT` message for each client.
         #[arg(long, group = "change", value_parser = ["on", "off"])]
         presence: Option<String>,
@@ -424,6 +433,8 @@ pub struct RuleArgs {
     /// Use this tenant's rules. Default: the node's rules.
     #[arg(short, long, global = true)]
     pub tenant: Option<String>,
+    #[command(flatten)]
+    pub plan: super::plans::PlanArg,
     #[command(subcommand)]
     pub command: RuleCommand,
     /// Do not ask in a terminal before changing the node's rules, which affect every tenant.

@@ -2,6 +2,7 @@
 
 use super::args::{Access, TenantArg};
 use super::http::escape;
+use super::plans::{Plan, PlanArg};
 use super::report::counted;
 use super::{Job, settings_body, show};
 use crate::cli::{Failure, print};
@@ -15,6 +16,8 @@ pub struct GroupArgs {
     access: Access,
     #[command(flatten)]
     scope: TenantArg,
+    #[command(flatten)]
+    plan: PlanArg,
     #[command(subcommand)]
     command: GroupCommand,
 }
@@ -111,8 +114,26 @@ fn show_group(job: &Job, mut group: Value) -> Result<(), Failure> {
     print(format!("\n{table}").as_bytes())
 }
 
+fn run_on_plan(job: &Job, plan: &Plan<'_>, command: GroupCommand) -> Result<(), Failure> {
+    match command {
+        GroupCommand::List => plan.list("group", &["name", "filter", "order", "max_messages", "max_size"]),
+        GroupCommand::Show(group) => job.show(plan.entry("group", &group.name)?),
+        GroupCommand::Create { name, filter, flags } => {
+            plan.declare("group", &name, &flags.settings(Some(filter)))
+        }
+        GroupCommand::Set { name, flags } => plan.update("group", &name, &flags.settings(None)),
+        GroupCommand::Delete { name } => plan.withdraw("group", &name),
+        GroupCommand::Peek(_) | GroupCommand::Purge(_) | GroupCommand::Rewind { .. } => {
+            Err(Failure::usage("a plan holds no messages: name one of its tenants with --tenant"))
+        }
+    }
+}
+
 pub fn run(args: GroupArgs) -> Result<(), Failure> {
     let mut job = args.access.job()?;
+    if let Some(plan) = args.plan.select(&job, args.scope.tenant.as_deref())? {
+        return run_on_plan(&job, &plan, args.command);
+    }
     let base = format!("{}/groups", args.scope.base(&job)?);
     let at = |name: &str| format!("{base}/{}", escape(name));
     let select = |Selected { name, filter }: Selected, rest: &str| {

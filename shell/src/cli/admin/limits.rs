@@ -1,8 +1,9 @@
 //! `mast limit` and `mast logins`: a tenant's limits and usage, and refused logins.
 
 use super::args::{Access, TenantArg};
-use super::http::escape;
-use super::{given, show, warn_missing};
+use super::http::{escape, parse};
+use super::plans::{Plan, PlanArg};
+use super::{Job, given, show, warn_missing};
 use crate::cli::Failure;
 use clap::{Args, Subcommand};
 use mast_api::limits::{LimitChange, LimitView};
@@ -10,7 +11,7 @@ use mast_api::logins::RefusedLogin;
 use mast_api::nodes::Gathered;
 use mast_api::wire::Page;
 use mast_config::tenant_limits::value_of;
-use serde_json::json;
+use serde_json::{Value, json};
 
 #[derive(Debug, Args)]
 pub struct LimitArgs {
@@ -18,6 +19,8 @@ pub struct LimitArgs {
     access: Access,
     #[command(flatten)]
     scope: TenantArg,
+    #[command(flatten)]
+    plan: PlanArg,
     #[command(subcommand)]
     command: LimitCommand,
 }
@@ -50,7 +53,7 @@ enum LimitCommand {
         #[arg(long, conflicts_with = "observe")]
         enforce: bool,
     },
-    /// Remove a limit, so that the default for all tenants applies again.
+    /// Remove a limit, so that the plan's value or the default for all tenants applies again.
     #[command(visible_alias = "delete")]
     Remove {
         /// Limit name.
@@ -66,17 +69,47 @@ struct ChangedLimit {
     warnings: Vec<String>,
 }
 
+fn run_on_plan(job: &Job, plan: &Plan<'_>, command: LimitCommand) -> Result<(), Failure> {
+    match command {
+        LimitCommand::List { .. } => plan.list("limit", &["name", "value", "observe"]),
+        LimitCommand::Show { name } => job.show(plan.entry("limit", &name)?),
+        LimitCommand::Set { name, value, observe, enforce } => {
+            let value = value.map(|value| value_of(&name, &value)).transpose().map_err(Failure::usage)?;
+            let current = &plan.field("limits")[&name];
+            let is_repeated = current["value"].as_u64() == value;
+            let observe = observe || !enforce && !is_repeated && current["observe"] == true;
+            let mode = if observe { "only observed" } else { "enforced from now on" };
+            let shown = show::cell(&json!(value.or(current["value"].as_u64())));
+            let change = given(&json!({ "value": value, "observe": observe }));
+            plan.change_entry("limit", &name, change, &format!("the limit {name} is {shown}, and is {mode}"))
+        }
+        LimitCommand::Remove { name } => {
+            plan.entry("limit", &name)?;
+            plan.change_entry("limit", &name, Value::Null, &format!("removed the limit {name}"))
+        }
+    }
+}
+
 pub fn limit(args: LimitArgs) -> Result<(), Failure> {
     let job = args.access.job()?;
+    if let Some(plan) = args.plan.select(&job, args.scope.tenant.as_deref())? {
+        return run_on_plan(&job, &plan, args.command);
+    }
     let limits = format!("{}/limits", args.scope.base(&job)?);
     let at = |name: &str| format!("{limits}/{}", escape(name));
     match args.command {
         LimitCommand::List { .. } if job.json => job.items(&limits, &[]),
         LimitCommand::List { all } => {
-            let mut shown = job.client.read::<Page<LimitView>>(&limits)?.items;
-            shown.retain(|LimitView { value, used, hits, .. }| {
-                all || value.is_some() || *used > Some(0) || hits.enforced > 0 || hits.observed > 0
-            });
+            let mut shown = Vec::new();
+            for mut row in job.client.read::<Page<Value>>(&limits)?.items {
+                let LimitView { value, used, hits, .. } = parse(&row)?;
+                if let Some(source) = row["plan"].as_str().map(|plan| format!("plan {plan}")) {
+                    row["source"] = json!(source);
+                }
+                if all || value.is_some() || used > Some(0) || hits.enforced > 0 || hits.observed > 0 {
+                    shown.push(row);
+                }
+            }
             let columns =
                 ["name", "used", "value", "unit", "observe", "source", "hits.enforced", "hits.observed"];
             job.table(shown, &columns)

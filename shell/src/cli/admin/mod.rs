@@ -18,6 +18,7 @@ mod listeners;
 mod manifest;
 mod messages;
 mod operators;
+mod plans;
 mod progress;
 mod recordings;
 mod report;
@@ -60,12 +61,13 @@ use mast_api::presence::PresenceChange;
 use mast_api::queue::Purged;
 use mast_api::retained::RetainedMessage;
 use mast_api::sparkplug::Sparkplug;
-use mast_api::tenants::{NewTenant, TenantChange, TenantView};
+use mast_api::tenants::{TenantRequest, TenantUpdate, TenantView};
 use mast_api::tokens::NewToken;
 use mast_api::wire::Page;
 use mast_base::user_file::Limit;
 pub use messages::{PublishArgs, RequestArgs, TraceArgs, publish, request, trace};
 pub use operators::{BrandingArgs, OperatorArgs, branding, operator};
+pub use plans::{PlanArgs, run as plan};
 pub use recordings::{RecordArgs, run as record};
 use report::{counted, its};
 pub use retire::{EraseArgs, RevokeArgs, erase, revoke};
@@ -341,17 +343,27 @@ pub fn tenant(args: TenantArgs) -> Result<(), Failure> {
     let at = |name: &str| format!("/api/v1/tenants/{}", escape(name));
     match args.command {
         TenantCommand::List => {
-            job.list("/api/v1/tenants", &["name", "state", "owner", "description"], u64::MAX)
+            job.list("/api/v1/tenants", &["name", "state", "owner", "description", "plan"], u64::MAX)
         }
         TenantCommand::Show { name } => job.get(&at(&name)),
-        TenantCommand::Create { name, description } => {
-            let body = NewTenant { name: name.clone(), description };
-            job.change("POST", "/api/v1/tenants", &body, format!("created the tenant {name}"))
+        TenantCommand::Create { name, description, plan } => {
+            let with_plan = plan.as_ref().map(|plan| format!(" with the plan {plan}")).unwrap_or_default();
+            let body = TenantRequest { name: name.clone(), description, plan };
+            job.change("POST", "/api/v1/tenants", &body, format!("created the tenant {name}{with_plan}"))
         }
-        TenantCommand::Set { name, description, presence, sparkplug } => {
+        TenantCommand::Set { name, description, plan, no_plan, presence, sparkplug } => {
+            let mut parts = Vec::new();
             if description.is_some() {
-                let sentence = format!("changed the description of the tenant {name}");
-                job.change("PATCH", &at(&name), &TenantChange { description }, sentence)?;
+                parts.push(format!("changed the description of the tenant {name}"));
+            }
+            parts.extend(plan.as_ref().map(|plan| format!("moved the tenant {name} to the plan {plan}")));
+            if no_plan {
+                parts
+                    .push(format!("took the tenant {name} out of its plan; it keeps its streams and groups"));
+            }
+            if !parts.is_empty() {
+                let plan = if no_plan { Some(None) } else { plan.map(Some) };
+                job.change("PATCH", &at(&name), &TenantUpdate { description, plan }, parts.join(", and "))?;
             }
             if let Some(state) = presence {
                 let sentence = format!("turned presence {state} for the tenant {name}");

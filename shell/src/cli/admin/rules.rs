@@ -2,6 +2,7 @@
 
 use super::args::{RuleArgs, RuleCommand};
 use super::http::escape;
+use super::plans::Plan;
 use super::report::counted;
 use super::{Job, confirm, given, of_tenant, parse, print, show};
 use crate::cli::Failure;
@@ -11,9 +12,52 @@ use mast_api::rules::{Replacement, RulesView};
 use mast_base::user_file;
 use mast_net::auth::permissions::ONLY_DENIALS;
 use serde_json::{Value, json};
+use std::path::Path;
+
+/// The input of `mast rule set`, and its text.
+fn read_file(file: &Path) -> Result<(RulesFile, String), Failure> {
+    let text =
+        user_file::read_text_or_stdin(file).map_err(|e| Failure::new(format!("{}: {e}", file.display())))?;
+    let parsed = serde_json::from_str(&text).map_err(|e| {
+        Failure::new(format!("{}: {e}; expected JSON, so write {{\"rules\": [...]}}", file.display()))
+    })?;
+    Ok((parsed, text))
+}
+
+fn run_on_plan(job: &Job, plan: &Plan<'_>, command: RuleCommand) -> Result<(), Failure> {
+    match command {
+        RuleCommand::List { files: false } => {
+            let rules: Option<Vec<RuleSpec>> = parse(plan.field("rules"))?;
+            let revision = if rules.is_some() { parse(plan.field("revision"))? } else { 0 };
+            let list = RulesView { rules: rules.unwrap_or_default(), revision };
+            if job.json {
+                return job.show(&json!(list));
+            }
+            print(without_rules(&list).map_or_else(|| table(&list.rules), str::to_owned).as_bytes())
+        }
+        RuleCommand::Set { file } => {
+            let (parsed, _) = read_file(&file)?;
+            if parsed.rules.is_empty() && parsed.revision == 0 {
+                return plan.change(&json!({ "rules": null }), "no list is stored");
+            }
+            let sentence = format!("stored {}; a tenant's own rules come first", counted(parsed.rules.len(), "rule"));
+            plan.change(&json!({ "rules": parsed.rules }), &sentence)
+        }
+        RuleCommand::Delete => plan.change(
+            &json!({ "rules": null }),
+            "deleted the rules; a client to which no other rule, ACL or authorization service applies may now use every topic",
+        ),
+        RuleCommand::List { files: true } | RuleCommand::Denied => {
+            Err(Failure::usage("a plan has no files or denied attempts: name one of its tenants with --tenant"))
+        }
+    }
+}
 
 pub fn rule(args: RuleArgs) -> Result<(), Failure> {
     let job = args.access.job()?;
+    if let Some(plan) = args.plan.select(&job, args.tenant.as_deref())? {
+        return run_on_plan(&job, &plan, args.command);
+    }
     let tenant = job.tenant(args.tenant)?;
     let base = match &tenant {
         Some(tenant) => format!("/api/v1/tenants/{}", escape(tenant)),
@@ -34,7 +78,9 @@ pub fn rule(args: RuleArgs) -> Result<(), Failure> {
         RuleCommand::List { files: false } if job.json => job.get(&rules),
         RuleCommand::List { files: true } => print(describe_files(configured()?).as_bytes()),
         RuleCommand::List { files: false } => {
-            let list: RulesView = job.client.read(&rules)?;
+            let response = job.client.get(&rules)?;
+            let list: RulesView = parse(&response)?;
+            let plan_rules: Option<Vec<RuleSpec>> = parse(&response["plan_rules"])?;
             let files = configured().unwrap_or_default();
             let has_files = !files.rules.is_empty() || !files.acl_files.is_empty();
             if !files.acl_files.is_empty() {
@@ -46,21 +92,21 @@ pub fn rule(args: RuleArgs) -> Result<(), Failure> {
             } else {
                 print(without_rules(&list).map_or_else(|| table(&list.rules), str::to_owned).as_bytes())?;
             }
+            if let Some(rules) = &plan_rules {
+                print(format!("\nThe rules of the tenant's plan follow:\n{}", table(rules)).as_bytes())?;
+            }
             if tenant.is_none() {
                 job.report("this is the node's list; -t shows a tenant's");
             } else if job.client.read::<RulesView>("/api/v1/rules").is_ok_and(|node| node.revision != 0) {
                 job.report("the node has rules, which are evaluated first; `mast rule list` without -t shows them");
             }
-            if has_files || list.revision != 0 {
+            if has_files || list.revision != 0 || plan_rules.is_some() {
                 job.report(final_default(&files, tenant.as_deref()));
             }
             Ok(())
         }
         RuleCommand::Set { file } => {
-            let read = user_file::read_text_or_stdin(&file);
-            let text = read.map_err(|e| Failure::new(format!("{}: {e}", file.display())))?;
-            let parsed: RulesFile = serde_json::from_str(&text)
-                .map_err(|e| Failure::new(format!("{}: {e}; expected JSON, so write {{\"rules\": [...]}}", file.display())))?;
+            let (parsed, text) = read_file(&file)?;
             let revision = (parsed.rules.is_empty() && parsed.revision == 0).then_some(0);
             let body = Replacement { rules: parsed.rules, revision };
             let response = job.client.send("PUT", &rules, &given(&body))?;
@@ -194,6 +240,8 @@ struct RulesFile {
     _empty: serde::de::IgnoredAny,
     #[serde(default, rename = "missing")]
     _missing: serde::de::IgnoredAny,
+    #[serde(default, rename = "plan_rules")]
+    _plan_rules: serde::de::IgnoredAny,
     #[serde(default, rename = "warnings")]
     _warnings: serde::de::IgnoredAny,
 }

@@ -2,8 +2,9 @@
 
 use super::args::{Access, TenantArg};
 use super::http::escape;
+use super::plans::{Plan, PlanArg};
 use super::report::its;
-use super::settings_body;
+use super::{Job, settings_body};
 use crate::cli::Failure;
 use clap::{Args, Subcommand};
 use serde_json::{Value, json};
@@ -14,6 +15,8 @@ pub struct StreamArgs {
     access: Access,
     #[command(flatten)]
     scope: TenantArg,
+    #[command(flatten)]
+    plan: PlanArg,
     #[command(subcommand)]
     command: StreamCommand,
 }
@@ -69,8 +72,23 @@ impl StreamFlags {
     }
 }
 
+fn run_on_plan(job: &Job, plan: &Plan<'_>, command: StreamCommand) -> Result<(), Failure> {
+    match command {
+        StreamCommand::List => plan.list("stream", &["name", "filter", "keep", "max_size"]),
+        StreamCommand::Show { name } => job.show(plan.entry("stream", &name)?),
+        StreamCommand::Create { name, filter, flags } => {
+            plan.declare("stream", &name, &flags.settings(Some(filter)))
+        }
+        StreamCommand::Set { name, flags } => plan.update("stream", &name, &flags.settings(None)),
+        StreamCommand::Delete { name } => plan.withdraw("stream", &name),
+    }
+}
+
 pub fn run(args: StreamArgs) -> Result<(), Failure> {
     let mut job = args.access.job()?;
+    if let Some(plan) = args.plan.select(&job, args.scope.tenant.as_deref())? {
+        return run_on_plan(&job, &plan, args.command);
+    }
     let base = format!("{}/streams", args.scope.base(&job)?);
     let at = |name: &str| format!("{base}/{}", escape(name));
     match args.command {

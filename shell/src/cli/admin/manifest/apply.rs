@@ -2,12 +2,12 @@
 
 use super::change::Change;
 use super::cycles::LocalConnectors;
-use super::read::{Declared, Report, label, read};
+use super::read::{Declared, Report, label, read, read_plan};
 use super::references::Resolver;
 use super::unread::{self, UnreadFile};
-use super::{BROKER_FILE, Failure, Job, Progress, escape, failed, file_of, stored, tenants_in};
+use super::{BROKER_FILE, Failure, Job, Progress, escape, failed, file_of, plans_in, stored, tenants_in};
 use crate::cli::admin::http::parse;
-use crate::cli::admin::{Access, confirm, print, rules, show};
+use crate::cli::admin::{Access, confirm, plans, print, rules, show};
 use clap::Args;
 use mast_api::manifest::format::LimitTotals;
 use mast_api::manifest::format::{
@@ -28,7 +28,7 @@ const MAX_SHOWN_FILES: usize = 10;
 pub struct ApplyArgs {
     #[command(flatten)]
     access: Access,
-    /// The directory with broker.toml and tenants/NAME.toml. Without broker.toml, only the tenants that have files are affected.
+    /// The directory with broker.toml, plans/NAME.toml and tenants/NAME.toml. Without broker.toml, only the plans and tenants that have files are affected.
     #[arg(short = 'f', long = "dir", value_name = "DIR")]
     dir: PathBuf,
     /// Apply only this tenant's file. Default: MAST_TENANT, then the token's tenant, then all files.
@@ -122,10 +122,13 @@ impl<'a> Planner<'a> {
         }
         let is_whole = tenant.is_none() && file_of(dir, None).exists();
         let tenants = tenant.map_or_else(|| tenants_in(dir), |name| Ok(vec![name]))?;
-        if !is_whole && tenants.is_empty() {
+        let plans = if is_one_file { Vec::new() } else { plans_in(dir)? };
+        if !is_whole && tenants.is_empty() && plans.is_empty() {
             return Err(failed(
                 dir,
-                &format_args!("expected a directory with {BROKER_FILE} or tenants/NAME.toml"),
+                &format_args!(
+                    "expected a directory with {BROKER_FILE}, plans/NAME.toml or tenants/NAME.toml"
+                ),
             ));
         }
         let (mut report, mut declared) = (Report::default(), BTreeMap::<Id, Declared>::new());
@@ -135,6 +138,11 @@ impl<'a> Planner<'a> {
             job.client.scope()?.and_then(|scope| scope.tenant),
             args.trust_references,
         );
+        for name in &plans {
+            for one in read_plan(dir, name, &mut resolver, &mut report) {
+                declared.insert(id(one.kind, &one.resource), one);
+            }
+        }
         for owner in is_whole.then_some(None).into_iter().chain(tenants.iter().map(|name| Some(&**name))) {
             for one in read(dir, owner, &mut resolver, &mut report) {
                 match declared.get(&id(one.kind, &one.resource)) {
@@ -220,7 +228,28 @@ impl<'a> Planner<'a> {
                 progress.update(format_args!("checked {done} of {} resources", self.declared.len()));
             }
         }
+        self.check_plans(prune);
         self.check_listener_tenants(prune)
+    }
+
+    /// Checks that each tenant's plan has a file, or exists and stays.
+    fn check_plans(&mut self, prune: bool) {
+        let mut stays = BTreeMap::new();
+        for assignment in self.declared.values().filter(|one| one.kind == Kind::Assignment) {
+            let Some(name) = assignment.resource.spec.as_ref().and_then(|spec| spec.get("plan")?.as_str())
+            else {
+                continue;
+            };
+            let plan = (Kind::Plan, None, name.to_owned());
+            let is_known = *stays.entry(name).or_insert_with(|| {
+                // A tenant's token cannot read plans, and the broker refuses to change its plan.
+                let exists = || self.job.client.exists(&plans::path_of(name)).unwrap_or(true);
+                self.declared.contains_key(&plan) || !(prune && self.extra.contains_key(&plan)) && exists()
+            });
+            if !is_known {
+                self.report.add(assignment, "plan", &format!("the plan {name:?} has no file"));
+            }
+        }
     }
 
     fn check_listener_tenants(&mut self, prune: bool) -> Result<(), Failure> {
@@ -271,7 +300,7 @@ impl<'a> Planner<'a> {
         let mut refusals = Vec::new();
         for UnreadFile { path, may_declare } in &self.unread {
             let line = format!(
-                "{}: not read, because it is neither {BROKER_FILE} nor tenants/NAME.toml",
+                "{}: not read, because it is neither {BROKER_FILE}, plans/NAME.toml nor tenants/NAME.toml",
                 path.display()
             );
             if deletes && *may_declare {

@@ -83,6 +83,7 @@ impl Change {
                 Kind::Listener | Kind::Stream | Kind::Group | Kind::Identity | Kind::Connector,
             ) => (0, self.kind),
             (Action::Delete, Kind::Tenant) => (3, self.kind),
+            (Action::Delete, Kind::Plan) => (4, self.kind),
             (Action::Delete, _) => (2, self.kind),
             _ => (1, self.kind),
         }

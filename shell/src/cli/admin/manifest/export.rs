@@ -1,9 +1,9 @@
 //! `mast export`: writes the resources as TOML files, with references in place of secrets and hashes.
 
-use super::{Failure, failed, file_of, stored, tenants_in};
+use super::{Failure, failed, file_of, file_of_plan, plans_in, stored, tenants_in};
 use crate::cli::admin::{Access, print};
 use clap::Args;
-use mast_api::manifest::format::{Kind, Layout, RULES, Resource, Spec};
+use mast_api::manifest::format::{Kind, Layout, RULES, Resource, Spec, plan_part};
 use mast_api::manifest::schema;
 use mast_config::connector::HIDDEN;
 use serde_json::{Value, json};
@@ -28,7 +28,7 @@ pub struct ExportArgs {
     /// Export only this tenant. Default: MAST_TENANT, then the token's tenant, then everything.
     #[arg(short, long)]
     tenant: Option<String>,
-    /// Replace the files of an earlier export, and remove those of deleted tenants.
+    /// Replace the files of an earlier export, and remove those of deleted tenants and plans.
     #[arg(long)]
     force: bool,
     /// Only print the JSON Schema of the files.
@@ -90,6 +90,16 @@ impl Document {
         let table = kind.table();
         match kind.layout() {
             Layout::Root => self.root += &lines(spec),
+            Layout::File => {
+                for (key, value) in spec {
+                    let Some((part, name)) = plan_part(key) else { continue };
+                    let keys: Spec = match part.layout() {
+                        Layout::Root | Layout::Rules => Spec::from([(key.clone(), value.clone())]),
+                        _ => serde_json::from_value(value.clone()).unwrap_or_default(),
+                    };
+                    self.add(part, name, &keys);
+                }
+            }
             Layout::Table => self.tables += &format!("\n[{table}]\n{}", lines(spec)),
             Layout::Named => self.tables += &format!("\n[{table}.{}]\n{}", name.to_toml_key(), lines(spec)),
             Layout::Ban => self.tables += &format!("\n[[{table}]]\n{}", lines(spec)),
@@ -156,6 +166,7 @@ pub fn run(args: ExportArgs) -> Result<(), Failure> {
     let mut earlier = vec![file_of(&dir, tenant.as_deref())];
     if tenant.is_none() {
         earlier.extend(tenants_in(&dir)?.iter().map(|name| file_of(&dir, Some(name))));
+        earlier.extend(plans_in(&dir)?.iter().map(|name| file_of_plan(&dir, name)));
     }
     earlier.retain(|path| path.exists());
     if let Some(path) = earlier.first().filter(|_| !args.force) {
@@ -168,14 +179,15 @@ pub fn run(args: ExportArgs) -> Result<(), Failure> {
     let widens_prune = tenant.is_none() && !earlier.is_empty() && !file_of(&dir, None).exists();
 
     let (resources, mut secrets) = (stored(&job, "export", tenant.as_deref())?, Secrets::default());
-    let (count, mut documents) = (resources.len(), BTreeMap::from([(tenant, Document::default())]));
+    let (count, mut documents) =
+        (resources.len(), BTreeMap::from([(file_of(&dir, tenant.as_deref()), Document::default())]));
     for (kind, mut resource) in resources {
         secrets.extract(kind, &mut resource);
-        documents.entry(resource.tenant).or_default().add(
-            kind,
-            &resource.name,
-            &resource.spec.unwrap_or_default(),
-        );
+        let path = match kind.layout() {
+            Layout::File => file_of_plan(&dir, &resource.name),
+            _ => file_of(&dir, resource.tenant.as_deref()),
+        };
+        documents.entry(path).or_default().add(kind, &resource.name, &resource.spec.unwrap_or_default());
     }
     if !secrets.hashes.is_empty() || !secrets.withheld.is_empty() {
         // The file itself must be committed, or a clone would not ignore its secrets.
@@ -183,14 +195,10 @@ pub fn run(args: ExportArgs) -> Result<(), Failure> {
     }
     secrets.hashes.iter().try_for_each(|(path, hash)| write(&dir.join(path), hash, 0o600))?;
     write(&dir.join("schema.json"), &schema::document(), 0o666)?;
-    for (tenant, document) in &documents {
-        let path = file_of(&dir, tenant.as_deref());
-        write(
-            &path,
-            &document.text(if tenant.is_some() { "../schema.json" } else { "./schema.json" }),
-            0o666,
-        )?;
-        earlier.retain(|other| *other != path);
+    for (path, document) in &documents {
+        let schema = if *path == file_of(&dir, None) { "./schema.json" } else { "../schema.json" };
+        write(path, &document.text(schema), 0o666)?;
+        earlier.retain(|other| other != path);
     }
     earlier.iter().try_for_each(|path| std::fs::remove_file(path).map_err(|error| failed(path, &error)))?;
 

@@ -20,14 +20,27 @@ use std::path::{Path, PathBuf};
 
 const BROKER_FILE: &str = "broker.toml";
 const TENANTS_DIR: &str = "tenants";
+const PLANS_DIR: &str = "plans";
 
 fn file_of(dir: &Path, tenant: Option<&str>) -> PathBuf {
     tenant.map_or_else(|| dir.join(BROKER_FILE), |name| dir.join(TENANTS_DIR).join(format!("{name}.toml")))
 }
 
+fn file_of_plan(dir: &Path, name: &str) -> PathBuf {
+    dir.join(PLANS_DIR).join(format!("{name}.toml"))
+}
+
 /// The tenants that have a file in the directory, sorted.
 fn tenants_in(dir: &Path) -> Result<Vec<String>, Failure> {
-    let (dir, mut names) = (dir.join(TENANTS_DIR), Vec::new());
+    names_in(dir.join(TENANTS_DIR), "tenant")
+}
+
+fn plans_in(dir: &Path) -> Result<Vec<String>, Failure> {
+    names_in(dir.join(PLANS_DIR), "plan")
+}
+
+fn names_in(dir: PathBuf, kind: &str) -> Result<Vec<String>, Failure> {
+    let mut names = Vec::new();
     let entries = match std::fs::read_dir(&dir) {
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(names),
         entries => entries.map_err(|error| failed(&dir, &error))?,
@@ -43,10 +56,12 @@ fn tenants_in(dir: &Path) -> Result<Vec<String>, Failure> {
         }
     }
     names.sort();
-    // Ignoring a misnamed file would let --prune delete its tenant.
+    // Ignoring a misnamed file would let --prune delete what it declares.
     let is_stray = |name: &&String| names.iter().all(|tenant| name.split('.').next() != Some(tenant));
     match others.iter().find(is_stray) {
-        Some(name) => Err(failed(&dir.join(name), &"a tenant's file is NAME.toml; rename or move this one")),
+        Some(name) => {
+            Err(failed(&dir.join(name), &format!("a {kind}'s file is NAME.toml; rename or move this one")))
+        }
         None => Ok(names),
     }
 }

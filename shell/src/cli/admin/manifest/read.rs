@@ -1,9 +1,9 @@
 //! Reads the files of `mast apply`, resolves their references, and remembers the line of each key.
 
-use super::file_of;
 use super::references::{Field, Resolved, Resolver};
+use super::{file_of, file_of_plan};
 use mast_api::manifest::format::{KeyChange, needs_reference};
-use mast_api::manifest::format::{Kind, Layout, RULES, Resource, Spec, ban_name};
+use mast_api::manifest::format::{Kind, Layout, PLAN_PARTS, RULES, Resource, Spec, ban_name};
 use mast_api::manifest::schema::unknown;
 use mast_base::user_file::lines::Lines;
 use mast_base::user_file::{self};
@@ -278,7 +278,10 @@ impl Reader<'_, '_> {
     fn document(&mut self, document: &DeTable<'_>) {
         let (of_tenant, mut tenant) = (self.tenant.is_some(), self.declare(Kind::Tenant, "", 0));
         let tables = Vec::from_iter(
-            Kind::ALL.into_iter().filter(|kind| *kind != Kind::Tenant).map(|kind| (kind.table(), kind)),
+            Kind::ALL
+                .into_iter()
+                .filter(|kind| !matches!(kind.layout(), Layout::Root | Layout::File))
+                .map(|kind| (kind.table(), kind)),
         );
         for (key, node) in document {
             match tables.iter().find(|(name, _)| name == key.get_ref()) {
@@ -290,15 +293,56 @@ impl Reader<'_, '_> {
                 None if of_tenant && key.get_ref() == "description" => {
                     self.set(&mut tenant, "description", node)
                 }
+                None if of_tenant && key.get_ref() == "plan" => {
+                    let mut assignment = self.declare(Kind::Assignment, "", key.span().start);
+                    self.set(&mut assignment, "plan", node);
+                    self.found.push(assignment);
+                }
                 None => {
                     let known =
                         tables.iter().filter(|(_, kind)| kind.exists_in(of_tenant)).map(|(name, _)| &**name);
-                    let known = known.chain(of_tenant.then_some("description"));
+                    let known =
+                        known.chain(of_tenant.then_some(["description", "plan"]).into_iter().flatten());
                     self.mistake(key.span().start, unknown("key", key.get_ref(), known));
                 }
             }
         }
         self.found.extend(of_tenant.then_some(tenant));
+    }
+
+    /// Reads the tables as those of a tenant, and joins them into one resource.
+    fn plan(&mut self, name: &str, document: &DeTable<'_>) {
+        let mut plan = self.declare(Kind::Plan, name, 0);
+        let parts = PLAN_PARTS.into_iter().filter(|kind| *kind != Kind::Tenant);
+        let tables = Vec::from_iter(parts.map(|kind| (kind.table(), kind)));
+        for (key, node) in document {
+            match tables.iter().find(|(name, _)| name == key.get_ref()) {
+                Some((_, kind)) => self.section(*kind, node),
+                None if key.get_ref() == "description" => self.set(&mut plan, "description", node),
+                None => {
+                    let known = tables.iter().map(|(name, _)| &**name).chain(["description"]);
+                    self.mistake(key.span().start, unknown("key", key.get_ref(), known));
+                }
+            }
+        }
+        for part in std::mem::take(&mut self.found) {
+            let keys = part.resource.spec.unwrap_or_default();
+            let spec = plan.resource.spec.get_or_insert_default();
+            if part.kind == Kind::Rule {
+                spec.extend(keys);
+                plan.lines.extend(part.lines.into_iter().filter(|(key, _)| !key.is_empty()));
+                continue;
+            }
+            let path = match part.kind {
+                Kind::Presence => part.kind.table(),
+                _ => format!("{}.{}", part.kind.table(), part.resource.name),
+            };
+            for (key, line) in part.lines {
+                plan.lines.insert(if key.is_empty() { path.clone() } else { format!("{path}.{key}") }, line);
+            }
+            spec.insert(path, json!(keys));
+        }
+        self.found.push(plan);
     }
 }
 
@@ -309,7 +353,30 @@ pub(super) fn read(
     resolver: &mut Resolver<'_>,
     report: &mut Report,
 ) -> Vec<Declared> {
-    let file: Rc<Path> = file_of(dir, tenant).into();
+    read_file(file_of(dir, tenant).into(), tenant, resolver, report, |reader, document| {
+        reader.document(document)
+    })
+}
+
+/// The plan in its file, unless that cannot be read.
+pub(super) fn read_plan(
+    dir: &Path,
+    name: &str,
+    resolver: &mut Resolver<'_>,
+    report: &mut Report,
+) -> Vec<Declared> {
+    read_file(file_of_plan(dir, name).into(), None, resolver, report, |reader, document| {
+        reader.plan(name, document)
+    })
+}
+
+fn read_file(
+    file: Rc<Path>,
+    tenant: Option<&str>,
+    resolver: &mut Resolver<'_>,
+    report: &mut Report,
+    interpret: impl FnOnce(&mut Reader<'_, '_>, &DeTable<'_>),
+) -> Vec<Declared> {
     let text = match user_file::read_text(&file) {
         Ok(text) => text.replace("\r\n", "\n"),
         Err(error) => {
@@ -326,7 +393,7 @@ pub(super) fn read(
         reader.mistake(span.start, cause.unwrap_or_else(|| error.message().replace('\n', ", ")));
     }
     if errors.is_empty() {
-        reader.document(document.get_ref());
+        interpret(&mut reader, document.get_ref());
     }
     reader.found
 }

@@ -2,7 +2,7 @@
 
 use super::export::SECRETS_DIR;
 use super::references::Resolver;
-use super::{BROKER_FILE, TENANTS_DIR, failed, file_of};
+use super::{BROKER_FILE, PLANS_DIR, TENANTS_DIR, failed, file_of, file_of_plan};
 use crate::cli::Failure;
 use std::path::{Path, PathBuf};
 
@@ -28,7 +28,10 @@ fn files_in(root: &Path) -> Result<Vec<PathBuf>, Failure> {
         for entry in listed {
             let entry = entry.map_err(|error| failed(&root.join(&dir), &error))?;
             let path = dir.join(entry.file_name());
-            if !entry.file_type().is_ok_and(|kind| kind.is_dir()) && path != Path::new(TENANTS_DIR) {
+            if !entry.file_type().is_ok_and(|kind| kind.is_dir())
+                && path != Path::new(TENANTS_DIR)
+                && path != Path::new(PLANS_DIR)
+            {
                 files.push(path);
             } else if !entry.file_name().to_string_lossy().starts_with('.') {
                 dirs.push(path);
@@ -55,7 +58,11 @@ pub(super) fn find(
         let name = relative.file_name().unwrap_or_default().to_string_lossy();
         let stem = name.trim_start_matches('.').split('.').next().unwrap_or_default();
         let is_known = [BROKER_FILE, "schema.json"].iter().any(|known| relative == Path::new(known));
-        if is_known || path == file_of(dir, Some(stem)) || resolver.has_read(&path) {
+        if is_known
+            || path == file_of(dir, Some(stem))
+            || path == file_of_plan(dir, stem)
+            || resolver.has_read(&path)
+        {
             continue;
         }
         let lowercase = relative.to_string_lossy().to_lowercase();
@@ -66,7 +73,10 @@ pub(super) fn find(
         }
         // Such as acme.toml.bak beside acme.toml, which is examined itself.
         let is_copy = !lowercase.ends_with(".toml") && path.with_file_name(format!("{stem}.toml")).exists();
-        let is_manifest = lowercase.contains(".toml") || lowercase.starts_with(TENANTS_DIR) || path.is_dir();
+        let is_manifest = lowercase.contains(".toml")
+            || lowercase.starts_with(TENANTS_DIR)
+            || relative.starts_with(PLANS_DIR)
+            || path.is_dir();
         unread.push(UnreadFile { path, may_declare: names_tenant || is_manifest && !is_copy });
     }
     Ok(unread)

@@ -1,0 +1,61 @@
+//! Finishes giving tenants the streams and groups of their plans, after a request was interrupted or a group was refused.
+
+use crate::Admin;
+use crate::objects::plans::SetupObject;
+use crate::resources::plans::copies::{is_unfinished, roll_out};
+use crate::state::Kind;
+use mast_base::ticks::until_tick;
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+const POLL_INTERVAL: Duration = Duration::from_secs(2);
+/// The pause after a failure doubles up to this.
+const MAX_RETRY_PAUSE: Duration = Duration::from_secs(30);
+
+fn unfinished_tenants(admin: &Admin) -> BTreeSet<String> {
+    let state = admin.state();
+    let mut tenants = BTreeSet::from_iter(SetupObject::table(&state).keys().flatten().cloned());
+    if state.plans().any(|plan| plan.has_declarations()) {
+        tenants.extend(state.assignments().map(|one| one.tenant.clone()));
+    }
+    drop(state);
+    tenants.retain(|tenant| is_unfinished(admin, tenant));
+    tenants
+}
+
+/// Never returns.
+pub(crate) async fn run(admin: Arc<Admin>) {
+    // The number of the next change when nothing was left to do.
+    let mut finished_at = None;
+    let mut earlier = BTreeSet::new();
+    let mut retry_pause = POLL_INTERVAL;
+    loop {
+        tokio::time::sleep(until_tick(POLL_INTERVAL)).await;
+        let next_change = admin.state().next_change();
+        if finished_at == Some(next_change) {
+            continue;
+        }
+        let unfinished = unfinished_tenants(&admin);
+        // The tenant of a marker may not be served yet.
+        let has_markers = !SetupObject::table(&admin.state()).is_empty();
+        finished_at = (unfinished.is_empty() && !has_markers).then_some(next_change);
+        // A request is probably still working on the others.
+        let overdue = Vec::from_iter(unfinished.intersection(&earlier).cloned());
+        earlier = unfinished;
+        if overdue.is_empty() || !admin.is_responsible().await.unwrap_or(false) {
+            continue;
+        }
+        match roll_out(&admin, &overdue).await {
+            Ok(()) => retry_pause = POLL_INTERVAL,
+            Err(problem) => {
+                mast_base::warn!(
+                    problem = problem.what,
+                    "failed to give a tenant its plan's streams and groups; will retry"
+                );
+                tokio::time::sleep(retry_pause).await;
+                retry_pause = (retry_pause * 2).min(MAX_RETRY_PAUSE);
+            }
+        }
+    }
+}

@@ -1,0 +1,180 @@
+//! Validates a change of a plan, and merges it into the stored one.
+
+use super::wire::{check_description, present};
+use super::{declared, limits};
+use mast_admin::Admin;
+use mast_admin::objects::plans::{PlanLimit, PlanObject};
+use mast_admin::objects::rules::RuleSpec;
+use mast_admin::resources::declared::Declaration;
+use mast_admin::resources::rules::check_replacement;
+use mast_base::model::declared::{GroupObject, StreamObject};
+use mast_base::model::problem::Problem;
+use mast_config::given::Settings;
+use mast_config::limit_table::LimitId;
+use mast_core::tenant::registry;
+use mast_core::topic;
+use serde::Deserialize;
+use serde_json::Value;
+use std::collections::BTreeMap;
+use utoipa::ToSchema;
+
+/// Stands for the tenant while a stream or group is validated.
+const ANY_TENANT: &str = "plan";
+
+/// A change of a plan's limit. With PATCH, omitted fields stay.
+#[derive(Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub(super) struct PlanLimitChange {
+    pub value: Option<u64>,
+    /// Count violations without enforcing the limit.
+    pub observe: Option<bool>,
+}
+
+/// A change of a plan's limit, or null to remove it.
+#[derive(ToSchema)]
+#[expect(dead_code, reason = "utoipa needs a named type for a map's optional values")]
+struct PlanLimitOrNull(Option<PlanLimitChange>);
+
+/// The settings of a plan. With PATCH, omitted fields and entries stay.
+#[derive(Default, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub(super) struct PlanChange {
+    pub description: Option<String>,
+    /// By name. Null removes a limit.
+    #[serde(default)]
+    #[schema(value_type = BTreeMap<String, PlanLimitOrNull>)]
+    pub limits: BTreeMap<String, Option<PlanLimitChange>>,
+    /// The whole list. Null removes it.
+    #[serde(default, deserialize_with = "present")]
+    #[schema(value_type = Option<Vec<RuleSpec>>)]
+    pub rules: Option<Option<Vec<RuleSpec>>>,
+    pub presence: Option<bool>,
+    /// The settings of each stream, by its name. Null removes one from the plan; the tenants keep theirs.
+    #[serde(default)]
+    pub streams: BTreeMap<String, Option<BTreeMap<String, Value>>>,
+    /// The same for groups.
+    #[serde(default)]
+    pub groups: BTreeMap<String, Option<BTreeMap<String, Value>>>,
+}
+
+pub(super) fn check_name(name: &str) -> Result<(), Problem> {
+    registry::check_name(name).map_err(|_| {
+        let what = "a plan's name must be 1 to 64 characters from A-Z, a-z, 0-9, _ and -, and not reserved";
+        Problem::invalid(what, "choose another name").at("name")
+    })
+}
+
+fn change_limit(plan: &mut PlanObject, name: String, change: Option<PlanLimitChange>) -> Result<(), Problem> {
+    let unknown =
+        || Problem::invalid(format!("there is no limit {name:.64?}"), "docs/limits.md lists the names");
+    let id = LimitId::named(&name).ok_or_else(unknown)?;
+    let former = plan.limits.remove(&name);
+    let Some(change) = change else { return Ok(()) };
+    let Some(value) = change.value.or(former.map(|former| former.value)) else {
+        return Err(Problem::invalid(format!("the plan has no value for {name}"), "send a value"));
+    };
+    let observe = change.observe.or(former.map(|former| former.observe)).unwrap_or(false);
+    limits::check_value(id, Some(value), observe)?;
+    plan.limits.insert(name, PlanLimit { value, observe });
+    Ok(())
+}
+
+fn filter_of(settings: &Settings) -> &str {
+    settings.get("filter").and_then(Value::as_str).unwrap_or_default()
+}
+
+fn change_declarations<T: Declaration>(
+    all: &mut BTreeMap<String, Settings>,
+    changes: BTreeMap<String, Option<Settings>>,
+) -> Result<(), Problem> {
+    let kind = T::KIND;
+    for (name, change) in changes {
+        let mut settings = all.remove(&name).unwrap_or_default();
+        let Some(change) = change else { continue };
+        settings.extend(change);
+        settings.retain(|_, value| !value.is_null());
+        let object = declared::parse::<T>(ANY_TENANT, &name, &settings)
+            .map_err(|problem| Problem { what: format!("{kind} {name:.64}: {}", problem.what), ..problem })?;
+        all.insert(name, object.settings());
+    }
+    if all.len() > T::MAX_PER_TENANT {
+        return Err(Problem::invalid(
+            format!("a plan can have {} {kind}s", T::MAX_PER_TENANT),
+            "delete one first",
+        ));
+    }
+    if T::MAY_OVERLAP {
+        return Ok(());
+    }
+    for (count, (name, settings)) in all.iter().enumerate() {
+        let mut earlier = all.iter().take(count);
+        if let Some((other, _)) =
+            earlier.find(|(_, other)| topic::overlap(filter_of(other), filter_of(settings)))
+        {
+            let what = format!("the filter of the {kind} {name} overlaps that of the {kind} {other}");
+            return Err(Problem::invalid(what, "choose filters that share no topic"));
+        }
+    }
+    Ok(())
+}
+
+fn check_filters_of<T: Declaration>(former: &PlanObject, plan: &PlanObject) -> Result<(), Problem> {
+    for (name, settings) in T::of_plan(plan) {
+        if T::of_plan(former).get(name).is_some_and(|former| filter_of(former) != filter_of(settings)) {
+            let what = format!("the filter of the {} {name} cannot be changed", T::KIND);
+            return Err(Problem::invalid(what, "declare one with another name"));
+        }
+    }
+    Ok(())
+}
+
+/// The tenants' copies hold messages of their filters, so those cannot change.
+pub(super) fn check_filters(former: &PlanObject, plan: &PlanObject) -> Result<(), Problem> {
+    check_filters_of::<StreamObject>(former, plan)?;
+    check_filters_of::<GroupObject>(former, plan)
+}
+
+impl PlanChange {
+    /// Numbers and validates the rules. That can take long, so it is not part of [`PlanChange::apply`].
+    pub fn with_checked_rules(mut self, admin: &Admin, name: &str) -> Result<PlanChange, Problem> {
+        if let Some(Some(rules)) = &mut self.rules {
+            *rules = rules.drain(..).enumerate().map(|(index, rule)| rule.numbered(index)).collect();
+            let plan = PlanObject { name: name.to_owned(), ..PlanObject::default() };
+            check_replacement(admin, &plan.rule_owner(), rules)?;
+        }
+        Ok(self)
+    }
+
+    pub fn apply(self, mut plan: PlanObject) -> Result<PlanObject, Problem> {
+        if let Some(description) = self.description {
+            check_description(&description)?;
+            plan.description = description;
+        }
+        for (name, change) in self.limits {
+            change_limit(&mut plan, name, change)?;
+        }
+        if let Some(rules) = self.rules {
+            plan.rules = rules;
+        }
+        plan.presence = self.presence.unwrap_or(plan.presence);
+        change_declarations::<StreamObject>(&mut plan.streams, self.streams)?;
+        change_declarations::<GroupObject>(&mut plan.groups, self.groups)?;
+        Ok(plan)
+    }
+}
+
+/// The change that turns an empty plan into this one.
+impl From<PlanObject> for PlanChange {
+    fn from(plan: PlanObject) -> PlanChange {
+        let whole =
+            |limit: PlanLimit| PlanLimitChange { value: Some(limit.value), observe: Some(limit.observe) };
+        PlanChange {
+            description: Some(plan.description),
+            limits: plan.limits.into_iter().map(|(name, limit)| (name, Some(whole(limit)))).collect(),
+            rules: Some(plan.rules),
+            presence: Some(plan.presence),
+            streams: plan.streams.into_iter().map(|(name, settings)| (name, Some(settings))).collect(),
+            groups: plan.groups.into_iter().map(|(name, settings)| (name, Some(settings))).collect(),
+        }
+    }
+}
