@@ -5,12 +5,13 @@ import { withFastPolling } from "./polling";
 /** The pages that are tabs of a menu entry with another name. */
 const TABS = {
   Overview: ["Busiest"],
-  Clients: ["Subscriptions", "Groups", "Certificates", "Presence", "Erasures"],
-  Topics: ["Streams"],
+  Clients: ["Subscriptions", "Certificates", "Erasures"],
   Access: ["Users", "Rules", "Identity", "Bans"],
+  Messaging: ["Connectors", "Streams", "Groups", "Presence"],
   Limits: ["Usage"],
-  Listeners: ["Authenticators"],
+  Tenants: ["Plans"],
   Accounts: ["Tokens", "Audit"],
+  Broker: ["Settings", "Listeners", "Authenticators", "Cluster"],
 };
 
 /** Operates the console through its visible labels. */

@@ -12,6 +12,7 @@ const REQUIRED_LEVELS = {
   Erasures: 5,
   "Password rotations": 5,
   "Sparkplug certificates": 5,
+  Plans: 7,
 };
 
 export type Feature = keyof typeof REQUIRED_LEVELS;

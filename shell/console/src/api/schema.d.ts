@@ -672,6 +672,38 @@ export interface paths {
         patch?: never;
         trace?: never;
     };
+    "/api/v1/plans": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        get: operations["list_plans"];
+        put?: never;
+        post: operations["create_plan"];
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/api/v1/plans/{name}": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        get: operations["read_plan"];
+        put: operations["put_plan"];
+        post?: never;
+        delete: operations["delete_plan"];
+        options?: never;
+        head?: never;
+        patch: operations["patch_plan"];
+        trace?: never;
+    };
     "/api/v1/recordings": {
         parameters: {
             query?: never;
@@ -2277,6 +2309,8 @@ export interface components {
             value?: number | null;
         } & {
             node_default?: number | null;
+            plan?: string | null;
+            warnings?: string[];
         };
         ListenerUpdate: {
             tls?: components["schemas"]["DoorTls"];
@@ -2378,6 +2412,10 @@ export interface components {
             role: components["schemas"]["Role"];
             tenant?: string | null;
         };
+        NewPlan: {
+            description?: string;
+            name: string;
+        };
         NewRecording: {
             client?: string | null;
             max_bytes?: number | null;
@@ -2398,6 +2436,7 @@ export interface components {
         NewTenant: {
             description?: string;
             name: string;
+            plan?: string | null;
         };
         NewToken: {
             description?: string;
@@ -2671,6 +2710,8 @@ export interface components {
                 value?: number | null;
             } & {
                 node_default?: number | null;
+                plan?: string | null;
+                warnings?: string[];
             })[];
             next?: string | null;
             total?: number | null;
@@ -2711,6 +2752,32 @@ export interface components {
             items: (components["schemas"]["PastAlarm"] & {
                 node?: string | null;
             })[];
+            next?: string | null;
+            total?: number | null;
+        };
+        Page_PlanView: {
+            items: {
+                description: string;
+                groups: {
+                    [key: string]: {
+                        [key: string]: unknown;
+                    };
+                };
+                limits: {
+                    [key: string]: components["schemas"]["PlanLimit"];
+                };
+                name: string;
+                presence: boolean;
+                revision: number;
+                rules?: components["schemas"]["RuleSpec"][] | null;
+                streams: {
+                    [key: string]: {
+                        [key: string]: unknown;
+                    };
+                };
+                tenants: number;
+                warnings?: string[];
+            }[];
             next?: string | null;
             total?: number | null;
         };
@@ -2820,7 +2887,7 @@ export interface components {
             total?: number | null;
         };
         Page_TenantView: {
-            items: {
+            items: ({
                 created: number;
                 description: string;
                 name: string;
@@ -2828,7 +2895,9 @@ export interface components {
                 revision: number;
                 state: string;
                 users_locked: boolean;
-            }[];
+            } & {
+                plan?: string | null;
+            })[];
             next?: string | null;
             total?: number | null;
         };
@@ -2909,6 +2978,55 @@ export interface components {
         };
         PastAlarmView: components["schemas"]["PastAlarm"] & {
             node?: string | null;
+        };
+        PlanChange: {
+            description?: string | null;
+            groups?: {
+                [key: string]: {
+                    [key: string]: unknown;
+                } | null;
+            };
+            limits?: {
+                [key: string]: components["schemas"]["PlanLimitOrNull"];
+            };
+            presence?: boolean | null;
+            rules?: components["schemas"]["RuleSpec"][] | null;
+            streams?: {
+                [key: string]: {
+                    [key: string]: unknown;
+                } | null;
+            };
+        };
+        PlanLimit: {
+            observe: boolean;
+            value: number;
+        };
+        PlanLimitChange: {
+            observe?: boolean | null;
+            value?: number | null;
+        };
+        PlanLimitOrNull: null | components["schemas"]["PlanLimitChange"];
+        PlanView: {
+            description: string;
+            groups: {
+                [key: string]: {
+                    [key: string]: unknown;
+                };
+            };
+            limits: {
+                [key: string]: components["schemas"]["PlanLimit"];
+            };
+            name: string;
+            presence: boolean;
+            revision: number;
+            rules?: components["schemas"]["RuleSpec"][] | null;
+            streams: {
+                [key: string]: {
+                    [key: string]: unknown;
+                };
+            };
+            tenants: number;
+            warnings?: string[];
         };
         PresenceChange: {
             enabled: boolean;
@@ -3041,7 +3159,7 @@ export interface components {
             tenant?: string | null;
         };
         ResourceAction: "none" | "create" | "update" | "delete";
-        ResourceKind: "tenant" | "limit" | "presence" | "branding" | "rule" | "ban" | "user" | "operator" | "token" | "authenticator" | "identity" | "stream" | "group" | "listener" | "chain" | "connector" | "sparkplug";
+        ResourceKind: "plan" | "assignment" | "tenant" | "limit" | "presence" | "branding" | "rule" | "ban" | "user" | "operator" | "token" | "authenticator" | "identity" | "stream" | "group" | "listener" | "chain" | "connector" | "sparkplug";
         ResourceOutcome: {
             action: components["schemas"]["ResourceAction"];
             changes: components["schemas"]["KeyChange"][];
@@ -3115,6 +3233,7 @@ export interface components {
         };
         RulesView: {
             empty?: boolean;
+            plan_rules?: components["schemas"]["RuleSpec"][] | null;
             revision: number;
             rules: components["schemas"]["RuleSpec"][];
             warnings?: string[];
@@ -3208,6 +3327,7 @@ export interface components {
         };
         TenantChange: {
             description?: string | null;
+            plan?: string | null;
         };
         TenantView: {
             created: number;
@@ -3217,6 +3337,8 @@ export interface components {
             revision: number;
             state: string;
             users_locked: boolean;
+        } & {
+            plan?: string | null;
         };
         TlsView: {
             allow_v1_client_certs: boolean;
@@ -4267,7 +4389,7 @@ export interface operations {
         parameters: {
             query: {
                 after?: string;
-                kind: "tenant" | "limit" | "presence" | "branding" | "rule" | "ban" | "user" | "operator" | "token" | "authenticator" | "identity" | "stream" | "group" | "listener" | "chain" | "connector" | "sparkplug";
+                kind: "plan" | "assignment" | "tenant" | "limit" | "presence" | "branding" | "rule" | "ban" | "user" | "operator" | "token" | "authenticator" | "identity" | "stream" | "group" | "listener" | "chain" | "connector" | "sparkplug";
                 tenant?: string;
             };
             header?: never;
@@ -4329,7 +4451,7 @@ export interface operations {
         parameters: {
             query: {
                 after?: string;
-                kind: "tenant" | "limit" | "presence" | "branding" | "rule" | "ban" | "user" | "operator" | "token" | "authenticator" | "identity" | "stream" | "group" | "listener" | "chain" | "connector" | "sparkplug";
+                kind: "plan" | "assignment" | "tenant" | "limit" | "presence" | "branding" | "rule" | "ban" | "user" | "operator" | "token" | "authenticator" | "identity" | "stream" | "group" | "listener" | "chain" | "connector" | "sparkplug";
                 tenant?: string;
             };
             header?: never;
@@ -5007,6 +5129,189 @@ export interface operations {
                 };
                 content: {
                     "application/json": components["schemas"]["OperatorView"];
+                };
+            };
+        };
+    };
+    list_plans: {
+        parameters: {
+            query?: {
+                after?: string;
+                limit?: number;
+            };
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            "4XX": {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Problem"];
+                };
+            };
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Page_PlanView"];
+                };
+            };
+        };
+    };
+    create_plan: {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        requestBody: {
+            content: {
+                "application/json": components["schemas"]["NewPlan"];
+            };
+        };
+        responses: {
+            "4XX": {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Problem"];
+                };
+            };
+            201: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["PlanView"];
+                };
+            };
+        };
+    };
+    read_plan: {
+        parameters: {
+            query?: never;
+            header?: never;
+            path: {
+                name: string;
+            };
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            "4XX": {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Problem"];
+                };
+            };
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["PlanView"];
+                };
+            };
+        };
+    };
+    put_plan: {
+        parameters: {
+            query?: never;
+            header?: never;
+            path: {
+                name: string;
+            };
+            cookie?: never;
+        };
+        requestBody: {
+            content: {
+                "application/json": components["schemas"]["PlanChange"];
+            };
+        };
+        responses: {
+            "4XX": {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Problem"];
+                };
+            };
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["PlanView"];
+                };
+            };
+        };
+    };
+    delete_plan: {
+        parameters: {
+            query?: never;
+            header?: never;
+            path: {
+                name: string;
+            };
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            "4XX": {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Problem"];
+                };
+            };
+            204: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content?: never;
+            };
+        };
+    };
+    patch_plan: {
+        parameters: {
+            query?: never;
+            header?: never;
+            path: {
+                name: string;
+            };
+            cookie?: never;
+        };
+        requestBody: {
+            content: {
+                "application/json": components["schemas"]["PlanChange"];
+            };
+        };
+        responses: {
+            "4XX": {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Problem"];
+                };
+            };
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["PlanView"];
                 };
             };
         };

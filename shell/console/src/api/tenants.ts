@@ -2,14 +2,22 @@ import { useQuery } from "@tanstack/react-query";
 import { api, type Schemas } from "./client";
 import { loadPage } from "./paging";
 
-function useNamesWhere(matches: (tenant: Schemas["TenantView"]) => boolean) {
+type Tenant = Schemas["TenantView"];
+
+function useTenants<Result>(select: (tenants: Tenant[]) => Result) {
   return useQuery({
     queryKey: ["tenant-names"],
     refetchInterval: 60_000,
     queryFn: () => loadPage((query) => api.GET("/tenants", { params: { query } }), Infinity),
-    select: ({ items }) => items.filter(matches).map((tenant) => tenant.name),
+    select: ({ items }) => select(items),
   });
 }
+
+const useNamesWhere = (matches: (tenant: Tenant) => boolean) =>
+  useTenants((tenants) => tenants.filter(matches).map((tenant) => tenant.name));
+
+export const usePlanOf = (tenant: string) =>
+  useTenants((tenants) => tenants.find(({ name }) => name === tenant)?.plan ?? null).data;
 
 /** Names of the tenants that the caller can see, except those being deleted. */
 export const useTenantNames = () => useNamesWhere((tenant) => tenant.state !== "ending");

@@ -2,14 +2,12 @@ import {
   Activity,
   Bell,
   Building2,
-  Cable,
   CircleHelp,
   Gauge,
   ListTree,
-  Network,
   Plug,
   Send,
-  Settings2,
+  Server,
   ShieldCheck,
   UserRoundCog,
   Waypoints,
@@ -32,6 +30,7 @@ import { Identity } from "../pages/identity/Identity";
 import { Listeners } from "../pages/listeners/Listeners";
 import { MqttClient } from "../pages/mqtt/MqttClient";
 import { Overview } from "../pages/overview/Overview";
+import { Plans } from "../pages/plans/Plans";
 import { Presence } from "../pages/Presence";
 import { Rules } from "../pages/rules/Rules";
 import { Settings } from "../pages/settings/Settings";
@@ -45,7 +44,7 @@ import { Usage } from "../pages/Usage";
 import { Users } from "../pages/users/Users";
 import { Why } from "../pages/why/Why";
 
-export const SECTIONS = ["Monitor", "Tenant settings", "Administration"] as const;
+export const SECTIONS = ["Monitor", "Troubleshoot", "Configure a tenant", "Administer"] as const;
 
 interface PageEntry {
   path: string;
@@ -90,9 +89,7 @@ export const MENU: MenuEntry[] = [
     pages: [
       { path: "clients", label: "Clients", View: Clients },
       { path: "subscriptions", label: "Subscriptions", View: Subscriptions, perTenant: true },
-      { path: "groups", label: "Groups", View: Groups, perTenant: true },
       { path: "certificates", label: "Certificates", View: Certificates },
-      { path: "presence", label: "Presence", View: Presence, perTenant: true },
       { path: "erasures", label: "Erasures", View: Erasures, perTenant: true },
     ],
   },
@@ -100,26 +97,23 @@ export const MENU: MenuEntry[] = [
     label: "Topics",
     section: "Monitor",
     Icon: ListTree,
-    pages: [
-      { path: "topics", label: "Topics", View: Topics, perTenant: true },
-      { path: "streams", label: "Streams", View: Streams, perTenant: true },
-    ],
+    pages: [{ path: "topics", label: "Topics", View: Topics, perTenant: true }],
   },
   {
     label: "Why",
-    section: "Monitor",
+    section: "Troubleshoot",
     Icon: CircleHelp,
     pages: [{ path: "why", label: "Why", View: Why, perTenant: true }],
   },
   {
     label: "MQTT client",
-    section: "Monitor",
+    section: "Troubleshoot",
     Icon: Send,
     pages: [{ path: "mqtt", label: "MQTT client", View: MqttClient, perTenant: true }],
   },
   {
     label: "Access",
-    section: "Tenant settings",
+    section: "Configure a tenant",
     Icon: ShieldCheck,
     pages: [
       { path: "users", label: "Users", View: Users, perTenant: true },
@@ -129,14 +123,19 @@ export const MENU: MenuEntry[] = [
     ],
   },
   {
-    label: "Connectors",
-    section: "Tenant settings",
+    label: "Messaging",
+    section: "Configure a tenant",
     Icon: Waypoints,
-    pages: [{ path: "connectors", label: "Connectors", View: Connectors, perTenant: true }],
+    pages: [
+      { path: "connectors", label: "Connectors", View: Connectors, perTenant: true },
+      { path: "streams", label: "Streams", View: Streams, perTenant: true },
+      { path: "groups", label: "Groups", View: Groups, perTenant: true },
+      { path: "presence", label: "Presence", View: Presence, perTenant: true },
+    ],
   },
   {
     label: "Limits",
-    section: "Tenant settings",
+    section: "Configure a tenant",
     Icon: Gauge,
     pages: [
       { path: "limits", label: "Limits", View: Limits, perTenant: true },
@@ -145,24 +144,17 @@ export const MENU: MenuEntry[] = [
   },
   {
     label: "Tenants",
-    section: "Administration",
+    section: "Administer",
     Icon: Building2,
     globalOnly: true,
-    pages: [{ path: "tenants", label: "Tenants", View: Tenants }],
-  },
-  {
-    label: "Listeners",
-    section: "Administration",
-    Icon: Cable,
-    globalOnly: true,
     pages: [
-      { path: "listeners", label: "Listeners", View: Listeners },
-      { path: "authenticators", label: "Authenticators", View: Authenticators },
+      { path: "tenants", label: "Tenants", View: Tenants },
+      { path: "plans", label: "Plans", View: Plans },
     ],
   },
   {
     label: "Accounts",
-    section: "Administration",
+    section: "Administer",
     Icon: UserRoundCog,
     pages: [
       { path: "accounts", label: "Accounts", View: Accounts },
@@ -171,17 +163,15 @@ export const MENU: MenuEntry[] = [
     ],
   },
   {
-    label: "Cluster",
-    section: "Administration",
-    Icon: Network,
+    label: "Broker",
+    section: "Administer",
+    Icon: Server,
     globalOnly: true,
-    pages: [{ path: "cluster", label: "Cluster", View: Cluster }],
-  },
-  {
-    label: "Settings",
-    section: "Administration",
-    Icon: Settings2,
-    globalOnly: true,
-    pages: [{ path: "settings", label: "Settings", View: Settings }],
+    pages: [
+      { path: "settings", label: "Settings", View: Settings },
+      { path: "listeners", label: "Listeners", View: Listeners },
+      { path: "authenticators", label: "Authenticators", View: Authenticators },
+      { path: "cluster", label: "Cluster", View: Cluster },
+    ],
   },
 ];

@@ -1,13 +1,16 @@
-import { Group, Paper, Switch } from "@mantine/core";
-import { useMutation, useQuery } from "@tanstack/react-query";
-import { cache } from "../api/cache";
+import { useQuery } from "@tanstack/react-query";
 import { api, bodyOf } from "../api/client";
 import { useUpgradeHint, type Feature } from "../api/formatLevel";
-import { useHasRole, useScope } from "../app/scope";
+import { useScope } from "../app/scope";
 import { ErrorAlert, Warning } from "../ui/alerts";
 import { Loading, Note, Page } from "../ui/Page";
 import { PageLink } from "../ui/PageLink";
-import { Locked } from "../ui/values";
+import { SettingSwitch } from "../ui/SettingSwitch";
+
+export const PRESENCE_TEXT = {
+  label: "Publish presence messages",
+  description: "The broker updates a retained message at $presence/CLIENT_ID when a client connects or disconnects.",
+};
 
 interface FeatureProps {
   name: "presence" | "sparkplug";
@@ -21,7 +24,6 @@ interface FeatureProps {
 
 function FeatureSwitch({ name, feature, label, description, filter, linkText }: FeatureProps) {
   const { tenant } = useScope();
-  const mayChange = useHasRole("admin");
   const params = { path: { tenant } };
   const route = `/tenants/{tenant}/${name}` as const;
   const queryKey = [name, tenant];
@@ -31,27 +33,20 @@ function FeatureSwitch({ name, feature, label, description, filter, linkText }: 
   });
   // Turning a feature off works at every format level.
   const upgradeHint = useUpgradeHint(data?.enabled === false ? feature : undefined);
-  const change = useMutation({
-    mutationFn: (enabled: boolean) => api.PUT(route, { params, body: { enabled } }),
-    onSettled: () => cache.invalidateQueries({ queryKey }),
-  });
   return (
     <>
-      <ErrorAlert error={change.error ?? error} />
+      <ErrorAlert error={error} />
       {isPending && <Loading />}
       {data && (
-        <Paper withBorder p="md">
-          <Group justify="space-between">
-            <Switch
-              label={label}
-              description={description}
-              checked={change.isPending ? change.variables : data.enabled}
-              disabled={!mayChange || data.owner === "file" || Boolean(upgradeHint)}
-              onChange={(event) => change.isPending || change.mutate(event.target.checked)}
-            />
-            {data.owner === "file" && <Locked />}
-          </Group>
-        </Paper>
+        <SettingSwitch
+          label={label}
+          description={description}
+          enabled={data.enabled}
+          owner={data.owner}
+          disabled={Boolean(upgradeHint)}
+          save={(enabled) => api.PUT(route, { params, body: { enabled } })}
+          queryKey={queryKey}
+        />
       )}
       {upgradeHint && <Warning>{upgradeHint}</Warning>}
       {data?.enabled && (
@@ -72,8 +67,7 @@ export function Presence() {
       <FeatureSwitch
         name="presence"
         feature="Presence messages"
-        label="Publish presence messages"
-        description="The broker updates a retained message at $presence/CLIENT_ID when a client connects or disconnects."
+        {...PRESENCE_TEXT}
         filter="$presence/#"
         linkText="See the presence messages"
       />

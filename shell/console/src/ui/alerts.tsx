@@ -13,7 +13,7 @@ export function ErrorAlert({ error }: { error: Error | null }) {
       </Warning>
     );
   }
-  const Icon = hasCode(error, "owned_by_file") ? Lock : CircleAlert;
+  const Icon = hasCode(error, "owned_by_file") || hasCode(error, "owned_by_plan") ? Lock : CircleAlert;
   return (
     <Alert color="red" className="wrap" icon={<Icon size={18} />} title={error.message}>
       {error instanceof ApiError && error.hint}

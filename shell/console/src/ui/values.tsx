@@ -52,6 +52,12 @@ export const Locked = ({ by = "Configuration file" }: { by?: string }) => (
   </Status>
 );
 
+/** The badge that replaces an object's edit buttons. Undefined if its owner allows changes. */
+export function lockOf(owner?: string | null): ReactNode {
+  if (owner === "file") return <Locked />;
+  return owner === "plan" ? <Locked by="Plan" /> : undefined;
+}
+
 export function Time({ ms, absent = "–", dateOnly }: { ms?: number | null; absent?: string; dateOnly?: boolean }) {
   return ms ? (
     <time>

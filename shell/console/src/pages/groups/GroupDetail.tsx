@@ -11,7 +11,7 @@ import { formatAge, formatCount, formatDuration } from "../../ui/format";
 import { Heading, Loading, Note, Page } from "../../ui/Page";
 import { printable } from "../../ui/printable";
 import { RefreshButton } from "../../ui/RefreshButton";
-import { ConnectionState, Facts, Literal, Locked } from "../../ui/values";
+import { ConnectionState, Facts, Literal, lockOf } from "../../ui/values";
 import { ClientLink } from "../clients/ClientLink";
 import { QueueTable } from "../clients/Queue";
 import { settingOf, type Declaration } from "../streams/declaration";
@@ -37,7 +37,7 @@ function GroupFacts({ group }: { group: Group }) {
         "Oldest message": group.oldest ? `${formatAge(group.oldest)} old` : "–",
         Subscription: <span className="literal wide">{printable(`$share/${group.name}/${group.filter}`)}</span>,
         Order: describeOrder(declared),
-        Declared: group.owner === "file" ? <Locked /> : declared ? "Yes" : "No",
+        Declared: lockOf(group.owner) ?? (declared ? "Yes" : "No"),
         "Maximum backlog":
           declared && `${formatCount(Number(declared.settings.max_messages))} or ${settingOf(declared, "max_size")}`,
         "Acknowledgement timeout": declared && settingOf(declared, "ack_timeout"),
@@ -60,7 +60,7 @@ function Actions({ group }: { group: Group }) {
     api.POST(`${ROUTE}/rewind`, { params: { path, query: { to: form.text("to").trim() } } });
   return (
     <>
-      {group.owner !== "file" && (
+      {!lockOf(group.owner) && (
         <DialogButton label={declared ? "Edit" : "Declare"} feature="Declared groups" variant="default">
           <GroupForm group={declared} name={name} filter={filter} />
         </DialogButton>

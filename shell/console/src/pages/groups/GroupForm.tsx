@@ -7,11 +7,25 @@ import { FormDialog } from "../../ui/dialog";
 import type { FormValues } from "../../ui/form";
 import { NativeSelect, TextInput } from "../../ui/inputs";
 import { Note } from "../../ui/Page";
-import { NameAndFilter, saveDeclaration, settingOf, type Declaration } from "../streams/declaration";
+import {
+  NameAndFilter,
+  readName,
+  saveDeclaration,
+  settingOf,
+  type Declaration,
+  type SaveInPlan,
+} from "../streams/declaration";
 import { ORDERS } from "./order";
 
+interface Props {
+  group?: Declaration;
+  name?: string;
+  filter?: string;
+  saveInPlan?: SaveInPlan;
+}
+
 /** Edits `group`, or declares one for which `name` and `filter` are suggested. */
-export function GroupForm({ group, ...suggested }: { group?: Declaration; name?: string; filter?: string }) {
+export function GroupForm({ group, saveInPlan, ...suggested }: Props) {
   const { tenant } = useScope();
   const [initialOrder, level = "2"] = settingOf(group, "order").split(":");
   const [order, setOrder] = useState(initialOrder || "none");
@@ -25,12 +39,13 @@ export function GroupForm({ group, ...suggested }: { group?: Declaration; name?:
       max_size: form.optional("max_size"),
       ack_timeout: form.optional("ack_timeout"),
     };
+    if (saveInPlan) return saveInPlan(readName(form), settings);
     return saveDeclaration(form, group, (name, headers) =>
       api.PUT("/tenants/{tenant}/groups/{name}", { params: { path: { tenant, name } }, headers, body: { settings } }),
     );
   }
   const operations = (form: FormValues) =>
-    form.text("name") ? [groupSubscription(tenant, form.text("name"), form.text("filter"))] : [];
+    form.text("name") && !saveInPlan ? [groupSubscription(tenant, form.text("name"), form.text("filter"))] : [];
   return (
     <FormDialog title={group ? `Edit ${group.name}` : "New group"} submit={save} operations={operations}>
       <div className="columns">
@@ -58,6 +73,7 @@ export function GroupForm({ group, ...suggested }: { group?: Declaration; name?:
       <Note>
         Members subscribe to $share/NAME/FILTER. Beyond a maximum, the oldest messages are dropped. The filter cannot be
         changed later.
+        {saveInPlan && " This applies to every tenant of the plan."}
       </Note>
     </FormDialog>
   );

@@ -4,7 +4,7 @@ import { useScope } from "../../app/scope";
 import { ConfirmButton, RowButton } from "../../ui/dialog";
 import { formatCount } from "../../ui/format";
 import { PagedTable } from "../../ui/PagedTable";
-import { Detail, Literal, Locked, Status } from "../../ui/values";
+import { Detail, Literal, lockOf, Status } from "../../ui/values";
 import { settingOf } from "../streams/declaration";
 import { GroupForm } from "./GroupForm";
 import { GroupLink } from "./GroupLink";
@@ -38,7 +38,6 @@ function listGroups(tenant: string): PageLoader<Row> {
 
 function Changes({ group }: { group: Declared }) {
   const params = { path: { tenant: useScope().tenant, name: group.name } };
-  if (group.owner === "file") return <Locked />;
   return (
     <>
       <RowButton label="Edit" feature="Declared groups">
@@ -82,7 +81,7 @@ export function GroupTable() {
         "In flight": ({ inflight }) => formatCount(inflight),
         Backlog: ({ lag }) => (lag == null ? "Unknown" : formatCount(lag)),
       }}
-      actions={({ declared }) => declared && <Changes group={declared} />}
+      actions={({ declared }) => declared && (lockOf(declared.owner) ?? <Changes group={declared} />)}
     />
   );
 }

@@ -14,22 +14,25 @@ const LockedHeading = ({ children }: { children: string }) => (
   </Group>
 );
 
-export function FileRules({ configured, footer }: { configured: Schemas["ConfiguredRules"]; footer: ReactNode }) {
+export function FileRules({ rules, footer }: { rules: Schemas["RuleSpec"][]; footer: ReactNode }) {
   return (
     <>
-      {configured.rules.length > 0 && (
-        <>
-          <LockedHeading>Configured rules</LockedHeading>
-          <DataTable
-            label="Configured rules"
-            empty="No configured rules."
-            items={configured.rules}
-            columns={RULE_COLUMNS}
-            footer={footer}
-          />
-        </>
-      )}
-      {configured.acl_files.map(({ source, file, text }) => (
+      <LockedHeading>Configured rules</LockedHeading>
+      <DataTable
+        label="Configured rules"
+        empty="No configured rules."
+        items={rules}
+        columns={RULE_COLUMNS}
+        footer={footer}
+      />
+    </>
+  );
+}
+
+export function AclFiles({ files }: { files: Schemas["AclText"][] }) {
+  return (
+    <>
+      {files.map(({ source, file, text }) => (
         <Fragment key={source}>
           <LockedHeading>{`ACL file (${source})`}</LockedHeading>
           <Note>

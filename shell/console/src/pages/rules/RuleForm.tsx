@@ -4,7 +4,7 @@ import { FormDialog } from "../../ui/dialog";
 import { toLines, type FormValues } from "../../ui/form";
 import { formatPairs } from "../../ui/format";
 import { NativeSelect, Textarea, TextInput } from "../../ui/inputs";
-import { replaceRules, type Rule, type RuleList } from "./ruleList";
+import type { Rule, RuleList } from "./ruleList";
 
 const ACTIONS: Record<Rule["action"], string> = {
   all: "all",
@@ -49,13 +49,10 @@ export function RuleForm({ list, index = list.rules.length }: { list: RuleList; 
   return (
     <FormDialog
       title={rule ? `Edit ${rule.name}` : "New rule"}
-      submit={(form) => replaceRules(list, others.toSpliced(Number(form.text("position")), 0, readRule(form, rule)))}
+      submit={(form) => list.replace(others.toSpliced(Number(form.text("position")), 0, readRule(form, rule)))}
     >
-      {list.revision === 0 && (
-        <Warning>
-          Once there are rules, anything that no rule allows is denied by default, in{" "}
-          {list.tenant === null ? "every tenant" : `tenant ${list.tenant}`}.
-        </Warning>
+      {!list.isStored && !list.planRules && (
+        <Warning>Once there are rules, anything that no rule allows is denied by default, in {list.reach}.</Warning>
       )}
       <div className="columns">
         <TextInput name="name" label="Name" defaultValue={rule?.name} required data-autofocus />
@@ -104,7 +101,7 @@ export function RuleForm({ list, index = list.rules.length }: { list: RuleList; 
           placeholder="name=pattern"
           defaultValue={formatPairs(rule?.attributes)}
         />
-        {list.tenant === null && <Textarea name="tenants" label="Tenants" defaultValue={toLines(rule?.tenants)} />}
+        {list.ofNode && <Textarea name="tenants" label="Tenants" defaultValue={toLines(rule?.tenants)} />}
       </div>
     </FormDialog>
   );

@@ -2,70 +2,43 @@ import { Group } from "@mantine/core";
 import { useQuery } from "@tanstack/react-query";
 import type { ReactNode } from "react";
 import { api, bodyOf } from "../../api/client";
+import { usePlanOf } from "../../api/tenants";
 import { useScope } from "../../app/scope";
-import { ErrorAlert, Warning } from "../../ui/alerts";
+import { ErrorAlert } from "../../ui/alerts";
 import { DataTable } from "../../ui/DataTable";
-import { ConfirmButton, DialogButton, RowButton } from "../../ui/dialog";
-import { Loading, Page } from "../../ui/Page";
+import { Heading, Loading, Page } from "../../ui/Page";
 import { TabSet } from "../../ui/TabSet";
+import { Locked } from "../../ui/values";
+import { PlanLink } from "../plans/PlanLink";
 import { RULE_COLUMNS } from "./columns";
 import { DefaultAccess } from "./DefaultAccess";
-import { FileRules } from "./FileRules";
-import { RuleForm } from "./RuleForm";
-import { loadRules, removeRules, replaceRules } from "./ruleList";
+import { AclFiles, FileRules } from "./FileRules";
+import { loadNodeRules, loadTenantRules, type Rule } from "./ruleList";
+import { RuleTable } from "./RuleTable";
 
-function RuleTable({ tenant, footer }: { tenant: string | null; footer: ReactNode }) {
-  const { data: list, error } = useQuery({ queryKey: ["rules", tenant], queryFn: () => loadRules(tenant) });
-  if (!list) return error ? <ErrorAlert error={error} /> : <Loading />;
+function PlanRules({ rules, footer }: { rules: Rule[]; footer: ReactNode }) {
+  const plan = usePlanOf(useScope().tenant);
   return (
     <>
-      <ErrorAlert error={error} />
-      {list.empty && (
-        <Warning>
-          An empty list is stored. Unlike having no rules, this denies by default in{" "}
-          {tenant === null ? "every tenant" : `tenant ${tenant}`}.
-        </Warning>
-      )}
-      <Group justify="space-between">
-        <DialogButton label="New rule">
-          <RuleForm list={list} />
-        </DialogButton>
-        {list.revision > 0 && (
-          <ConfirmButton
-            verb={list.rules.length > 0 ? "Delete all rules" : "Delete the empty rule list"}
-            subject={tenant === null ? "of the node" : `of tenant ${tenant}`}
-            submit={() => removeRules(list)}
-          >
-            This also ends the default of denying what no rule allows. If no other rules or ACL file apply, clients can
-            then use every topic of their tenant.
-          </ConfirmButton>
-        )}
+      <Group gap="xs">
+        <Heading>
+          Then the rules of{" "}
+          {plan ? (
+            <>
+              plan <PlanLink name={plan} tab="Rules" />
+            </>
+          ) : (
+            "the plan"
+          )}
+        </Heading>
+        <Locked by="Plan" />
       </Group>
       <DataTable
-        label="Rules"
-        items={list.rules}
-        empty={list.revision > 0 ? "The list is empty and grants no access." : "No stored rules."}
+        label="Plan rules"
+        empty="The plan's list is empty, so anything that no rule allows is denied by default."
+        items={rules}
         columns={RULE_COLUMNS}
         footer={footer}
-        actions={(rule, index) => (
-          <>
-            <RowButton label="Edit">
-              <RuleForm list={list} index={index} />
-            </RowButton>
-            <ConfirmButton
-              verb="Delete"
-              subject={rule.name}
-              submit={() => replaceRules(list, list.rules.toSpliced(index, 1))}
-            >
-              {list.rules.length === 1 && (
-                <Warning>
-                  This leaves an empty list, which denies by default. To have no rules, use Delete all rules.
-                </Warning>
-              )}
-              The change applies immediately.
-            </ConfirmButton>
-          </>
-        )}
       />
     </>
   );
@@ -73,18 +46,33 @@ function RuleTable({ tenant, footer }: { tenant: string | null; footer: ReactNod
 
 /** The rules of a tenant, or with `null` of the node. Configured rules take the place of stored ones. */
 function AllRules({ tenant }: { tenant: string | null }) {
-  const { data, error, isFetched } = useQuery({
+  const {
+    data: configured,
+    error,
+    isFetched,
+  } = useQuery({
     queryKey: ["configured-rules", tenant],
     queryFn: () => bodyOf(api.GET("/configured-rules", { params: { query: { tenant: tenant ?? undefined } } })),
     refetchInterval: false,
   });
-  if (!isFetched) return <Loading />;
-  const footer = data && <DefaultAccess configured={data} ofNode={tenant === null} />;
+  const stored = useQuery({
+    queryKey: ["rules", tenant],
+    queryFn: () => (tenant === null ? loadNodeRules() : loadTenantRules(tenant)),
+  });
+  if (!isFetched || !stored.isFetched) return <Loading />;
+  const list = stored.data;
+  const footer = configured && <DefaultAccess configured={configured} ofNode={tenant === null} />;
+  const ownFooter = list?.planRules?.length ? undefined : footer;
   return (
     <>
-      <ErrorAlert error={error} />
-      {!data?.rules.length && <RuleTable tenant={tenant} footer={footer} />}
-      {data && <FileRules configured={data} footer={footer} />}
+      <ErrorAlert error={error ?? stored.error} />
+      {configured?.rules.length ? (
+        <FileRules rules={configured.rules} footer={ownFooter} />
+      ) : (
+        list && <RuleTable list={list} footer={ownFooter} />
+      )}
+      {list?.planRules && <PlanRules rules={list.planRules} footer={footer} />}
+      {configured && <AclFiles files={configured.acl_files} />}
     </>
   );
 }

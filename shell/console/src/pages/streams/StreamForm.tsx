@@ -5,10 +5,16 @@ import { FormDialog } from "../../ui/dialog";
 import type { FormValues } from "../../ui/form";
 import { TextInput } from "../../ui/inputs";
 import { Note } from "../../ui/Page";
-import { NameAndFilter, saveDeclaration, settingOf, type Declaration } from "./declaration";
+import { NameAndFilter, readName, saveDeclaration, settingOf, type Declaration, type SaveInPlan } from "./declaration";
+
+interface Props {
+  stream?: Declaration;
+  filter?: string;
+  saveInPlan?: SaveInPlan;
+}
 
 /** Edits `stream`, or creates one for which `filter` is suggested. */
-export function StreamForm({ stream, filter }: { stream?: Declaration; filter?: string }) {
+export function StreamForm({ stream, filter, saveInPlan }: Props) {
   const { tenant } = useScope();
   function save(form: FormValues) {
     const settings = {
@@ -17,6 +23,7 @@ export function StreamForm({ stream, filter }: { stream?: Declaration; filter?: 
       max_size: form.optional("max_size"),
       keep_qos0: form.checked("keep_qos0"),
     };
+    if (saveInPlan) return saveInPlan(readName(form), settings);
     return saveDeclaration(form, stream, (name, headers) =>
       api.PUT("/tenants/{tenant}/streams/{name}", { params: { path: { tenant, name } }, headers, body: { settings } }),
     );
@@ -42,6 +49,7 @@ export function StreamForm({ stream, filter }: { stream?: Declaration; filter?: 
         {stream
           ? "Lowering a limit deletes the oldest messages. The filter cannot be changed."
           : "The history starts now. The filter cannot be changed later, or overlap that of another stream."}
+        {saveInPlan && " This applies to every tenant of the plan."}
       </Note>
     </FormDialog>
   );

@@ -5,7 +5,7 @@ import { formatBytes, formatCount } from "../../ui/format";
 import { Page } from "../../ui/Page";
 import { PagedTable } from "../../ui/PagedTable";
 import { UpgradeNotice } from "../../ui/UpgradeNotice";
-import { Detail, Literal, Locked, Time } from "../../ui/values";
+import { Detail, Literal, lockOf, Time } from "../../ui/values";
 import { TopicLink } from "../topics/TopicLink";
 import { settingOf, type Declaration } from "./declaration";
 import { StreamForm } from "./StreamForm";
@@ -65,7 +65,7 @@ export function Streams() {
           ),
           "History begins": ({ since }) => <Time ms={since} />,
         }}
-        actions={(stream) => (stream.owner === "file" ? <Locked /> : <Changes stream={stream} />)}
+        actions={(stream) => lockOf(stream.owner) ?? <Changes stream={stream} />}
       />
     </Page>
   );

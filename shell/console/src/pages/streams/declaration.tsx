@@ -5,6 +5,17 @@ import { TextInput } from "../../ui/inputs";
 
 export type Declaration = Pick<Schemas["DeclarationView"], "name" | "settings" | "revision">;
 
+/** Stores a form's stream or group in a plan instead of the tenant. An undefined setting has its default. */
+export type SaveInPlan = (name: string, settings: Declaration["settings"]) => Promise<unknown>;
+
+export const nameInUse = () => fieldError("name", "This name is already in use.");
+
+export function readName(form: FormValues) {
+  const name = form.text("name");
+  if (!/^[\w-]{1,64}$/.test(name)) throw fieldError("name", "Use 1 to 64 of A-Z, a-z, 0-9, _ and -.");
+  return name;
+}
+
 /** A setting as the text of an input. */
 export const settingOf = (declaration: Declaration | undefined, key: string) =>
   String(declaration?.settings[key] ?? "");
@@ -15,12 +26,11 @@ export async function saveDeclaration(
   former: Declaration | undefined,
   put: (name: string, headers: Record<string, string>) => Promise<unknown>,
 ) {
-  const name = form.text("name");
-  if (!/^[\w-]{1,64}$/.test(name)) throw fieldError("name", "Use 1 to 64 of A-Z, a-z, 0-9, _ and -.");
+  const name = readName(form);
   try {
     await put(name, ifMatch(former ?? { revision: 0 }));
   } catch (error) {
-    throw !former && hasCode(error, "changed_meanwhile") ? fieldError("name", "This name is already in use.") : error;
+    throw !former && hasCode(error, "changed_meanwhile") ? nameInUse() : error;
   }
 }
 

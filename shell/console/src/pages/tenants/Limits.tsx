@@ -1,60 +1,60 @@
-import { Checkbox } from "@mantine/core";
+import { Text } from "@mantine/core";
 import { api, ifMatch } from "../../api/client";
 import { useScope } from "../../app/scope";
-import { ConfirmButton, FormDialog, RowButton } from "../../ui/dialog";
+import { ConfirmButton, RowButton } from "../../ui/dialog";
 import { formatCount } from "../../ui/format";
-import { NativeSelect, TextInput } from "../../ui/inputs";
 import { Page } from "../../ui/Page";
 import { PagedTable } from "../../ui/PagedTable";
 import { Locked, Meter, Status } from "../../ui/values";
-import { formatAmount, labelOf, type Limit } from "./limitText";
+import { PlanLink } from "../plans/PlanLink";
+import { LimitForm } from "./LimitForm";
+import { finite, formatAmount, labelOf, type Limit } from "./limitText";
 
-/** These divide resources between tenants, so they have no hits to observe. */
-const SHARES = ["weight", "reserved_memory", "reserved_storage"];
-
-const CHOICES: Record<string, string[]> = { "true or false": ["Not allowed", "Allowed"], "0, 1 or 2": ["0", "1", "2"] };
-const INPUT_LABELS: Record<string, string> = {
-  bytes: "Value in bytes",
-  "bytes per second": "Value in bytes per second",
-  "per second": "Value per second",
-  time: "Value in seconds",
-};
-
-/** The API reports an explicit "none" as the largest 64-bit number. */
-const finite = (value?: number | null) => (value != null && value < 2 ** 64 ? value : undefined);
-
-function ValueField({ limit }: { limit: Limit }) {
-  const value = finite(limit.value);
-  const choices = CHOICES[limit.unit]?.map((label, index) => ({ label, value: String(index) }));
-  const props = {
-    name: "value",
-    label: INPUT_LABELS[limit.unit] ?? "Value",
-    description: `The configuration file and the command line call this limit ${limit.name}.`,
-    required: true,
-  };
-  if (choices)
-    return <NativeSelect {...props} data={choices} defaultValue={value ?? limit.node_default ?? 0} data-autofocus />;
-  return <TextInput {...props} type="number" min={0} defaultValue={value} data-autofocus />;
+function activeValue(limit: Limit) {
+  // The node's storage limit per tenant is off at 0.
+  const nodeDefault = limit.name === "log_bytes" && limit.node_default === 0 ? null : limit.node_default;
+  return finite(limit.value ?? nodeDefault);
 }
 
 function LimitValue({ limit }: { limit: Limit }) {
-  // The node's storage limit per tenant is off at 0.
-  const nodeDefault = limit.name === "log_bytes" && limit.node_default === 0 ? null : limit.node_default;
-  const value = finite(limit.value ?? nodeDefault);
+  const value = activeValue(limit);
   return (
     <>
       {value == null ? "None" : formatAmount(limit, value)}{" "}
-      {limit.value == null && value != null && <Status color="gray">Node default</Status>}{" "}
-      {limit.source === "all_tenants" && <Status color="gray">Default</Status>}{" "}
       {limit.observe && <Status color="yellow">Observe only</Status>}
+      {limit.warnings?.map((warning) => (
+        <Text key={warning} component="div" size="xs" c="dimmed" maw={320} className="wrap">
+          <Status color="yellow">Warning</Status> {warning}
+        </Text>
+      ))}
     </>
   );
 }
 
+function LimitSource({ limit }: { limit: Limit }) {
+  if (limit.value == null && activeValue(limit) != null) return <Status color="gray">Node default</Status>;
+  if (limit.plan) {
+    return (
+      <span>
+        Plan <PlanLink name={limit.plan} />
+      </span>
+    );
+  }
+  switch (limit.source) {
+    case "file":
+      return <Locked />;
+    case "api":
+      return <Status color="blue">This tenant</Status>;
+    case "all_tenants":
+      return <Status color="gray">Default for all tenants</Status>;
+    case "none":
+      return "–";
+  }
+}
+
 function LimitActions({ limit }: { limit: Limit }) {
   const { tenant, isGlobal } = useScope();
-  if (limit.source === "file") return <Locked />;
-  if (!isGlobal) return null;
+  if (limit.source === "file" || !isGlobal) return null;
   const target = { params: { path: { tenant, name: limit.name } }, headers: ifMatch(limit) };
   return (
     <>
@@ -64,30 +64,17 @@ function LimitActions({ limit }: { limit: Limit }) {
           subject={`the limit "${labelOf(limit)}"`}
           submit={() => api.DELETE("/tenants/{tenant}/limits/{name}", target)}
         >
-          The default for all tenants applies again.
+          The value of the tenant's plan applies again, or else the default for all tenants.
         </ConfirmButton>
       )}
       <RowButton label="Set">
-        <FormDialog
-          title={labelOf(limit)}
-          submit={(form) =>
-            api.PUT("/tenants/{tenant}/limits/{name}", {
-              ...target,
-              // With its source, an unchanged default stays inherited.
-              body: { value: Number(form.text("value")), observe: form.checked("observe"), source: limit.source },
-            })
+        <LimitForm
+          limit={limit}
+          save={(change) =>
+            // With its source, an unchanged value stays inherited.
+            api.PUT("/tenants/{tenant}/limits/{name}", { ...target, body: { ...change, source: limit.source } })
           }
-        >
-          <ValueField limit={limit} />
-          {!SHARES.includes(limit.name) && (
-            <Checkbox
-              name="observe"
-              label="Observe only"
-              description="Count hits without enforcing the limit."
-              defaultChecked={limit.observe}
-            />
-          )}
-        </FormDialog>
+        />
       </RowButton>
     </>
   );
@@ -105,6 +92,7 @@ export function Limits() {
         columns={{
           Name: (limit) => <span title={limit.name}>{labelOf(limit)}</span>,
           Limit: (limit) => <LimitValue limit={limit} />,
+          Source: (limit) => <LimitSource limit={limit} />,
           Usage: (limit) => (
             <Meter
               label={labelOf(limit)}

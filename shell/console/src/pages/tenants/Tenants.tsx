@@ -3,12 +3,14 @@ import { useQuery } from "@tanstack/react-query";
 import { api, bodyOf, fieldError, ifMatch, type Schemas } from "../../api/client";
 import { href, navigate } from "../../app/route";
 import { useScope } from "../../app/scope";
-import { ConfirmButton, DialogButton, FormDialog, RowButton } from "../../ui/dialog";
+import { ConfirmButton, DialogButton, RowButton } from "../../ui/dialog";
 import type { FormValues } from "../../ui/form";
 import { TextInput } from "../../ui/inputs";
 import { Page } from "../../ui/Page";
 import { PagedTable } from "../../ui/PagedTable";
 import { Locked, Meter, Status } from "../../ui/values";
+import { PlanLink } from "../plans/PlanLink";
+import { CreateTenant, EditTenant } from "./forms";
 import { ResumeButton, SuspendButton } from "./suspension";
 
 type Tenant = Schemas["TenantView"];
@@ -24,30 +26,21 @@ function Usage({ tenant, limit }: { tenant: Tenant; limit: string }) {
   return <Meter label={limit} used={row?.used} limit={row?.value} />;
 }
 
-function CreateTenant() {
-  return (
-    <FormDialog
-      title="New tenant"
-      verb="Create"
-      submit={(form) =>
-        api.POST("/tenants", { body: { name: form.text("name"), description: form.text("description") } })
-      }
-    >
-      <TextInput name="name" label="Name" description="Up to 64 letters, digits, _ and -." required data-autofocus />
-      <TextInput name="description" label="Description" />
-    </FormDialog>
-  );
-}
-
 function TenantActions({ tenant }: { tenant: Tenant }) {
   const selected = useScope().tenant;
   if (tenant.state === "ending") return <Status color="yellow">Deleting</Status>;
   const suspension =
     tenant.state === "suspended" ? <ResumeButton tenant={tenant.name} /> : <SuspendButton tenant={tenant.name} />;
+  const edit = (
+    <RowButton label="Edit">
+      <EditTenant tenant={tenant} />
+    </RowButton>
+  );
   if (tenant.owner === "file") {
     return (
       <>
         <Locked />
+        {edit}
         {suspension}
       </>
     );
@@ -60,16 +53,7 @@ function TenantActions({ tenant }: { tenant: Tenant }) {
   }
   return (
     <>
-      <RowButton label="Edit">
-        <FormDialog
-          title={`Edit ${tenant.name}`}
-          submit={(form) =>
-            api.PATCH("/tenants/{tenant}", { ...target, body: { description: form.text("description") } })
-          }
-        >
-          <TextInput name="description" label="Description" defaultValue={tenant.description} data-autofocus />
-        </FormDialog>
-      </RowButton>
+      {edit}
       {suspension}
       <ConfirmButton verb="Delete" subject={tenant.name} submit={remove}>
         Its clients are disconnected. Its sessions, messages, users, rules, accounts and tokens are permanently deleted.
@@ -102,9 +86,15 @@ export function Tenants() {
                 {name}
               </Anchor>{" "}
               {state === "suspended" && <Status color="yellow">Suspended</Status>}
+              {state === "starting" && (
+                <span title="Its clients are refused until all of its plan is in place.">
+                  <Status color="yellow">Starting</Status>
+                </span>
+              )}
             </>
           ),
           Description: (tenant) => tenant.description || "–",
+          Plan: ({ plan }) => (plan ? <PlanLink name={plan} /> : "–"),
           Connections: (tenant) => <Usage tenant={tenant} limit="connections" />,
           "Persistent sessions": (tenant) => <Usage tenant={tenant} limit="persistent_sessions" />,
           Subscriptions: (tenant) => <Usage tenant={tenant} limit="subscriptions" />,

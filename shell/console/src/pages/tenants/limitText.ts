@@ -3,42 +3,52 @@ import { formatBytes, formatCount } from "../../ui/format";
 
 export type Limit = Schemas["LimitView"];
 
-const LABELS: Record<string, string> = {
-  connections: "Connections",
-  connects_per_second: "Login rate",
-  persistent_sessions: "Persistent sessions",
-  subscriptions: "Subscriptions",
-  subscriptions_per_client: "Subscriptions per client",
-  shared_groups: "Shared groups",
-  group_members: "Members per group",
-  publishes_per_second: "Incoming messages",
-  publish_bytes_per_second: "Incoming traffic",
-  deliveries_per_second: "Outgoing messages",
-  delivery_bytes_per_second: "Outgoing traffic",
-  retained_messages: "Retained messages",
-  retained_bytes: "Size of all retained messages",
-  offline_messages: "Queued messages per offline device",
-  offline_bytes: "Queue size per offline device",
-  application_bytes: "Queue size per offline application",
-  log_bytes: "Message storage",
-  packet_size: "Packet size",
-  topic_bytes: "Topic length",
-  topic_levels: "Topic depth",
-  max_qos: "Highest QoS",
-  session_expiry: "Longest session expiry",
-  keep_alive_min: "Shortest keep alive",
-  keep_alive_max: "Longest keep alive",
-  receive_maximum: "Unacknowledged publishes per client",
-  topic_alias_maximum: "Topic aliases per client",
-  wildcards: "Wildcard subscriptions",
-  shared_subscriptions: "Shared subscriptions",
-  retain: "Retain flag",
-  weight: "Share of contended resources",
-  reserved_memory: "Reserved memory per node",
-  reserved_storage: "Reserved storage",
+export type LimitKind = Pick<Limit, "name" | "unit">;
+
+/** The API reports units only with a tenant's limits, and a plan can exist before any tenant. */
+const LIMITS: Record<string, { label: string; unit: string }> = {
+  connections: { label: "Connections", unit: "count" },
+  connects_per_second: { label: "Login rate", unit: "per second" },
+  persistent_sessions: { label: "Persistent sessions", unit: "count" },
+  subscriptions: { label: "Subscriptions", unit: "count" },
+  subscriptions_per_client: { label: "Subscriptions per client", unit: "count" },
+  shared_groups: { label: "Shared groups", unit: "count" },
+  group_members: { label: "Members per group", unit: "count" },
+  publishes_per_second: { label: "Incoming messages", unit: "per second" },
+  publish_bytes_per_second: { label: "Incoming traffic", unit: "bytes per second" },
+  deliveries_per_second: { label: "Outgoing messages", unit: "per second" },
+  delivery_bytes_per_second: { label: "Outgoing traffic", unit: "bytes per second" },
+  retained_messages: { label: "Retained messages", unit: "count" },
+  retained_bytes: { label: "Size of all retained messages", unit: "bytes" },
+  offline_messages: { label: "Queued messages per offline device", unit: "count" },
+  offline_bytes: { label: "Queue size per offline device", unit: "bytes" },
+  application_bytes: { label: "Queue size per offline application", unit: "bytes" },
+  log_bytes: { label: "Message storage", unit: "bytes" },
+  packet_size: { label: "Packet size", unit: "bytes" },
+  topic_bytes: { label: "Topic length", unit: "bytes" },
+  topic_levels: { label: "Topic depth", unit: "levels" },
+  max_qos: { label: "Highest QoS", unit: "0, 1 or 2" },
+  session_expiry: { label: "Longest session expiry", unit: "time" },
+  keep_alive_min: { label: "Shortest keep alive", unit: "time" },
+  keep_alive_max: { label: "Longest keep alive", unit: "time" },
+  receive_maximum: { label: "Unacknowledged publishes per client", unit: "number" },
+  topic_alias_maximum: { label: "Topic aliases per client", unit: "number" },
+  wildcards: { label: "Wildcard subscriptions", unit: "true or false" },
+  shared_subscriptions: { label: "Shared subscriptions", unit: "true or false" },
+  retain: { label: "Retain flag", unit: "true or false" },
+  weight: { label: "Share of contended resources", unit: "count" },
+  reserved_memory: { label: "Reserved memory per node", unit: "bytes" },
+  reserved_storage: { label: "Reserved storage", unit: "bytes" },
 };
 
-export const labelOf = ({ name }: Limit) => LABELS[name] ?? name;
+export const LIMIT_NAMES = Object.keys(LIMITS);
+
+export const kindOf = (name: string): LimitKind => ({ name, unit: LIMITS[name]?.unit ?? "count" });
+
+export const labelOf = ({ name }: LimitKind) => LIMITS[name]?.label ?? name;
+
+/** The API reports an explicit "none" as the largest 64-bit number. */
+export const finite = (value?: number | null) => (value != null && value < 2 ** 64 ? value : undefined);
 
 /** Uses the largest unit that needs no rounding. */
 function formatSeconds(seconds: number) {
@@ -47,7 +57,7 @@ function formatSeconds(seconds: number) {
   return (seconds / size).toLocaleString("en", { style: "unit", unit, unitDisplay: "long" });
 }
 
-export function formatAmount({ unit }: Limit, value: number) {
+export function formatAmount({ unit }: LimitKind, value: number) {
   switch (unit) {
     case "bytes":
       return formatBytes(value);

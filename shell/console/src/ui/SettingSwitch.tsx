@@ -1,0 +1,41 @@
+import { Group, Paper, Switch } from "@mantine/core";
+import { useMutation, type QueryKey } from "@tanstack/react-query";
+import { cache } from "../api/cache";
+import { useHasRole } from "../app/scope";
+import { ErrorAlert } from "./alerts";
+import { lockOf } from "./values";
+
+interface Props {
+  label: string;
+  description: string;
+  enabled: boolean;
+  owner?: string;
+  disabled?: boolean;
+  save: (enabled: boolean) => Promise<unknown>;
+  /** The query that `enabled` comes from. */
+  queryKey: QueryKey;
+}
+
+/** A switch that saves at once. */
+export function SettingSwitch({ label, description, enabled, owner, disabled, save, queryKey }: Props) {
+  const mayChange = useHasRole("admin");
+  const change = useMutation({ mutationFn: save, onSettled: () => cache.invalidateQueries({ queryKey }) });
+  const lock = lockOf(owner);
+  return (
+    <>
+      <ErrorAlert error={change.error} />
+      <Paper withBorder p="md">
+        <Group justify="space-between">
+          <Switch
+            label={label}
+            description={description}
+            checked={change.isPending ? change.variables : enabled}
+            disabled={!mayChange || Boolean(lock) || disabled}
+            onChange={(event) => change.isPending || change.mutate(event.target.checked)}
+          />
+          {lock}
+        </Group>
+      </Paper>
+    </>
+  );
+}
