@@ -88,6 +88,7 @@ pub struct Admin {
     pub backups: backup_schedule::BackupSchedule,
     #[doc(hidden)]
     pub erasures: erasures::Progress,
+    plan_failure: jobs::plans::Failure,
     login_throttle: identity::Throttle,
     ended_logins: ended_logins::EndedLogins,
     #[doc(hidden)]
@@ -158,6 +159,7 @@ impl Admin {
             activity: activity::Collection::default(),
             backups: backup_schedule::BackupSchedule::default(),
             erasures: erasures::Progress::default(),
+            plan_failure: jobs::plans::Failure::default(),
             login_throttle: identity::Throttle::new(),
             ended_logins: ended_logins::EndedLogins::default(),
             traces: traces::Traces::default(),

@@ -90,6 +90,9 @@ pub(super) fn node_alarms(admin: &Admin) -> Vec<Alarm> {
     if let Some(message) = admin.control.missing_tenants_warning() {
         raise("missing_tenant", false, message);
     }
+    if let Some(message) = admin.plan_failure() {
+        raise("plan", true, message);
+    }
     if let Some(cause) = admin.erasures.failure() {
         raise("erasure", true, format!("erased data is still on the disk: {cause}"));
     }

@@ -105,9 +105,12 @@ fn assert_starts_late(broker: &mut Broker, other: Option<&Broker>) {
     }
     let node = other.unwrap_or(broker);
     assert_eq!(login(node, "ann", "pw"), 0x88);
+    let has_alarm = || api.get("/api/v1/alarms").items("kind").iter().any(|kind| kind == "plan");
+    node.until("the alarm", has_alarm);
     api.delete("/api/v1/rules").ok();
     node.until("the tenant to start", || login(node, "ann", "pw") == 0);
     assert_has_pro(node, &api);
+    node.until("the alarm to end", || !has_alarm());
 }
 
 #[test]
@@ -176,6 +179,40 @@ fn a_tenants_restore_refuses_a_missing_plan() {
     assert_contains(&sh_fails(&broker, &restore("acme.backup")), &["has the plan pro"]);
     sh(&broker, &restore("all.backup"));
     sh(&broker, &restore("acme.backup"));
+}
+
+#[test]
+fn a_restored_tenant_admits_no_client_before_it_has_what_its_plan_has_gained() {
+    let mut broker = Broker::with("");
+    sh(&broker, &format!("{PRO}; {ACME}; mast backup acme.backup --tenant acme"));
+    sh(&broker, "mast stream create new 'new/#' --plan pro; mast group create new 'new/#' --plan pro");
+    broker.terminate();
+    sh(&broker, &format!("mast restore acme.backup --data-dir {} --force", broker.data_dir().display()));
+    broker.launch();
+    broker.until("the tenant to start", || login(&broker, "ann", "pw") == 0);
+    let mut device = ann(&broker);
+    device.publish("new/1", "first", 1);
+    for filter in ["$since/1h/new/#", "$share/new/new/#"] {
+        assert_eq!(device.subscribe(filter, 1), 1, "{filter}");
+        assert_eq!(device.message().text(), "first", "{filter}");
+    }
+}
+
+#[test]
+fn apply_changes_nothing_if_a_tenants_stream_or_group_conflicts_with_its_plan() {
+    let broker = Broker::with("");
+    sh(&broker, PRO);
+    put(&broker, "with/plans/pro.toml", PRO_FILE);
+    for dir in ["with", "without"] {
+        for own in ["[stream.own]\nfilter = 'kept/a'", "[group.workers]\nfilter = 'other'"] {
+            put(&broker, &format!("{dir}/tenants/acme.toml"), &format!("plan = 'pro'\n{own}\n"));
+            assert_contains(
+                &sh_fails(&broker, &format!("mast apply -f {dir}")),
+                &["acme.toml:3", "of the plan pro"],
+            );
+        }
+    }
+    assert_eq!(Api::bootstrap(&broker).get("/api/v1/tenants/acme").status, 404);
 }
 
 #[test]

@@ -26,7 +26,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// The most expired records of other nodes that one commit deletes.
 const MAX_EXPIRED_PER_COMMIT: usize = 16;
 /// These have a series even without an alarm.
-const KINDS: [&str; 17] = [
+const KINDS: [&str; 18] = [
     "authorization",
     "backup",
     "certificate",
@@ -41,6 +41,7 @@ const KINDS: [&str; 17] = [
     "memory",
     "metrics",
     "missing_tenant",
+    "plan",
     "storage",
     "tls",
     "unloaded",

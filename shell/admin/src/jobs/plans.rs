@@ -4,14 +4,27 @@ use crate::Admin;
 use crate::objects::plans::SetupObject;
 use crate::resources::plans::copies::{is_unfinished, roll_out};
 use crate::state::Kind;
+use mast_base::sync::lock;
 use mast_base::ticks::until_tick;
 use std::collections::BTreeSet;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
 /// The pause after a failure doubles up to this.
 const MAX_RETRY_PAUSE: Duration = Duration::from_secs(30);
+
+/// Why this node's latest attempt failed, while tenants are still unfinished.
+#[derive(Default)]
+pub(crate) struct Failure(Mutex<Option<String>>);
+
+impl Admin {
+    /// The message of the alarm for tenants that lack a part of their plan.
+    #[doc(hidden)]
+    pub fn plan_failure(&self) -> Option<String> {
+        lock(&self.plan_failure.0).clone()
+    }
+}
 
 fn unfinished_tenants(admin: &Admin) -> BTreeSet<String> {
     let state = admin.state();
@@ -44,9 +57,17 @@ pub(crate) async fn run(admin: Arc<Admin>) {
         let overdue = Vec::from_iter(unfinished.intersection(&earlier).cloned());
         earlier = unfinished;
         if overdue.is_empty() || !admin.is_responsible().await.unwrap_or(false) {
+            *lock(&admin.plan_failure.0) = None;
             continue;
         }
-        match roll_out(&admin, &overdue).await {
+        let result = roll_out(&admin, &overdue).await;
+        *lock(&admin.plan_failure.0) = result.as_ref().err().map(|problem| {
+            format!(
+                "a tenant lacks a stream or group of its plan, and stays closed if it is new: {}",
+                problem.what
+            )
+        });
+        match result {
             Ok(()) => retry_pause = POLL_INTERVAL,
             Err(problem) => {
                 mast_base::warn!(

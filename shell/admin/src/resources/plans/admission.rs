@@ -1,7 +1,7 @@
 //! Refuses the clients of a new tenant until its plan is in place on this node.
 //!
-//! Each node decides for itself, from the stored objects. A tenant that was admitted is never held again, so a later change of
-//! its plan refuses no client.
+//! Each node decides for itself, from the stored objects. A running node never holds a tenant again once it has admitted it, so
+//! a later change of its plan refuses no client.
 
 use super::copies::Missing;
 use crate::Admin;
@@ -31,7 +31,7 @@ impl Admin {
     }
 
     /// Whether this node has all that a tenant's plan declares.
-    fn is_complete(&self, state: &State, tenant: &str) -> bool {
+    pub(super) fn is_complete(&self, state: &State, tenant: &str) -> bool {
         if state.plan_name_of(tenant).is_none() {
             return true;
         }

@@ -125,7 +125,8 @@ impl Missing {
     pub(super) fn add_to(self, admin: &Admin, batch: &mut Batch, joining: Joining) -> Result<(), Problem> {
         let is_new = joining == Joining::NewTenant;
         if self.groups.iter().any(|group| is_new || group.former.is_none()) {
-            let holds_clients = is_new || admin.state().awaits_groups(&self.tenant);
+            let holds_clients =
+                is_new || admin.is_starting(&self.tenant) || admin.state().awaits_groups(&self.tenant);
             batch.put_assured(SetupObject { tenant: self.tenant, holds_clients })?;
         }
         for Replacement { wanted, former } in self.streams {

@@ -39,7 +39,8 @@ fn load(admin: &Admin) {
     admin.control.follow_plans(&state, &tenants);
     admin.control.set_limits(&Vec::from_iter(state.limits.values().map(|stored| stored.value.clone())));
     for tenant in &tenants {
-        if state.awaits_groups(tenant) || state.plan_of(tenant).is_none() {
+        // A restored tenant can lack the streams and groups that its plan has gained since the backup.
+        if !admin.is_complete(&state, tenant) {
             admin.control.acceptor().authenticator.hold_tenant(tenant);
         }
     }

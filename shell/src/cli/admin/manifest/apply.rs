@@ -2,6 +2,7 @@
 
 use super::change::Change;
 use super::cycles::LocalConnectors;
+use super::plan_conflicts;
 use super::read::{Declared, Report, label, read, read_plan};
 use super::references::Resolver;
 use super::unread::{self, UnreadFile};
@@ -229,6 +230,7 @@ impl<'a> Planner<'a> {
             }
         }
         self.check_plans(prune);
+        plan_conflicts::check(self.job, &self.declared, &mut self.report);
         self.check_listener_tenants(prune)
     }
 
@@ -247,7 +249,11 @@ impl<'a> Planner<'a> {
                 self.declared.contains_key(&plan) || !(prune && self.extra.contains_key(&plan)) && exists()
             });
             if !is_known {
-                self.report.add(assignment, "plan", &format!("the plan {name:?} has no file"));
+                self.report.add(
+                    assignment,
+                    "plan",
+                    &format!("the plan {name:?} has no file, and the broker has none that stays"),
+                );
             }
         }
     }

@@ -4,6 +4,7 @@ mod apply;
 mod change;
 mod cycles;
 mod export;
+mod plan_conflicts;
 mod read;
 mod references;
 mod unread;
