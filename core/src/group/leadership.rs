@@ -9,8 +9,9 @@
 //! write, or when its own conflicts.
 //!
 //! The winner inherits only the cursor, and reads the log from there. It thus repeats the deliveries that were unacknowledged or
-//! newer than the cursor, except the QoS 2 messages that joining members report as in flight. Only messages that are not in
-//! the log, at QoS 0, are lost. Members on other nodes stay connected, and see a pause and those duplicates.
+//! newer than the cursor, even at QoS 2, except those that a member has reported as in flight by then. Only messages that are
+//! not in the log, at QoS 0, are lost, unless no member of an undeclared group returns within the grace period. Members on
+//! other nodes stay connected, and see a pause and those duplicates.
 //!
 //! A single node has no elections, and uses only the table of the groups led here. `election.rs` performs the reads and
 //! writes. docs/adr/0013-streams-and-declared-groups.md lists the transitions and times, under "Leadership" and "A change of
