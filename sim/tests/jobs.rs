@@ -20,6 +20,14 @@ fn fixed_seeds_keep_every_guarantee_and_reach_all_coverage_points() {
     assert!(missed.is_empty(), "never reached: {missed:?}");
 }
 
+/// A tenant is deleted between two commits of a round, and the node then crashes.
+#[test]
+fn a_deleted_tenants_alarm_is_not_raised_without_its_record() {
+    for seed in [500_499, 500_704] {
+        assert_eq!(Job::Alarms.run(seed).failure, None, "seed {seed}");
+    }
+}
+
 #[test]
 fn a_seed_repeats() {
     for job in Job::ALL {

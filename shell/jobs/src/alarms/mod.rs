@@ -191,6 +191,13 @@ impl Alarms {
     }
 
     fn publish(&mut self) -> Option<Action> {
+        // A tenant that was deleted since the evaluation may have no stored record, so a crash would leave its alarm raised.
+        self.waiting.retain(|_, queue| {
+            queue.retain(|Notification { past, .. }| {
+                past.until.is_some() || self.records.contains_key(&past.alarm.tenant)
+            });
+            !queue.is_empty()
+        });
         if self.waiting.is_empty() {
             return None;
         }
