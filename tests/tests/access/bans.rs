@@ -96,7 +96,7 @@ fn an_invalid_ban_fails_the_reload_names_its_key_and_changes_nothing() {
         ("reason = \"x\"", "ban.1.client_id"),
         ("address = \"localhost\"", "ban.1.address"),
         ("user = \"a\"\nuntil = \"tomorrow\"", "ban.1.until"),
-        ("user = \"a\"\ntenant = \"initech\"", "ban.1.tenant"),
+        ("user = \"a\"\ntenant = \"a/b\"", "ban.1.tenant"),
     ] {
         broker.configure(&config(&format!("[[ban]]\n{ban}\n")));
         let before = broker.log().len();

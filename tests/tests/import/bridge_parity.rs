@@ -88,11 +88,10 @@ fn a_retained_value_that_changes_during_an_outage_survives_a_two_way_route() {
     while at_hub.message().text() != "new" {}
     // The second copy is the hub's, which the bridge's subscription has requested.
     assert!(at_site.messages(2).iter().all(|message| message.text() == "new"));
-    assert_eq!(
-        [retained(site.address(), "st/a"), retained(address_of(&hub), "st/a")]
-            .map(|values| values["st/a"].clone()),
-        ["new"; 2]
-    );
+    // A marker on another topic can overtake the retained message, so each subscriber waits for that itself.
+    for address in [site.address(), address_of(&hub)] {
+        assert_eq!(open(address, Some("st/a")).message().text(), "new");
+    }
 }
 
 #[test]

@@ -373,7 +373,8 @@ fn a_target_gets_only_what_its_rule_selects() {
     open(&broker, user("root", "plc")).publish("c/1", r#"{"t":"warm","pin":7}"#, 1);
     let request = requests.recv_timeout(std::time::Duration::from_secs(60)).expect("a request");
     assert_contains(&request.head, &["post /fields ", "content-type: application/json"]);
-    assert!(!request.head.contains("mast-"), "{}", request.head);
+    // Every request names its tenant, which says nothing about the message.
+    assert!(!request.head.replace("mast-tenant: default", "").contains("mast-"), "{}", request.head);
     assert_eq!(request.body.trim_end(), r#"{"t":"warm"}"#);
 }
 

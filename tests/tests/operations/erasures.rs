@@ -59,12 +59,7 @@ fn next_text(reader: &mut Client) -> String {
 
 fn assert_unreadable(broker: &Broker, api: &Api) {
     for list in LISTS {
-        let mut topics = topics(api, list);
-        // A connector repeats its last second after a crash.
-        if list.ends_with("dead-letters") {
-            topics.dedup();
-        }
-        assert_eq!(topics, ["dev/kept/state"], "{list}");
+        assert_eq!(topics(api, list), ["dev/kept/state"], "{list}");
     }
     assert_eq!(api.get(&format!("{BASE}/sessions/gone")).status, 404);
     assert!(!api.get("/api/v1/devices?search=gon").ok().to_string().contains("gone"));
@@ -176,6 +171,8 @@ fn erased_data_leaves_the_files_of_a_node_that_crashes() {
         if has_checkpoint {
             broker.restart();
         }
+        // A connector that restarts stores its position. After the crash it would otherwise repeat its last dead letters.
+        api.run(&["connector", "set", "hook", "batch=7"]);
         assert_ne!(files_with_marker(&broker), "");
         let result = erase(&api);
         broker.crash();
