@@ -7,25 +7,26 @@ use super::read_ahead::ReadAhead;
 use super::remainder::Remainder;
 use super::resources::Account;
 use super::status::{State, Status};
-use bytes::{Buf, BufMut, Bytes, BytesMut};
+use bytes::{Buf, Bytes, BytesMut};
 use futures_util::future::BoxFuture;
 use mast_base::clock::Clock;
 use mast_config::connector::Connector;
 use mast_core::connector::{Session, SessionError};
 use mast_core::time::Mono;
 use mast_core::timeline::MIN_STEP_MS;
+use mast_net::listen::memory::MemorySocket;
 use std::sync::atomic::AtomicI64;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::UnixStream;
 use tokio::sync::{Notify, watch};
 
 const READ_BYTES: usize = 64 << 10;
 /// How often deadlines are checked while messages are in flight, and otherwise.
 const BUSY_TICK: Duration = Duration::from_millis(100);
 const IDLE_TICK: Duration = Duration::from_secs(1);
+/// How often a link wakes up once it holds nothing.
+const DORMANT_TICK: Duration = Duration::from_secs(20);
 
 /// Why a link ended.
 #[derive(Debug, thiserror::Error)]
@@ -52,27 +53,20 @@ impl Input {
             return 0;
         }
         let large = incoming.map(|message| message.packet_bytes).filter(|size| *size > READ_BYTES);
-        if large != self.dedicated_to {
-            // A large packet gets its own allocation, which is freed with it.
-            let mut bytes = BytesMut::with_capacity(large.unwrap_or(READ_BYTES));
+        if large != self.dedicated_to || self.bytes.is_empty() {
+            // A large packet gets its own allocation, which is freed with it. Without input, there is none.
+            let mut bytes = BytesMut::with_capacity(large.unwrap_or(0));
             bytes.extend_from_slice(&self.bytes);
             (self.bytes, self.dedicated_to) = (bytes, large);
         }
-        if let Some(size) = large {
-            return size - self.bytes.len();
-        }
-        // Deliveries share the buffer, so it is replaced only when it is nearly used up.
-        if self.bytes.capacity() - self.bytes.len() < READ_BYTES / 16 {
-            self.bytes.reserve(READ_BYTES);
-        }
-        READ_BYTES
+        large.map_or(READ_BYTES, |size| size - self.bytes.len())
     }
 }
 
 /// The socket to the broker. However it ends, it counts the QoS 0 messages that the next connection will not get.
 struct Connection<'a> {
     link: &'a Link,
-    stream: Option<UnixStream>,
+    stream: Option<MemorySocket>,
     input: Input,
 }
 
@@ -307,18 +301,20 @@ impl Link {
     }
 
     /// Moves bytes between the session and the broker's socket until the connection ends.
-    pub fn pump(&self, stream: UnixStream) -> BoxFuture<'_, LinkError> {
+    pub fn pump(&self, stream: MemorySocket) -> BoxFuture<'_, LinkError> {
         Box::pin(async move {
             let mut connection = Connection { link: self, stream: None, input: Input::default() };
-            let (mut reader, mut writer) = connection.stream.insert(stream).split();
+            let stream = &*connection.stream.insert(stream);
             let input = &mut connection.input;
             let mut output = Bytes::new();
             let mut pacer = Pacer::default();
-            let [mut busy_tick, mut idle_tick] = [BUSY_TICK, IDLE_TICK].map(|period| {
-                let mut tick = tokio::time::interval(period);
-                tick.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-                tick
-            });
+            let [mut busy_tick, mut idle_tick, mut dormant_tick] =
+                [BUSY_TICK, IDLE_TICK, DORMANT_TICK].map(|period| {
+                    let mut tick = tokio::time::interval(period);
+                    tick.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+                    tick
+                });
+            let mut is_dormant = false;
             let mut has_changed = false;
             loop {
                 let step = self.with_read_ahead(|session, read_ahead| {
@@ -345,26 +341,30 @@ impl Link {
                 let granted = std::future::poll_fn(|cx| {
                     self.with_read_ahead(|_, read_ahead| read_ahead.poll_slots(cx))
                 });
-                let mut buffer = (&mut input.bytes).limit(readable);
+                let was_dormant = std::mem::take(&mut is_dormant);
                 let moved = tokio::select! {
-                    read = reader.read_buf(&mut buffer), if readable > 0 => match read {
-                        Ok(0) => return LinkError::Io(std::io::ErrorKind::UnexpectedEof.into()),
-                        Ok(count) => count,
-                        Err(error) => return error.into(),
+                    count = stream.receive(&mut input.bytes, readable), if readable > 0 => match count {
+                        0 => return LinkError::Io(std::io::ErrorKind::UnexpectedEof.into()),
+                        count => count,
                     },
-                    written = writer.write(&output), if !output.is_empty() => match written {
+                    written = stream.send(&output), if !output.is_empty() => match written {
                         Ok(count) => {
                             output.advance(count);
                             count
                         }
-                        Err(error) => return self.reason_for(error, &mut reader, &mut input.bytes).await,
+                        Err(error) => return self.reason_for(error, stream, &mut input.bytes).await,
                     },
-                    () = self.updated.notified() => continue,
+                    () = self.updated.notified() => {
+                        is_dormant = was_dormant && self.is_at_rest(&input.bytes);
+                        continue;
+                    }
                     () = self.account.erasures().arrived() => continue,
                     () = granted => continue,
                     _ = busy_tick.tick(), if is_busy => continue,
-                    _ = idle_tick.tick() => {
+                    _ = dormant_tick.tick(), if was_dormant => continue,
+                    _ = idle_tick.tick(), if !was_dormant => {
                         self.with_read_ahead(|session, read_ahead| read_ahead.shrink(session, &input.bytes));
+                        is_dormant = self.is_at_rest(&input.bytes);
                         0
                     }
                 };
@@ -374,15 +374,20 @@ impl Link {
         })
     }
 
+    /// Whether it holds no message and has no deadline to check.
+    fn is_at_rest(&self, input: &[u8]) -> bool {
+        input.is_empty() && self.with_read_ahead(|session, read_ahead| read_ahead.is_at_rest(session))
+    }
+
     /// Finds the cause of a failed write. The broker may have closed the connection after a DISCONNECT that is still
     /// unread.
     async fn reason_for(
         &self,
         error: std::io::Error,
-        reader: &mut (impl AsyncReadExt + Unpin),
+        stream: &MemorySocket,
         input: &mut BytesMut,
     ) -> LinkError {
-        while reader.read_buf(input).await.is_ok_and(|count| count > 0) {}
+        while stream.receive(input, READ_BYTES).await > 0 {}
         let receive = |session: &mut Session| {
             // The messages before DISCONNECT would stop the parser if they did not fit.
             session.pause(usize::MAX);

@@ -97,6 +97,8 @@ pub(super) struct ReadAhead {
     returned_at: Option<Mono>,
     /// The last progress, or the last time that there was nothing to do.
     active_at: Mono,
+    /// There was nothing to do after the last step, so the time since then is not a stall.
+    was_empty: bool,
     finished: u64,
     /// The session was paused, and the target has taken nothing since.
     is_stalled: bool,
@@ -118,6 +120,7 @@ impl ReadAhead {
             returned: None,
             returned_at: None,
             active_at: now,
+            was_empty: false,
             finished: 0,
             is_stalled: false,
             resumed_at_failures: 0,
@@ -168,6 +171,12 @@ impl ReadAhead {
             || self.log_read.slot().is_some()
     }
 
+    /// Whether it has nothing to do until a message arrives.
+    pub fn is_at_rest(&self, session: &Session) -> bool {
+        let has_slot = self.log_read.slot().is_some() || self.large.slot().is_some();
+        self.oldest(session).is_none() && !session.is_paused() && !has_slot && self.charges.is_empty()
+    }
+
     /// Consumes as much of `input` as there is memory for, and pauses or resumes the session.
     ///
     /// # Errors
@@ -179,6 +188,9 @@ impl ReadAhead {
         now: Mono,
     ) -> Result<(), SessionError> {
         self.note_progress(session, now);
+        if std::mem::take(&mut self.was_empty) {
+            self.active_at = now;
+        }
         loop {
             session.set_buffer_limit(self.limit());
             session.receive(now, input)?;
@@ -189,7 +201,8 @@ impl ReadAhead {
             }) {
                 continue;
             }
-            if blocked.is_none() && session.pending().is_empty() {
+            self.was_empty = blocked.is_none() && session.pending().is_empty();
+            if self.was_empty {
                 self.active_at = now;
             }
             if now.micros_since(self.active_at) < STALL_MICROS {
@@ -214,7 +227,8 @@ impl ReadAhead {
     }
 
     /// Returns the charges that the buffered messages do not need.
-    pub fn shrink(&mut self, session: &Session, input: &[u8]) {
+    pub fn shrink(&mut self, session: &mut Session, input: &[u8]) {
+        session.free_empty_queues();
         let next = Session::incoming(input).map(|message| message.buffered_bytes).or(self.returned);
         let needed = session.buffered() + next.unwrap_or(0);
         let keep = self.charges.iter().position(|(_, limit)| *limit >= needed).map(|index| index + 1);

@@ -4,10 +4,8 @@
 use bytes::{Buf, BytesMut};
 use mast_core::codec;
 use mast_core::connector::Session;
-use std::io;
+use mast_net::listen::memory::MemorySocket;
 use std::time::Duration;
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::UnixStream;
 
 const READ_BYTES: usize = 16 << 10;
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
@@ -25,21 +23,17 @@ impl Remainder {
     }
 
     /// Ends the connection, and reads until the broker has written all its output. `count` gets the messages of each read.
-    pub async fn drain(mut self, stream: UnixStream, count: impl Fn(u64)) {
-        // The messages before an error still count.
-        drop(tokio::time::timeout(DRAIN_TIMEOUT, self.count_to_end(stream, count)).await);
-    }
-
-    async fn count_to_end(&mut self, mut stream: UnixStream, count: impl Fn(u64)) -> io::Result<()> {
-        // The broker may have closed the socket already.
-        drop(stream.shutdown().await);
-        loop {
-            count(self.take_qos0().ok_or(io::ErrorKind::InvalidData)?);
-            self.bytes.reserve(READ_BYTES);
-            if stream.read_buf(&mut self.bytes).await? == 0 {
-                return Ok(());
+    pub async fn drain(mut self, stream: MemorySocket, count: impl Fn(u64)) {
+        stream.shutdown();
+        let count_to_end = async {
+            while let Some(messages) = self.take_qos0() {
+                count(messages);
+                if stream.receive(&mut self.bytes, READ_BYTES).await == 0 {
+                    return;
+                }
             }
-        }
+        };
+        tokio::time::timeout(DRAIN_TIMEOUT, count_to_end).await.unwrap_or_default();
     }
 
     /// Consumes all but an incomplete header, and returns the number of QoS 0 messages. `None` if a header is malformed.

@@ -116,6 +116,10 @@ impl Dispatcher {
         self.len() == 0
     }
 
+    pub(super) fn shrink(&mut self) {
+        self.queue.shrink();
+    }
+
     /// Adds the session's next pending message. One with an `outcome` is not sent.
     pub fn push(&mut self, message: Message, outcome: Option<Outcome>) {
         let seq = self.queue.end();
@@ -423,6 +427,13 @@ impl Dispatcher {
     /// Sends nothing for this long, because the target has asked for it.
     pub fn pause(&mut self, now: Mono, millis: u64) {
         self.resume_at = self.resume_at.max(now.after_millis(millis));
+    }
+
+    /// Whether a pause or the rate forbids a request now.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_paused(&self, now: Mono) -> bool {
+        now < self.resume_at.max(self.rate.due())
     }
 
     /// The request that has waited longest for its reply.

@@ -129,6 +129,10 @@ pub(super) struct Queue {
 }
 
 impl Queue {
+    pub fn shrink(&mut self) {
+        self.entries.shrink_to_fit();
+    }
+
     pub fn len(&self) -> usize {
         self.entries.len()
     }

@@ -138,6 +138,16 @@ impl Session {
         Ok(())
     }
 
+    /// Frees the memory that a burst has left in its queues, if no message is pending.
+    #[doc(hidden)]
+    pub fn free_empty_queues(&mut self) {
+        if self.pending.is_empty() {
+            self.pending.shrink_to_fit();
+            self.awaited.shrink_to_fit();
+            self.dispatcher.shrink();
+        }
+    }
+
     /// The memory that the pending messages occupy, in bytes.
     #[must_use]
     pub fn buffered(&self) -> usize {

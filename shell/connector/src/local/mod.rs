@@ -24,13 +24,13 @@ use mast_core::store::position::Position;
 use mast_core::time::{Now, Wall};
 use mast_core::timeline::Timeline;
 use mast_expression::BYTES_PER_UNIT;
+use mast_net::listen::memory::MemorySocket;
 use newest::Newest;
 use publisher::{Publisher, Receipt};
 use std::convert::Infallible;
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::net::UnixStream;
 
 /// How often a waiting message is compared with the system clock, which can be set.
 const CLOCK_INTERVAL: Duration = Duration::from_secs(1);
@@ -38,7 +38,7 @@ const CLOCK_INTERVAL: Duration = Duration::from_secs(1);
 /// A connector's access to its own tenant.
 pub trait OwnTenant: Send + Sync {
     /// Opens a connection for copies. `connect` is its encoded CONNECT.
-    fn connect(&self, connect: &[u8]) -> io::Result<UnixStream>;
+    fn connect(&self, connect: &[u8]) -> io::Result<MemorySocket>;
 
     /// Adds the QoS 0 messages that the connector held when it stopped to the tenant's drop statistics.
     fn count_interrupted(&self, count: u64);

@@ -6,9 +6,11 @@ use bytes::{Buf, BytesMut};
 use mast_core::codec::{self, Packet, Reason, Version};
 use mast_core::connector::{CONNECTOR_PREFIX, Session};
 use mast_core::origin::COPIES_SUFFIX;
+use mast_net::listen::memory::MemorySocket;
 use std::convert::Infallible;
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::unix::{OwnedReadHalf, OwnedWriteHalf};
+use std::sync::Arc;
+
+const READ_BYTES: usize = 4096;
 
 enum Response {
     Connected { max_packet: u32, window: u16 },
@@ -17,7 +19,7 @@ enum Response {
 }
 
 struct Reader {
-    socket: OwnedReadHalf,
+    socket: Arc<MemorySocket>,
     input: BytesMut,
 }
 
@@ -31,8 +33,7 @@ impl Reader {
             if let Some(response) = self.parse()? {
                 return Ok(response);
             }
-            self.input.reserve(4096);
-            let read = async { self.socket.read_buf(&mut self.input).await.map_err(Failure::new) };
+            let read = async { Ok(self.socket.receive(&mut self.input, READ_BYTES).await) };
             if target.timed(read).await? == 0 {
                 return Err(Failure::new("this broker closed the connection"));
             }
@@ -70,7 +71,7 @@ pub(super) struct Receipt {
 
 pub(super) struct Publisher {
     reader: Reader,
-    writer: OwnedWriteHalf,
+    writer: Arc<MemorySocket>,
     max_packet: usize,
     window: u16,
 }
@@ -79,8 +80,8 @@ impl Publisher {
     pub async fn open(link: &Link, target: &Target) -> Result<Publisher, Failure> {
         let client_id = format!("{CONNECTOR_PREFIX}{}{COPIES_SUFFIX}", target.connector.name);
         let connect = Session::connect_packet(&client_id, 1, true);
-        let (socket, writer) = link.own_tenant().connect(&connect).map_err(Failure::new)?.into_split();
-        let mut reader = Reader { socket, input: BytesMut::new() };
+        let writer = Arc::new(link.own_tenant().connect(&connect).map_err(Failure::new)?);
+        let mut reader = Reader { socket: Arc::clone(&writer), input: BytesMut::new() };
         let response = reader.response(target).await?;
         match response {
             Response::Connected { max_packet, window } => {
@@ -125,7 +126,7 @@ impl Publisher {
         let Publisher { reader, writer, .. } = self;
         let write = async {
             // The reader finds out why a write has failed.
-            writer.write_all(bytes).await.unwrap_or_default();
+            writer.send_all(bytes).await.unwrap_or_default();
             std::future::pending::<Infallible>().await
         };
         let read = async {

@@ -8,6 +8,7 @@
 //!
 //! After authentication, a connection is also charged to its tenant, so that one tenant cannot take all of them.
 
+mod internal;
 mod listeners;
 mod usage;
 

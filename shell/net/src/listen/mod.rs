@@ -7,6 +7,7 @@ pub mod forwarded;
 pub mod holder;
 #[doc(hidden)]
 pub mod member_tls;
+pub mod memory;
 pub(crate) mod mount_point;
 mod open;
 pub mod outbound;

@@ -1,5 +1,5 @@
-//! A stream socket before and after it is registered with a runtime. It is a TCP or Unix socket, or the [`Stream`] of a
-//! simulated network.
+//! A stream socket before and after it is registered with a runtime. It is a TCP or Unix socket, or a [`Stream`] in memory
+//! or on a simulated network.
 
 use rustix::io::Errno;
 use std::io::{self, IoSlice};
@@ -23,7 +23,7 @@ pub enum Socket {
     Tcp(std::net::TcpStream),
     /// Unix domain.
     Unix(StdUnix),
-    /// A stream of a simulated network.
+    /// A stream in memory or on a simulated network.
     Other(Box<dyn Stream>),
 }
 
@@ -34,7 +34,7 @@ pub enum Registered {
     Tcp(TcpStream),
     /// Unix domain.
     Unix(UnixStream),
-    /// A stream of a simulated network.
+    /// A stream in memory or on a simulated network.
     Other(Box<dyn Stream>),
 }
 

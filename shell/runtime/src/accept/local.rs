@@ -12,12 +12,14 @@ use mast_net::listen::socket::Socket;
 use mast_net::listen::transport::Transport;
 use std::io;
 use std::sync::Arc;
-use std::time::Duration;
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::UnixStream;
+
+pub use mast_net::listen::memory::MemorySocket;
+
+/// The most that a client reads ahead of the packet that it returns.
+const READ_BYTES: usize = 16 << 10;
 
 pub struct LocalClient {
-    stream: UnixStream,
+    stream: MemorySocket,
     received: BytesMut,
 }
 
@@ -37,17 +39,11 @@ pub fn attach(
     identity: Identity,
     connect: &[u8],
     source: &str,
-) -> io::Result<UnixStream> {
-    let refused = |refusal: super::Refusal| io::Error::other(refusal.reason());
-    let mut admitted = acceptor
+) -> io::Result<MemorySocket> {
+    let permit = acceptor
         .admission
-        .admit(&Arc::from(format!("({source})")), 0, None, Duration::from_micros(acceptor.clock.mono().0))
-        .map_err(refused)?;
-    admitted.check_memory_of(identity.tenant).map_err(refused)?;
-    admitted.established();
-    // Connectors and API callers have their own limits, and a tenant's clients must not lock out its operators.
-    admitted.force_charge(acceptor.authenticator.tenants().name(identity.tenant).unwrap_or_default());
-
+        .admit_internal(&Arc::from(format!("({source})")), identity.tenant)
+        .map_err(|refusal| io::Error::other(refusal.reason()))?;
     let frame = codec::cut(connect, u32::MAX).ok().flatten().ok_or(io::ErrorKind::InvalidData)?;
     let Some(Packet::Connect(Connect { client_id, .. })) = decode(connect) else {
         return Err(io::ErrorKind::InvalidData.into());
@@ -68,14 +64,14 @@ pub fn attach(
         auth_data: None,
         leftover: Vec::new(),
     });
-    let (stream, other) = UnixStream::pair()?;
+    let (stream, other) = MemorySocket::pair();
     acceptor.shards[usize::from(shard.0)].push(ShardMessage::Arrival(Box::new(Arrival {
-        socket: Socket::Unix(other.into_std()?),
+        socket: Socket::Other(Box::new(other)),
         transport: Transport::default(),
         admission,
         unwritten: Vec::new(),
         peer: format!("{source} ({client_id})").into(),
-        permit: Some(Permit(Box::new(admitted))),
+        permit: Some(Permit(permit)),
         last_look: FinalCheck(Box::new(|_| true)),
     })));
     Ok(stream)
@@ -109,7 +105,7 @@ impl LocalClient {
     }
 
     pub async fn send(&mut self, bytes: &[u8]) -> io::Result<()> {
-        self.stream.write_all(bytes).await
+        self.stream.send_all(bytes).await
     }
 
     /// The next packet. Cancelling this loses nothing.
@@ -118,8 +114,10 @@ impl LocalClient {
             if let Ok(Some(codec::Frame { total, .. })) = codec::cut(&self.received, u32::MAX) {
                 return Ok(self.received.split_to(total).freeze());
             }
-            self.received.reserve(16 << 10);
-            if self.stream.read_buf(&mut self.received).await? == 0 {
+            if self.received.is_empty() {
+                self.received = BytesMut::new();
+            }
+            if self.stream.receive(&mut self.received, READ_BYTES).await == 0 {
                 return Err(io::ErrorKind::UnexpectedEof.into());
             }
         }

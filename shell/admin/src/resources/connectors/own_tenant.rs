@@ -21,11 +21,11 @@ use mast_core::sys::drops::Role;
 use mast_core::timeline::Timeline;
 use mast_core::topic::RetainedCursor;
 use mast_nats::cluster_record::ORIGIN_FIELDS;
+use mast_net::listen::memory::MemorySocket;
 use mast_runtime::accept::local;
 use mast_runtime::store_handle::StoreHandle;
 use std::io;
 use std::sync::Arc;
-use tokio::net::UnixStream;
 
 const PAGE_MESSAGES: u32 = 2048;
 const PAGE_BYTES: u32 = 256 << 10;
@@ -77,7 +77,7 @@ impl TenantAccess {
 }
 
 impl OwnTenant for TenantAccess {
-    fn connect(&self, connect: &[u8]) -> io::Result<UnixStream> {
+    fn connect(&self, connect: &[u8]) -> io::Result<MemorySocket> {
         require_local_support(&self.admin).map_err(|problem| io::Error::other(problem.what))?;
         local::attach(
             self.admin.control.acceptor(),

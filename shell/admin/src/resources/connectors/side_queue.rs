@@ -47,8 +47,7 @@ async fn run(
 ) -> Result<(), LinkError> {
     let name = &target.connector.name;
     let client = side_queue::client_id(name);
-    let (mut link, stream, _own_end) =
-        task::connect(admin, (tenant, &client), target, Arc::default(), u64::MAX)?;
+    let (mut link, stream) = task::connect(admin, (tenant, &client), target, Arc::default(), u64::MAX)?;
     link.share_target_state(main);
     let work = async {
         link.watch(Session::is_ready).await;

@@ -66,15 +66,15 @@ pub(super) fn spawn(
     }))
 }
 
-/// Connects a session. Returns its link, its socket and the charge for that. The link reports a backlog that cannot be counted
-/// as `unknown_backlog`.
+/// Connects a session. Returns its link and its socket. The link reports a backlog that cannot be counted as
+/// `unknown_backlog`.
 pub(super) fn connect(
     admin: &Arc<Admin>,
     (tenant, client): (TenantId, &str),
     target: &Target,
     status: Arc<Status>,
     unknown_backlog: u64,
-) -> io::Result<(Link, tokio::net::UnixStream, impl Send + use<>)> {
+) -> io::Result<(Link, local::MemorySocket)> {
     let Connector { name, keys, .. } = &target.connector;
     let acceptor = admin.control.acceptor();
     let broker = Arc::clone(&acceptor.in_force.load().handshake.settings);
@@ -83,11 +83,6 @@ pub(super) fn connect(
     let (mut session, connect) = Session::paused(client, options, admin.clock.mono());
     session.dispatcher().set_policy(target.policy());
     session.set_dead_letters(name, keys.keep_dead_letters, admin.clock.now());
-    // The shard's end of the socket pair counts as a connection.
-    let own_end = acceptor
-        .admission
-        .take_descriptors(1)
-        .ok_or_else(|| io::Error::other("the limit on open files is reached"))?;
     let identity = connector_identity(tenant, ClientType::Application, target.owner);
     // It receives the erasures that may cover a message in the socket, so it must exist first.
     let account = admin.connectors.account(admin, &target.connector.tenant, status);
@@ -98,11 +93,7 @@ pub(super) fn connect(
         async move { session_backlog(&admin, tenant, &client).await.unwrap_or(unknown_backlog) }.boxed()
     });
     let own_tenant = Arc::new(TenantAccess::new(admin, tenant, &target.connector, target.owner));
-    Ok((
-        Link::new(session, &target.connector, account, admin.clock, count_backlog, own_tenant),
-        stream,
-        own_end,
-    ))
+    Ok((Link::new(session, &target.connector, account, admin.clock, count_backlog, own_tenant), stream))
 }
 
 async fn run(
@@ -115,7 +106,7 @@ async fn run(
 ) -> LinkError {
     let Connector { name, routes, events, kind, .. } = &target.connector;
     let client = client_id(name);
-    let (link, stream, _own_end) = match connect(admin, (tenant, &client), target, Arc::clone(status), 0) {
+    let (link, stream) = match connect(admin, (tenant, &client), target, Arc::clone(status), 0) {
         Ok(connection) => connection,
         Err(error) => return error.into(),
     };
