@@ -9,7 +9,7 @@
 use crate::codec::{Place, Props};
 use crate::dead_letter::{erasure_number_of, fields_of};
 use crate::field::{Added, Field, Sink, Source};
-use crate::identity::CONNECTOR_PREFIX;
+use crate::identity::{CONNECTOR_PREFIX, CONNECTOR_USER};
 use crate::ids::{SessionUid, TenantId};
 use crate::message::{Message, MessageParts, QoS};
 use crate::origin::{self, Origin};
@@ -113,7 +113,11 @@ pub fn is_covered(erasures: &[Erasure], topic: &str, stored_props: &[u8]) -> boo
         topics.any(|topic| erasures.iter().any(|erasure| erasure.selects(topic, origin)))
     };
     let origin = Origin::decode(stored_props);
-    if origin.is_some_and(|origin| origin.client_id.starts_with(CONNECTOR_PREFIX))
+    let is_connector = |origin: Origin<'_>| {
+        origin.client_id.starts_with(CONNECTOR_PREFIX)
+            && origin.username.is_none_or(|user| user == CONNECTOR_USER)
+    };
+    if origin.is_some_and(is_connector)
         && let Ok(props) = Props::parse(origin::split(stored_props).1, Place::Publish)
         && let Some([own_topic, .., received, own_client, _]) = fields_of(props)
     {

@@ -7,7 +7,8 @@ use alloc::collections::BTreeMap;
 use alloc::sync::Arc;
 use core::net::IpAddr;
 
-/// The client IDs of connectors start with this. Listeners refuse such IDs.
+/// The client IDs of connectors and of the broker's other clients start with this. Listeners refuse such IDs. It hides a client
+/// from presence and events, but grants nothing: reserved topics and trusted origins also need the user `$connector`.
 pub const CONNECTOR_PREFIX: &str = "$connector/";
 /// Only connectors can publish or subscribe under this prefix.
 pub(crate) const RESERVED_PREFIX: &str = "$SYS-connector/";

@@ -641,3 +641,17 @@ fn a_connectors_retries_leave_the_message_rates_to_devices() {
     }
     assert_eq!(node.publish(device, "t", b"own", 0).len(), 1);
 }
+
+#[test]
+fn a_hidden_client_with_another_user_cannot_use_reserved_topics() {
+    let version = Version::V5;
+    let mut node = node(1, true, &[]);
+    let queue = "$SYS-connector/c/dead";
+    let collector = node.connect(version, "$connector/c/dead", 100);
+    assert_eq!(subscribe(&mut node, collector, version, &[queue], 1), [1]);
+    node.user = Some("console:someone".into());
+    let hidden = node.connect(version, "$connector//http/1", 0);
+    assert_eq!(subscribe(&mut node, hidden, version, &[queue], 1), [0x87]);
+    node.publish(hidden, queue, b"forged", 1);
+    assert!(node.messages(collector).is_empty());
+}

@@ -241,6 +241,12 @@ impl Session {
         self.is_persistent() && !crate::identity::is_retry_session(self.client_id())
     }
 
+    /// Whether it acts for the broker itself, unlike a hidden client that acts for a caller of the API.
+    pub fn is_privileged(&self) -> bool {
+        self.client_id().starts_with(crate::identity::CONNECTOR_PREFIX)
+            && self.principal() == Some(crate::identity::CONNECTOR_USER)
+    }
+
     /// Whether the session receives a logged message with these properties only live, like any other QoS 0 message.
     #[inline]
     pub fn receives_only_live(&self, props: &[u8]) -> bool {

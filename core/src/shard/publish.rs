@@ -136,6 +136,7 @@ impl Shard {
         let mut copied_origin = None;
         let publish = if crate::origin::may_be_copy(publish.payload)
             && let Some(session) = self.cx.clients.session(session_id)
+            && session.is_privileged()
         {
             copy = *publish;
             copied_origin = crate::origin::take_from_copy(session.client_id(), &mut copy.payload);
@@ -166,11 +167,8 @@ impl Shard {
         if !known_topic || self.publisher_cache.as_ref().is_some_and(|c| c.per_publish) {
             self.cx.meter.charge(session.rule_work());
             let request = Request::publish(topic, publish.qos, publish.retain);
-            let reserved = if is_broker_publish(session.client_id(), topic) {
-                None
-            } else {
-                Verdict::before_rules(&request)
-            };
+            let reserved =
+                if is_broker_publish(session, topic) { None } else { Verdict::before_rules(&request) };
             let reserved = reserved.or(super::presence::protect(&self.cx.options, mount.tenant(), topic));
             let (denied, per_publish) = match (reserved, session.permissions()) {
                 (None, Some(permissions)) => {

@@ -1,7 +1,8 @@
 //! The checks of a PUBLISH that need none of a shard's state.
 
 use crate::codec::{Publish, Reason, Violation};
-use crate::identity::{ALARM_CLIENT, ALARM_TOPIC, CONNECTOR_PREFIX, RESERVED_PREFIX};
+use crate::identity::{ALARM_CLIENT, ALARM_TOPIC, RESERVED_PREFIX};
+use crate::session::Session;
 use crate::settings::Settings;
 use crate::topic;
 
@@ -65,10 +66,12 @@ fn check_props(settings: &Settings, publish: &Publish<'_>, topic: &str) -> Resul
 }
 
 /// Whether one of the broker's own clients may use this reserved topic.
-pub(super) fn is_broker_publish(client_id: &str, topic: &str) -> bool {
-    if topic == ALARM_TOPIC {
-        return client_id.starts_with(ALARM_CLIENT);
+pub(super) fn is_broker_publish(session: &Session, topic: &str) -> bool {
+    if !session.is_privileged() {
+        return false;
     }
-    client_id.starts_with(CONNECTOR_PREFIX)
-        && (topic.starts_with("$SYS/broker/connection/") || topic.starts_with(RESERVED_PREFIX))
+    if topic == ALARM_TOPIC {
+        return session.client_id().starts_with(ALARM_CLIENT);
+    }
+    topic.starts_with("$SYS/broker/connection/") || topic.starts_with(RESERVED_PREFIX)
 }

@@ -9,7 +9,7 @@ use crate::delivery::discards::Subscriptions;
 use crate::delivery::offline;
 use crate::delivery::permissions::{self, Requester};
 use crate::history::{self, Replay};
-use crate::identity::{CONNECTOR_PREFIX, RESERVED_PREFIX, SIDE_QUEUE_SUFFIX, is_counted_filter};
+use crate::identity::{RESERVED_PREFIX, SIDE_QUEUE_SUFFIX, is_counted_filter};
 use crate::ids::{ConnId, SessionId};
 use crate::invariant::DebugExpect;
 use crate::message::QoS;
@@ -235,8 +235,7 @@ impl Shard {
         self.cx.meter.charge(session.rule_work());
         let is_exclusive = self.cx.options.has_emqx_prefixes() && raw.starts_with(topic::emqx::EXCLUSIVE);
         // Dead letters hold messages of topics that the rules may deny this client.
-        let is_reserved =
-            filter.starts_with(RESERVED_PREFIX) && !session.client_id().starts_with(CONNECTOR_PREFIX);
+        let is_reserved = filter.starts_with(RESERVED_PREFIX) && !session.is_privileged();
         let verdict = if is_exclusive || is_reserved {
             Verdict::RESERVED
         } else {

@@ -534,7 +534,9 @@ impl Node {
         let body: [&[u8]; 5] = [&text("MQTT"), &[level, flags, 0, 0], &props, &text(client_id), &will];
         let asked = machine.receive(&packet(0x10, &body), &mut rng, &mut out);
         assert!(matches!(asked, Progress::Ask(_)), "{asked:?}");
-        let identity = Identity { expires: self.expires, ..Identity::new(self.tenant, self.user.clone()) };
+        let own_user = client_id.starts_with("$connector/").then(|| "$connector".into());
+        let user = self.user.clone().or(own_user);
+        let identity = Identity { expires: self.expires, ..Identity::new(self.tenant, user) };
         let identity = Identity { claims: self.claims.clone(), ..identity };
         let answer = machine.authenticated(AuthAnswer::Accept { identity, data: None }, &mut out);
         let Progress::Admit(admission) = answer else { panic!("{answer:?}") };
