@@ -10,6 +10,9 @@ use core::net::IpAddr;
 /// The client IDs of connectors and of the broker's other clients start with this. Listeners refuse such IDs. It hides a client
 /// from presence and events, but grants nothing: reserved topics and trusted origins also need the user `$connector`.
 pub const CONNECTOR_PREFIX: &str = "$connector/";
+/// Begins the name that a shared connector has in each of its tenants.
+#[doc(hidden)]
+pub const SHARED_MARK: char = '@';
 /// Only connectors can publish or subscribe under this prefix.
 pub(crate) const RESERVED_PREFIX: &str = "$SYS-connector/";
 /// The topic on which the broker publishes raised and cleared alarms.
@@ -28,20 +31,26 @@ fn is_retry_queue(path: &str) -> bool {
     })
 }
 
-/// Whether a session holds a connector's failed messages. It uses none of the tenant's sessions or delivery rates, or a
-/// failing target would lock out devices. Its memory and storage are still charged.
-pub(crate) fn is_retry_session(client_id: &str) -> bool {
-    client_id.strip_prefix(CONNECTOR_PREFIX).is_some_and(is_retry_queue)
+/// Whether a session belongs to a definition that the operator shares among tenants. A tenant's limits on subscriptions do
+/// not apply to it, or a full tenant could keep it out.
+pub(crate) fn is_shared_session(client_id: &str) -> bool {
+    client_id.strip_prefix(CONNECTOR_PREFIX).is_some_and(|name| name.starts_with(SHARED_MARK))
 }
 
-/// Whether a topic leads to such a session. The messages on it have already passed the tenant's publish rates.
+/// Whether a session uses none of its tenant's sessions or delivery rates: a shared one, or one that holds a connector's
+/// failed messages, with which a failing target would lock out devices. Its memory and storage are still charged.
+pub(crate) fn is_exempt_session(client_id: &str) -> bool {
+    is_shared_session(client_id) || client_id.strip_prefix(CONNECTOR_PREFIX).is_some_and(is_retry_queue)
+}
+
+/// Whether a topic leads to the session of failed messages. The messages on it have already passed the tenant's publish rates.
 pub(crate) fn is_retry_topic(topic: &str) -> bool {
     topic.strip_prefix(RESERVED_PREFIX).is_some_and(is_retry_queue)
 }
 
 /// Whether a filter counts as one of its tenant's subscriptions. Those with which a connector runs its queues do not.
-pub(crate) fn is_counted_filter(filter: &str) -> bool {
-    !filter.starts_with(RESERVED_PREFIX)
+pub(crate) fn is_counted_filter(client_id: &str, filter: &str) -> bool {
+    !filter.starts_with(RESERVED_PREFIX) && !is_shared_session(client_id)
 }
 
 /// The user of connectors and of the broker's other sessions.

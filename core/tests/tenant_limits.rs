@@ -655,3 +655,24 @@ fn a_hidden_client_with_another_user_cannot_use_reserved_topics() {
     node.publish(hidden, queue, b"forged", 1);
     assert!(node.messages(collector).is_empty());
 }
+
+#[test]
+fn a_full_tenant_cannot_keep_a_shared_connector_out() {
+    let version = Version::V5;
+    for (shards, spread) in placements() {
+        let limits = [("subscriptions", enforce(1)), ("persistent_sessions", enforce(1))];
+        let mut node = node(shards, spread, &limits);
+        let device = node.connect(version, "device", 100);
+        assert_eq!(subscribe(&mut node, device, version, &["a"], 1), [1]);
+        for _ in 0..2 {
+            let shared = node.connect(version, "$connector/@db", 100);
+            assert_eq!(subscribe(&mut node, shared, version, &["t/#", "u/#"], 1), [1, 1]);
+            unsubscribe(&mut node, shared, version, "u/#");
+            let usage = total(&node).usage;
+            assert_eq!((usage.subscriptions, usage.persistent_sessions), (1, 1));
+            node.crash();
+        }
+        node.connect(version, "$connector/@db", 0);
+        assert_eq!(connack_code(&mut node, version, "second", 100).1, 0x97);
+    }
+}

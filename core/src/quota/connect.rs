@@ -9,7 +9,7 @@ use crate::codec::{Connect, Reason};
 use crate::conn::handshake::Admission;
 use crate::conn::quota::Released;
 use crate::context::Context;
-use crate::identity::is_retry_session;
+use crate::identity::is_exempt_session;
 use crate::ids::{ConnId, TenantId};
 use crate::peer::quota::{Ask, QuotaMsg, Wants};
 use crate::quota::caps::{asked_expiry, keep_alive_over};
@@ -46,7 +46,7 @@ impl Quotas {
         let tenant = admission.identity.tenant;
         let creates_session =
             self.caps(&cx.clients.settings, tenant).expiry(connect, admission, &cx.clients.settings) > 0
-                && !is_retry_session(&admission.client_id);
+                && !is_exempt_session(&admission.client_id);
         let Some(conn) = cx.clients.live_conn(id) else { return QuotaCheck::Pending };
         let first = conn.quota_mut().begin_check();
         if first && let Err(reason) = self.check_will(tenant, connect) {

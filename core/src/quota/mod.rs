@@ -238,7 +238,7 @@ impl Quotas {
             let packets = self.limits_packets(conn.tenant());
             let session = cx.clients.sessions.get(conn.session().idx, conn.session().generation);
             let deliveries = cx.clients.rates.get(conn.tenant()).is_some()
-                && !session.is_some_and(|session| crate::identity::is_retry_session(session.client_id()));
+                && !session.is_some_and(|session| crate::identity::is_exempt_session(session.client_id()));
             conn.quota_mut().apply_limits(packets, deliveries);
         }
     }

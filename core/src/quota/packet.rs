@@ -218,7 +218,7 @@ impl Quotas {
             .filters
             .iter()
             .map(|(f, _)| f)
-            .filter(|f| is_counted_filter(f) && !state.subscriptions().contains_key(*f))
+            .filter(|f| is_counted_filter(state.client_id(), f) && !state.subscriptions().contains_key(*f))
             .collect();
         if new.is_empty() {
             return false;

@@ -238,7 +238,7 @@ impl Session {
 
     /// Whether it counts as one of its tenant's persistent sessions.
     pub fn counts_as_persistent(&self) -> bool {
-        self.is_persistent() && !crate::identity::is_retry_session(self.client_id())
+        self.is_persistent() && !crate::identity::is_exempt_session(self.client_id())
     }
 
     /// Whether it acts for the broker itself, unlike a hidden client that acts for a caller of the API.

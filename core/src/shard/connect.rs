@@ -13,7 +13,7 @@ use crate::conn::handshake::{Admission, put_refusal};
 use crate::conn::{Conn, Terms};
 use crate::delivery::permissions::{self, Requester};
 use crate::effect::{Effect, LogEvent};
-use crate::identity::{CONNECTOR_PREFIX, is_retry_session};
+use crate::identity::{CONNECTOR_PREFIX, is_exempt_session};
 use crate::ids::{ConnId, SessionId, SessionUid};
 use crate::invariant::DebugExpect;
 use crate::pending::fallback::Fallback;
@@ -99,7 +99,7 @@ impl Shard {
         conn.negotiate(connect, admission, terms);
         *conn.origin_mut() = crate::conn::origin::ConnOrigin::of(connect, &self.cx.options);
         let limits_deliveries =
-            self.cx.clients.rates.get(tenant).is_some() && !is_retry_session(&admission.client_id);
+            self.cx.clients.rates.get(tenant).is_some() && !is_exempt_session(&admission.client_id);
         conn.quota_mut().apply_limits(self.quotas.limits_packets(tenant), limits_deliveries);
     }
 
@@ -295,7 +295,7 @@ impl Shard {
         if must_store || !writes.is_empty() {
             session.begin_record_write();
         }
-        if persists && !is_retry_session(client_id) {
+        if persists && !is_exempt_session(client_id) {
             self.quotas.session_persists(&mut self.cx, id, mount.tenant());
         }
         let admission = Box::new(admission.clone());

@@ -424,10 +424,11 @@ impl Shard {
         }
         let durable = subscription.is_durable();
         let mount = session.mount();
+        let is_counted = crate::identity::is_counted_filter(session.client_id(), &filter);
         session.subscribe(filter.clone(), subscription);
         let shared = topic::split_share(&filter).ok().flatten();
         let Some(tenant) = self.cx.tenants.live_mut(tenant_id) else { return };
-        tenant.counters.subscriptions += u64::from(crate::identity::is_counted_filter(&filter));
+        tenant.counters.subscriptions += u64::from(is_counted);
         match shared {
             None => {
                 let Some(mut entry) = self.cx.tenants.filter(mount.mount(&filter)) else { return };

@@ -9,7 +9,7 @@ use crate::delivery::discards::Subscriptions;
 use crate::delivery::offline;
 use crate::delivery::permissions::{self, Requester};
 use crate::history::{self, Replay};
-use crate::identity::{RESERVED_PREFIX, SIDE_QUEUE_SUFFIX, is_counted_filter};
+use crate::identity::{RESERVED_PREFIX, SIDE_QUEUE_SUFFIX, is_counted_filter, is_shared_session};
 use crate::ids::{ConnId, SessionId};
 use crate::invariant::DebugExpect;
 use crate::message::QoS;
@@ -225,6 +225,7 @@ impl Shard {
         let max_filters = settings.max_filters_per_session;
         let limited = self.cx.clients.conn(conn).filter(|c| c.quota().limits_packets()).map(|c| c.tenant());
         if let Some(tenant) = limited
+            && !self.cx.clients.session(id).is_some_and(|session| is_shared_session(session.client_id()))
             && let Err(reason) = self.quotas.check_filter(tenant, filter, is_shared, &mut options)
         {
             return reason;
@@ -251,7 +252,7 @@ impl Shard {
         if let Some(lowered) = existing.as_mut().filter(|existing| existing.downgrade().is_some()) {
             lowered.end_downgrade(&session.inflight_floor(&session.feed().floor(&head)));
         }
-        let is_counted = is_counted_filter(raw);
+        let is_counted = is_counted_filter(session.client_id(), raw);
         // A connector's held topics must leave room for its routes.
         let count =
             if is_counted { session.counted_subscriptions() } else { session.subscriptions().len() as u64 };
@@ -510,8 +511,8 @@ impl Shard {
         let mount = session.mount();
         let persistent = session.is_persistent();
         let member = MemberRef { shard: me, session: id, uid: session.uid() };
+        let counted = u64::from(is_counted_filter(session.client_id(), filter));
         let Some(tenant) = self.cx.tenants.live_mut(tenant_id) else { return };
-        let counted = u64::from(is_counted_filter(filter));
         tenant.counters.subscriptions -= counted;
         removals.count += 1;
         removals.counted += counted;

@@ -1,7 +1,7 @@
 //! A session's subscriptions, and the filters with which it reads the log.
 
 use super::Session;
-use crate::identity::{RESERVED_PREFIX, is_counted_filter};
+use crate::identity::{RESERVED_PREFIX, is_shared_session};
 use crate::message::QoS;
 use crate::peer::GroupRef;
 use crate::planted::{Planted, is_planted};
@@ -49,8 +49,11 @@ impl Session {
 
     /// The number of its filters that count as its tenant's subscriptions.
     pub fn counted_subscriptions(&self) -> u64 {
+        if is_shared_session(self.client_id()) {
+            return 0;
+        }
         let from_reserved = self.subscriptions.range::<str, _>((Included(RESERVED_PREFIX), Unbounded));
-        let reserved = from_reserved.take_while(|(filter, _)| !is_counted_filter(filter)).count();
+        let reserved = from_reserved.take_while(|(filter, _)| filter.starts_with(RESERVED_PREFIX)).count();
         (self.subscriptions.len() - reserved) as u64
     }
 
