@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use serde_json::Value;
 
 use super::{
-    connector::Connector,
+    connector::{Connector, Scope, SharedConnector},
     error::{ConfigError, ConfigErrors, Origin},
     http_auth::{self, HttpAuth},
     identity::{self, Jwt},
@@ -52,9 +52,23 @@ pub fn http(settings: &Settings) -> Result<HttpAuth, ConfigErrors> {
 /// Parses and validates a `[tenant.<name>.connector.<name>]` section. Keys that refer to the broker's files are
 /// refused.
 pub fn connector(tenant: &str, name: &str, settings: &Settings) -> Result<Connector, ConfigErrors> {
+    let scope = Scope::Tenant(tenant);
+    let mut layers = layers_without_files(&scope.path(name), settings);
+    let built = super::connector::build(&mut layers, scope, name);
+    built.filter(|_| layers.errors.is_empty()).ok_or(ConfigErrors(layers.errors))
+}
+
+/// Like [`connector`], for a `[connector.<name>]` section.
+pub fn shared_connector(name: &str, settings: &Settings) -> Result<SharedConnector, ConfigErrors> {
+    let mut layers = layers_without_files(&Scope::Shared.path(name), settings);
+    let built = super::connector::shared::build(&mut layers, name);
+    built.filter(|_| layers.errors.is_empty()).ok_or(ConfigErrors(layers.errors))
+}
+
+fn layers_without_files(section: &[&str], settings: &Settings) -> Layers {
     let mut layers = Layers::default();
     for (key, value) in settings {
-        let path = ["tenant", tenant, "connector", name, key].map(str::to_owned).to_vec();
+        let path = Vec::from_iter(section.iter().copied().chain([key.as_str()]).map(str::to_owned));
         match key.strip_suffix("_file") {
             Some(inline) => {
                 let problem = format!("the API cannot name files; send the PEM text as {inline}");
@@ -67,8 +81,7 @@ pub fn connector(tenant: &str, name: &str, settings: &Settings) -> Result<Connec
             None => layers.add(path, &raw(value), Origin::Api),
         }
     }
-    let built = super::connector::build(&mut layers, tenant, name);
-    built.filter(|_| layers.errors.is_empty()).ok_or(ConfigErrors(layers.errors))
+    layers
 }
 
 pub(super) fn layers(section: &str, settings: &Settings) -> Layers {

@@ -384,6 +384,7 @@ pub const SECTIONS: &[SectionDef] = &[
     table!(["tenant", "*", "group", "*"], GroupKeys::DOC, GroupKeys::KEYS),
     table!(["tenant", "*", "stream", "*"], StreamKeys::DOC, StreamKeys::KEYS),
     table!(["tenant", "*", "presence"], PresenceKeys::DOC, PresenceKeys::KEYS),
+    table!(["connector", "*"], crate::connector::shared::DOC, ConnectorKeys::KEYS),
     table!(["connectors"], Connectors::DOC),
     table!(["rule", "*"], RuleKeys::DOC, RuleKeys::KEYS),
     table!(["certificate", "*"], CertificateKeys::DOC, CertificateKeys::KEYS),

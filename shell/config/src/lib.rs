@@ -37,6 +37,7 @@ mod released;
 pub mod rule_forms;
 pub mod rules;
 pub mod secret;
+pub mod selector;
 pub mod settings;
 pub mod table;
 pub mod tenant_identity;
@@ -257,6 +258,7 @@ impl Sources {
         http_auth::check(layers, &http_auth);
         let bans = bans::bans(layers);
         let connectors = connector::all(layers, &names, &settings.connectors);
+        settings.shared_connectors = connector::shared::all(layers);
         check_memory(layers, &limits);
         check_store(layers, &store);
         if !mqtt.accept_v3 && !mqtt.accept_v5 {

@@ -1,6 +1,7 @@
 //! A connector's expressions: its keys `where`, `each`, `fields`, `tags` and `columns`, and their defaults.
 
-use super::connector::{ConnectorKeys, ConnectorType, Format, Problems};
+use super::connector::shared::TENANT_FIELD;
+use super::connector::{Connector, ConnectorKeys, ConnectorType, Format, Problems};
 use mast_expression::{Expression, Field, Mapping};
 
 const MAX_FIELDS: usize = 100;
@@ -113,7 +114,23 @@ fn copy(keys: &ConnectorKeys, problems: &mut Problems) -> Vec<Field> {
     all
 }
 
-pub(super) fn build(keys: &ConnectorKeys, kind: ConnectorType, problems: &mut Problems) -> (Layout, Mapping) {
+/// Adds the tenant to a shared connector's fields. A message without fields has it in its envelope or in a header.
+fn add_tenant(layout: &mut Layout, fields: &mut Vec<Field>, problems: &mut Problems) {
+    let index = match layout {
+        Layout::Message | Layout::Copy => return,
+        Layout::Object | Layout::DefaultRow | Layout::Row { .. } => fields.len(),
+        Layout::Point { tags, .. } => {
+            let index = fields[..*tags].partition_point(|tag| tag.name.as_str() < TENANT_FIELD);
+            *tags += 1;
+            index
+        }
+    };
+    fields.splice(index..index, compile("fields", &[TENANT_FIELD], problems));
+}
+
+pub(super) fn build(connector: &Connector, problems: &mut Problems) -> (Layout, Mapping) {
+    let keys = &connector.keys;
+    let kind = connector.kind;
     let all = || {
         keys.r#where
             .iter()
@@ -135,13 +152,16 @@ pub(super) fn build(keys: &ConnectorKeys, kind: ConnectorType, problems: &mut Pr
     let condition = keys.r#where.as_ref().and_then(|source| {
         Expression::compile(source).map_err(|error| problems.add("where", error.to_string())).ok()
     });
-    let (layout, fields) = match keys.format {
+    let (mut layout, mut fields) = match keys.format {
         _ if kind.has_key("columns") => columns(keys, problems),
         _ if kind == ConnectorType::Local => (Layout::Copy, copy(keys, problems)),
         Format::Influx => point(keys, problems),
         _ if keys.fields.is_empty() => (Layout::Message, Vec::new()),
         _ => (Layout::Object, compile("fields", &keys.fields, problems)),
     };
+    if connector.is_shared {
+        add_tenant(&mut layout, &mut fields, problems);
+    }
     for (index, name) in keys.upsert.iter().enumerate() {
         if fields.iter().all(|field| field.name != *name) || keys.upsert[..index].contains(name) {
             problems.add(
@@ -178,7 +198,7 @@ fn each(source: &str, format: Format, layout: Layout, fields: &[Field]) -> Resul
     if list.uses_item() { Err("cannot use the variables item and index".to_owned()) } else { Ok(list) }
 }
 
-impl super::connector::Connector {
+impl Connector {
     /// Makes a whole default a decimal in InfluxDB's fields. Returns whether it has such a field.
     #[doc(hidden)]
     pub fn unify_numbers(&mut self) -> bool {

@@ -7,6 +7,7 @@ use super::{
     keys::SECTIONS,
     kind::quoted,
     layers::Layers,
+    selector::Selector,
     table::{Key, SectionDef},
 };
 
@@ -43,7 +44,9 @@ fn write_section(out: &mut String, section: &SectionDef) {
     let name = section.path.join(".").replace("rule.*", "rule.<number>").replace('*', "<name>");
     push(out, format_args!("\n## [{name}]\n\n{}\n\n", section.doc.trim()));
     push(out, format_args!("| key | default | accepts | meaning |\n| --- | --- | --- | --- |\n"));
-    for key in section.keys {
+    // The keys that a shared connector has in common with a tenant's are listed once.
+    let keys = if section.path == ["connector", "*"] { Selector::KEYS } else { section.keys };
+    for key in keys {
         let accepts = key.kind.accepts_in_practice().replace('|', "\\|");
         push(
             out,

@@ -2,7 +2,7 @@
 //! [`Config`](crate::Config) and its released sections, which therefore cannot gain a field.
 
 use crate::certificate_rule::CertificateIssuer;
-use crate::connector::Connectors;
+use crate::connector::{Connectors, SharedConnector};
 use crate::declared::Declarations;
 use crate::kind::Kind;
 use crate::layers::Layers;
@@ -12,6 +12,7 @@ use crate::login_settings::{HttpProxies, TokenBinding, WeakHashes};
 use crate::messages::{Messages, TopicPrefixes};
 use crate::operations::{Alarms, Backup};
 use crate::rules::RuleKeys;
+use crate::selector::Selector;
 use crate::table::{Key, SectionValues};
 use crate::usage::Usage;
 use std::collections::BTreeMap;
@@ -27,6 +28,8 @@ macro_rules! settings {
             /// The rule lists as they were written, by tenant. The node's is under `None`.
             pub rule_keys: BTreeMap<Option<String>, Vec<RuleKeys>>,
             pub declared: Declarations,
+            /// By name, without its mark.
+            pub shared_connectors: BTreeMap<String, SharedConnector>,
             pub(crate) default_limits: LimitValues,
             pub(crate) limits_by_tenant: BTreeMap<String, LimitValues>,
         }
@@ -41,6 +44,7 @@ macro_rules! settings {
                     $($named: read_named_tables(layers, &$pattern, <$named_keys>::KEYS, <$named_keys>::build)?,)*
                     rule_keys: BTreeMap::new(),
                     declared: Declarations::default(),
+                    shared_connectors: BTreeMap::new(),
                     default_limits: LimitValues::default(),
                     limits_by_tenant: BTreeMap::new(),
                 })
@@ -65,6 +69,7 @@ settings! {
     named_tables {
         listener_clients: ListenerClients = ["listener", "*", "clients"],
         certificate_issuers: CertificateIssuer = ["certificate", "*"],
+        connector_selectors: Selector = ["connector", "*"],
     }
 }
 

@@ -31,6 +31,11 @@ pub fn undefined(config: &Config) -> BTreeMap<&str, String> {
             named.push((Some(tenant.as_str()), format!("rule.{}.tenants", index + 1)));
         }
     }
+    for (name, shared) in &config.settings().shared_connectors {
+        for tenant in shared.selector.tenants.iter().filter(|item| is_literal(item)) {
+            named.push((Some(tenant.as_str()), format!("connector.{name}.tenants")));
+        }
+    }
     for (_, tenant, _) in config.oidc.roles.iter().filter_map(|entry| parse_mapping(entry)) {
         named.push((tenant, "oidc.roles".to_owned()));
     }

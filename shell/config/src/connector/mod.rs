@@ -1,6 +1,7 @@
 //! The settings and checks that connectors of all types share.
 
 mod address;
+pub mod shared;
 mod types;
 
 use crate::destinations::Destination;
@@ -16,6 +17,7 @@ use mast_expression::Mapping;
 pub use crate::secret::is_secret;
 pub use address::Address;
 pub use mast_base::masking::HIDDEN;
+pub use shared::SharedConnector;
 pub use types::kafka::Compression;
 pub use types::{ConnectorKeys, ConnectorType, http::OauthAuth, kafka::Sasl, mqtt::Protocol};
 
@@ -50,6 +52,9 @@ section! {
 pub struct Connector {
     pub tenant: String,
     pub name: String,
+    /// It comes from a [`SharedConnector`], so its messages must name their tenant.
+    #[doc(hidden)]
+    pub is_shared: bool,
     pub kind: ConnectorType,
     /// Never empty.
     pub addresses: Vec<Address>,
@@ -65,6 +70,23 @@ pub struct Connector {
     pub keys: ConnectorKeys,
     /// The keys that were set, as text, with secrets hidden.
     pub shown: Vec<(&'static str, Value)>,
+}
+
+/// Whose connector is built.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Scope<'a> {
+    Tenant(&'a str),
+    Shared,
+}
+
+impl<'a> Scope<'a> {
+    /// The table of the connector with this name.
+    pub fn path(self, name: &'a str) -> Vec<&'a str> {
+        match self {
+            Scope::Tenant(tenant) => vec!["tenant", tenant, "connector", name],
+            Scope::Shared => vec!["connector", name],
+        }
+    }
 }
 
 pub fn is_valid_name(name: &str) -> bool {
@@ -85,7 +107,7 @@ pub(super) fn all(layers: &mut Layers, tenants: &[String], limits: &Connectors) 
     let mut connectors: Vec<Connector> = Vec::new();
     for tenant in tenants {
         for name in layers.children(&["tenant", tenant, "connector"]) {
-            connectors.extend(build(layers, tenant, &name));
+            connectors.extend(build(layers, Scope::Tenant(tenant), &name));
         }
     }
     for connector in &connectors {
@@ -101,14 +123,14 @@ pub(super) fn all(layers: &mut Layers, tenants: &[String], limits: &Connectors) 
 }
 
 /// Builds one connector. If it is invalid, adds the errors to `layers` and returns `None`.
-pub(super) fn build(layers: &mut Layers, tenant: &str, name: &str) -> Option<Connector> {
-    let path = ["tenant", tenant, "connector", name];
+pub(super) fn build(layers: &mut Layers, scope: Scope<'_>, name: &str) -> Option<Connector> {
+    let path = scope.path(name);
     let values = layers.section(&path, ConnectorKeys::KEYS);
     let is_set = |key: &str| layers.is_set(&[&path[..], &[key]].concat());
     let set = Vec::from_iter(ConnectorKeys::KEYS.iter().map(|key| key.name).filter(|key| is_set(key)));
     let mut problems = Problems::default();
     problems.check(is_valid_name(name), "url", "a connector's name is 1 to 64 of A-Z, a-z, 0-9, _ and -");
-    let connector = parse(tenant, name, &values, &set, &mut problems);
+    let connector = parse(scope, name, &values, &set, &mut problems);
     if problems.0.is_empty() {
         return connector;
     }
@@ -120,7 +142,7 @@ pub(super) fn build(layers: &mut Layers, tenant: &str, name: &str) -> Option<Con
 
 /// `set` names the keys that were set. The result is valid only if no problem was added.
 fn parse(
-    tenant: &str,
+    scope: Scope<'_>,
     name: &str,
     values: &SectionValues,
     set: &[&'static str],
@@ -129,15 +151,26 @@ fn parse(
     let keys =
         ConnectorKeys::build(values).map_err(|key| problems.add(key, "invalid value for this key")).ok()?;
     let (kind, addresses) = addresses(&keys, problems)?;
-    for key in set.iter().filter(|key| !kind.has_key(key)) {
+    let is_shared = scope == Scope::Shared;
+    if is_shared {
+        shared::check_type(kind).map_err(|problem| problems.add("url", problem)).ok()?;
+    }
+    // The pool of a shared connector has a size for every type.
+    let applies = |key: &str| kind.has_key(key) || is_shared && key == "concurrency";
+    for key in set.iter().filter(|key| !applies(key)) {
         problems.add(key, format!("does not apply to a connector of the type {}", kind.name()));
     }
     let shown =
         set.iter().filter(|key| !is_secret(key)).filter_map(|key| Some((*key, values.get(key)?.clone())));
     let hidden = set.iter().filter(|key| is_secret(key)).map(|key| (*key, Value::Text(HIDDEN.into())));
+    let (tenant, name) = match scope {
+        Scope::Tenant(tenant) => (tenant.to_owned(), name.to_owned()),
+        Scope::Shared => (String::new(), shared::marked_name(name)),
+    };
     let mut connector = Connector {
-        tenant: tenant.into(),
-        name: name.into(),
+        tenant,
+        name,
+        is_shared,
         kind,
         addresses,
         routes: routes(&keys, kind, problems),
@@ -154,7 +187,14 @@ fn parse(
         (any_type.definition().check)(&connector, problems);
     }
     types::http::check_format(&connector, set, problems);
-    (connector.layout, connector.mapping) = mapping::build(&connector.keys, kind, problems);
+    if is_shared {
+        shared::check(&connector, problems);
+        let upsert = &mut connector.keys.upsert;
+        if !upsert.is_empty() && upsert.iter().all(|name| name != shared::TENANT_FIELD) {
+            upsert.insert(0, shared::TENANT_FIELD.to_owned());
+        }
+    }
+    (connector.layout, connector.mapping) = mapping::build(&connector, problems);
     Some(connector)
 }
 
