@@ -536,6 +536,7 @@ impl Engine for AllInOne {
     }
 
     fn reload(&mut self, config: &Arc<Config>) -> Vec<String> {
+        self.context.admin.hold_added_tenants(config);
         self.context.admin.control.reload(config, active_config(config));
         mast_admin::access::ended_logins::apply_configuration(&self.context.admin);
         self.context.admin.reload_certificates();

@@ -3,7 +3,7 @@
 use crate::access::{ended_logins, tokens};
 use crate::changes::reconcile::Cause;
 use crate::changes::remote_changes;
-use crate::jobs::{erasures, plans, tenant_changes, tenant_deletion, unloaded_tenants};
+use crate::jobs::{erasures, memberships, plans, tenant_changes, tenant_deletion, unloaded_tenants};
 use crate::node::client_binding;
 use crate::resources::{bans, rotations, weak_hashes};
 use crate::{Admin, CHANGE_TIMEOUT, SELF};
@@ -35,6 +35,7 @@ impl Admin {
         task::spawn(ended_logins::keep_deleting(Arc::clone(self)));
         task::spawn(erasures::run(Arc::clone(self)));
         task::spawn(plans::run(Arc::clone(self)));
+        task::spawn(memberships::run(Arc::clone(self)));
         if self.is_shared() {
             task::spawn(tenant_changes::receive_changes(Arc::clone(self)));
             task::spawn(remote_changes::apply_changes(Arc::clone(self)));

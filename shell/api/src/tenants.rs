@@ -11,6 +11,7 @@ use axum::middleware::from_fn_with_state;
 use axum::response::Response;
 use mast_admin::Admin;
 use mast_admin::jobs::{tenant_deletion, unloaded_tenants};
+use mast_admin::resources::connectors::shared::membership;
 use mast_admin::resources::plans::copies::roll_out;
 use mast_admin::resources::plans::{self, Joining};
 use mast_base::model::problem::Problem;
@@ -235,10 +236,14 @@ pub async fn create(caller: Caller, Body(new): Body<NewTenant>) -> Result<Respon
     add(caller, TenantRequest { name: new.name, description: new.description, plan: None }).await
 }
 
-/// Starts the groups that a tenant has got from its plan, and returns the tenant.
+/// Starts the groups that a tenant has got from its plan and its shared connectors, and returns the tenant.
 async fn finish(admin: &Arc<Admin>, name: String, status: u16) -> Result<Response, Problem> {
-    if let Err(problem) = roll_out(admin, std::slice::from_ref(&name)).await {
-        let what = format!("the tenant is stored, but its plan is not in place yet: {}", problem.what);
+    let (of_plan, of_connectors) = tokio::join!(
+        roll_out(admin, std::slice::from_ref(&name)),
+        membership::settle(admin, membership::Scope::Tenant(&name))
+    );
+    if let Err(problem) = of_plan.and(of_connectors) {
+        let what = format!("the tenant is stored, but not set up yet: {}", problem.what);
         let hint = format!("the broker keeps trying; {}", problem.way_out);
         return Err(Problem::new(problem.status, "not_started", what, hint));
     }

@@ -9,13 +9,13 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 /// How often a connector on a spare address checks the first one. It doubles after each return that does not last.
-const RETURN_INTERVALS: (Duration, Duration) = (Duration::from_secs(5), Duration::from_secs(300));
+pub(super) const RETURN_INTERVALS: (Duration, Duration) = (Duration::from_secs(5), Duration::from_secs(300));
 
 /// Returns when a connector on a spare address can go back to the first one.
 async fn first_is_back(link: &Link, target: &Arc<Target>, interval: Duration) {
     loop {
         tokio::time::sleep(interval).await;
-        if target.test_address(link.account(), &target.connector.addresses[0], None).await.is_ok() {
+        if Box::pin(target.test_address(link.account(), &target.connector.addresses[0], None)).await.is_ok() {
             return link.finish_requests().await;
         }
     }
@@ -43,6 +43,8 @@ pub fn deliver<'a>(link: &'a Link, target: &'a Arc<Target>) -> BoxFuture<'a, Inf
 fn attempt_in_turn<'a>(link: &'a Link, target: &'a Arc<Target>) -> BoxFuture<'a, Infallible> {
     Box::pin(async move {
         let Connector { keys, addresses, kind, .. } = &target.connector;
+        // The pool of a shared connector chooses the address.
+        let addresses = if target.member.is_some() { &addresses[..1] } else { &addresses[..] };
         link.start();
         if !keys.enabled {
             link.set_state(State::Disabled);
@@ -89,7 +91,10 @@ fn attempt_in_turn<'a>(link: &'a Link, target: &'a Arc<Target>) -> BoxFuture<'a,
                 link.update(|session| progress.records.follow(session));
                 let was_healthy = link.is_connected()
                     && (link.finished_count() != finished_count || started.elapsed() > keys.retry_max);
-                link.fail(format!("{}: {failure}", address.authority()));
+                link.fail(match target.member {
+                    Some(_) => failure.message,
+                    None => format!("{}: {failure}", address.authority()),
+                });
                 if was_healthy {
                     backoff = keys.retry_min;
                     return_interval = if index == 0 { RETURN_INTERVALS.0 } else { return_interval };

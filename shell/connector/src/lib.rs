@@ -17,6 +17,7 @@ mod local;
 mod mqtt;
 mod nats;
 mod pacer;
+mod pool;
 #[cfg(feature = "postgres")]
 mod postgres;
 pub mod preview;
@@ -36,6 +37,7 @@ pub use http::chat;
 pub use link::{Link, LinkError};
 pub use local::OwnTenant;
 pub use mast_net::egress::reach::Reach;
+pub use pool::{Member, Pool};
 pub use preview::preview;
 pub use resources::{Account, Resources};
 pub use status::{Snapshot, State, Status};
@@ -44,6 +46,7 @@ pub use threads::Threads;
 
 use futures_util::future::BoxFuture;
 use mast_config::connector::{Address, Connector, ConnectorType};
+use mast_core::connector::Delivery;
 use mast_core::connector::dispatch::{Outcome, Policy};
 use mast_core::identity::ConnectorOwner;
 use std::fmt::Display;
@@ -69,6 +72,8 @@ pub struct Target {
     pub identity: String,
     /// `cluster.name`, which prefixes the NATS subjects and streams that connectors must not touch.
     pub cluster: String,
+    /// Set for one tenant of a shared connector.
+    pub member: Option<Member>,
 }
 
 /// Why an attempt ended. Its message is shown to the tenant, so it never contains an HTTP response body.
@@ -97,6 +102,8 @@ struct Progress {
     /// The remote broker has refused Mosquitto's bridge flag.
     plain_mqtt: bool,
     nats_idle: idle::IdleTimer,
+    /// For a tenant of a shared connector: the target has taken no message in its last turn.
+    is_failing: bool,
     #[cfg(feature = "kafka")]
     kafka: Arc<kafka::State>,
 }
@@ -115,6 +122,12 @@ impl Target {
     async fn timed<T>(&self, step: impl Future<Output = Result<T, Failure>>) -> Result<T, Failure> {
         let outcome = tokio::time::timeout(self.connector.keys.timeout, step).await;
         outcome.unwrap_or_else(|_| Err(Failure::new("timed out")))
+    }
+
+    /// Whether a message came after its tenant had left the shared connector.
+    fn skips(&self, delivery: &Delivery) -> bool {
+        let until = self.member.as_ref().and_then(Member::until);
+        until.is_some_and(|until| delivery.origin().is_some_and(|origin| origin.time > until))
     }
 
     pub fn policy(&self) -> Policy {
@@ -157,13 +170,17 @@ impl Target {
         sample: Option<&mast_expression::Input<'_>>,
     ) -> BoxFuture<'static, Vec<(String, Result<(), Failure>)>> {
         let sample = sample.map(|input| record::Record::of_message(&self.connector, input, &mut 0));
+        let target = self
+            .member
+            .as_ref()
+            .map_or_else(|| Arc::clone(&self), |member| Arc::clone(member.pool().target()));
         Box::pin(async move {
             let mut outcomes = Vec::new();
-            for address in &self.connector.addresses {
+            for address in &target.connector.addresses {
                 let outcome = match &sample {
                     Some(Err(Outcome::Rejected(reason))) => Err(Failure::of_sample(reason)),
-                    Some(Ok(record)) => self.test_address(&account, address, Some(record)).await,
-                    Some(Err(_)) | None => self.test_address(&account, address, None).await,
+                    Some(Ok(record)) => target.test_address(&account, address, Some(record)).await,
+                    Some(Err(_)) | None => target.test_address(&account, address, None).await,
                 };
                 outcomes.push((address.authority(), outcome));
             }
@@ -177,7 +194,24 @@ impl Target {
     }
 
     /// Moves messages over one address. `Ok` asks for a new connection although nothing has failed.
-    async fn run(
+    fn run<'a>(
+        self: &'a Arc<Self>,
+        link: &'a Link,
+        address: &'a Address,
+        progress: &'a mut Progress,
+    ) -> BoxFuture<'a, Result<(), Failure>> {
+        // Each is boxed by itself, so that a tenant of a shared connector does not pay for the state of a connection.
+        let Some(member) = &self.member else {
+            return Box::pin(self.connect_and_run(link, address, progress));
+        };
+        Box::pin(async move {
+            let Progress { records, is_failing, .. } = progress;
+            let Err(failure) = pool::serve(member.pool(), link, self, records, is_failing).await;
+            Err(failure)
+        })
+    }
+
+    async fn connect_and_run(
         self: &Arc<Self>,
         link: &Link,
         address: &Address,
@@ -236,7 +270,7 @@ impl Target {
             ConnectorType::Mqtt => mqtt::test(self, account, address).await,
             ConnectorType::Http => {
                 let webhook = http::Webhook::open(self, account, address, &Arc::default()).await?;
-                self.timed(webhook.test(sample)).await
+                self.timed(webhook.test(account, sample)).await
             }
             #[cfg(feature = "kafka")]
             ConnectorType::Kafka => {

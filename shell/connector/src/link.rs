@@ -1,16 +1,16 @@
 //! A connector's session with this broker, shared between the socket's task and the target's.
 
-use super::Failure;
 use super::local::OwnTenant;
 use super::pacer::Pacer;
+use super::pool::Attachment;
 use super::read_ahead::ReadAhead;
 use super::remainder::Remainder;
 use super::resources::Account;
 use super::status::{State, Status};
+use super::{Failure, Target};
 use bytes::{Buf, Bytes, BytesMut};
 use futures_util::future::BoxFuture;
 use mast_base::clock::Clock;
-use mast_config::connector::Connector;
 use mast_core::connector::{Session, SessionError};
 use mast_core::time::Mono;
 use mast_core::timeline::MIN_STEP_MS;
@@ -114,6 +114,8 @@ pub struct Link {
     own_tenant: Arc<dyn OwnTenant>,
     /// The oldest message is not due yet, so the backlog has not stalled.
     is_delaying: AtomicBool,
+    /// Set for a tenant of a shared connector. The pool then logs the target's state, once for all tenants.
+    pool: Option<Attachment>,
     #[cfg(feature = "kafka")]
     kafka: Arc<super::kafka::State>,
 }
@@ -125,12 +127,14 @@ impl Link {
     /// `session` must come from [`Session::paused`].
     pub fn new(
         session: Session,
-        connector: &Connector,
+        target: &Target,
         account: Arc<Account>,
         clock: Clock,
         count_backlog: CountBacklog,
         own_tenant: Arc<dyn OwnTenant>,
     ) -> Link {
+        let connector = &target.connector;
+        let pool = target.member.as_ref().map(|member| member.pool());
         Link {
             session: Mutex::new((session, ReadAhead::new(Arc::clone(&account), connector, clock.mono()))),
             changed: watch::Sender::new(()),
@@ -146,7 +150,8 @@ impl Link {
             own_tenant,
             is_delaying: AtomicBool::new(false),
             #[cfg(feature = "kafka")]
-            kafka: Arc::default(),
+            kafka: pool.map(|pool| pool.kafka_state()).unwrap_or_default(),
+            pool: pool.map(|pool| pool.attach()),
         }
     }
 
@@ -174,7 +179,8 @@ impl Link {
         self.clock.mono()
     }
 
-    fn with<T>(&self, read: impl FnOnce(&mut Session) -> T) -> T {
+    /// Unlike [`Link::update`], it does not wake the socket's task.
+    pub(super) fn inspect<T>(&self, read: impl FnOnce(&mut Session) -> T) -> T {
         self.with_read_ahead(|session, _| read(session))
     }
 
@@ -201,7 +207,7 @@ impl Link {
     pub(super) async fn erased(&self, seen: &mut u64) {
         let before = *seen;
         self.watch(|session| session.erasure_hits() != before).await;
-        *seen = self.with(|session| session.erasure_hits());
+        *seen = self.inspect(|session| session.erasure_hits());
     }
 
     pub(super) fn account(&self) -> &Arc<Account> {
@@ -226,7 +232,7 @@ impl Link {
     }
 
     pub(super) fn has_new_messages(&self) -> bool {
-        self.with(|session| session.has_new_messages())
+        self.inspect(|session| session.has_new_messages())
     }
 
     pub(super) async fn backlog(&self) -> u64 {
@@ -252,8 +258,10 @@ impl Link {
 
     /// Returns when the attempt must end, because another tenant needs its memory.
     pub(super) async fn revoked(&self) -> Failure {
+        let mut changes = self.changes();
         loop {
-            tokio::time::sleep(IDLE_TICK).await;
+            // While it holds a slot, this happens at least once per `IDLE_TICK`.
+            changes.changed().await.unwrap_or_default();
             if let Err(failure) = self.with_read_ahead(|_, read_ahead| read_ahead.check_slot()) {
                 return failure;
             }
@@ -262,7 +270,7 @@ impl Link {
 
     /// Changes the session and wakes the socket's task.
     pub fn update<T>(&self, change: impl FnOnce(&mut Session) -> T) -> T {
-        let result = self.with(change);
+        let result = self.inspect(change);
         self.updated.notify_one();
         result
     }
@@ -283,7 +291,7 @@ impl Link {
     /// Returns when `condition` holds. Unlike [`Link::wait`], it does not wake the socket's task.
     pub async fn watch(&self, condition: impl Fn(&Session) -> bool) {
         let mut changes = self.changes();
-        while !self.with(|session| condition(session)) {
+        while !self.inspect(|session| condition(session)) {
             changes.changed().await.unwrap_or_default();
         }
     }
@@ -394,7 +402,7 @@ impl Link {
             session.set_buffer_limit(usize::MAX);
             session.receive(self.now(), input)
         };
-        self.with(receive).map_or_else(LinkError::Session, |()| error.into())
+        self.inspect(receive).map_or_else(LinkError::Session, |()| error.into())
     }
 
     /// Copies the session's counters and latest warning to the connector's status.
@@ -438,8 +446,12 @@ impl Link {
         counts.delivered + counts.received + counts.dead_lettered + counts.dropped
     }
 
+    pub(super) fn state(&self) -> State {
+        self.status.state()
+    }
+
     pub(super) fn is_connected(&self) -> bool {
-        self.status.lock().state == State::Connected
+        self.state() == State::Connected
     }
 
     pub(super) fn set_state(&self, state: State) {
@@ -448,7 +460,7 @@ impl Link {
         if before != State::Standby && (before == State::Connected) == connected {
             return;
         }
-        if connected {
+        if connected && self.pool.is_none() {
             mast_base::info!(connector = self.name, "connector connected");
         }
         if let Some(topic) = &self.state_topic {
@@ -459,7 +471,7 @@ impl Link {
     /// Records a failed attempt. An outage is logged once.
     pub(super) fn fail(&self, error: String) {
         let error = shortened(error);
-        if self.status.lock().state != State::Retrying {
+        if self.state() != State::Retrying && self.pool.is_none() {
             mast_base::warn!(
                 connector = self.name,
                 error,

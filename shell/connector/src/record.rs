@@ -32,6 +32,9 @@ pub(super) struct Record {
     pub topic: String,
     /// For events, the client ID. Records with the same topic and client must stay in order.
     pub client: Option<String>,
+    /// For a shared Kafka connector: the tenant, with which its key begins.
+    #[cfg_attr(not(feature = "kafka"), expect(dead_code))]
+    pub key_tenant: Option<String>,
     /// When the broker received it.
     #[cfg_attr(not(feature = "kafka"), expect(dead_code))]
     pub time: Option<Wall>,
@@ -143,6 +146,9 @@ impl Record {
         if matches!(connector.kind, ConnectorType::Kafka | ConnectorType::Nats) {
             record.headers.push((TENANT_HEADER.to_owned(), connector.tenant.clone()));
         }
+        if connector.is_shared && connector.kind == ConnectorType::Kafka {
+            record.key_tenant = Some(connector.tenant.clone());
+        }
         Ok(record)
     }
 
@@ -182,10 +188,10 @@ impl Record {
         let format = connector.keys.format;
         match connector.layout {
             Layout::Message if format.is_chat() => {
-                record.body = chat::body(format, &record.topic, input.publish.payload)
+                record.body = chat::body(connector, &record.topic, input.publish.payload)
             }
             Layout::Object if format.is_chat() => {
-                record.body = chat::body(format, &record.topic, &to_json(&Object(fields, &row)))
+                record.body = chat::body(connector, &record.topic, &to_json(&Object(fields, &row)))
             }
             Layout::Message if is_encoded(connector) => record.fill_envelope(connector, input),
             Layout::Message => record.fill_raw(

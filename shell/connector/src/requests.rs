@@ -5,18 +5,19 @@ use super::pacer::Pacer;
 use super::read_ahead::ENCODED_COPIES;
 use super::record::Record;
 use super::resources::FREE_BYTES;
-use super::{Failure, Link, State, Target};
+use super::{Account, Failure, Link, State, Target};
 use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt};
 use mast_core::connector::Session;
-use mast_core::connector::dispatch::{Channel, Item, Message, Reply, RequestId};
+use mast_core::connector::dispatch::{Channel, Item, Message, Outcome, Reply, RequestId};
 use mast_core::time::Mono;
 use mast_expression::BYTES_PER_UNIT;
 use std::collections::VecDeque;
 use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
+use tokio::sync::watch;
 
 /// One step encodes about this much, so that other connectors get their turn.
 pub(super) const ENCODE_BYTES: usize = 512 << 10;
@@ -31,8 +32,10 @@ pub(super) fn max_encoded_bytes(session: &Session) -> usize {
 pub(super) type Replies<'a> = FuturesUnordered<BoxFuture<'a, Vec<(RequestId, Reply)>>>;
 
 /// Records to send together.
-pub(super) struct Request {
+pub(super) struct Request<'a> {
     pub id: RequestId,
+    /// The tenant whose records they are. A shared connector's connections belong to none.
+    pub account: &'a Account,
     pub lane: usize,
     pub records: Vec<(Arc<Record>, Item)>,
 }
@@ -49,7 +52,7 @@ pub(super) trait Sink: Sync {
     /// Starts the requests in order, and adds their replies to `replies`. An error ends the connection.
     fn submit<'a>(
         &'a self,
-        requests: Vec<Request>,
+        requests: Vec<Request<'a>>,
         replies: &mut Replies<'a>,
     ) -> impl Future<Output = Result<(), Failure>> + Send;
 
@@ -88,6 +91,10 @@ impl Records {
         }
     }
 
+    pub fn shrink(&mut self) {
+        self.records.shrink_to_fit();
+    }
+
     /// Adds further pending messages to the dispatcher. Returns its work, in bytes.
     fn encode(&mut self, session: &mut Session, sink: &impl Sink, target: &Target) -> usize {
         let max_bytes = max_encoded_bytes(session);
@@ -97,7 +104,12 @@ impl Records {
                 break;
             }
             let mut work = 0;
-            let (record, outcome) = match Record::new(&target.connector, delivery, &mut work) {
+            let encoded = if target.skips(delivery) {
+                Err(Outcome::Filtered)
+            } else {
+                Record::new(&target.connector, delivery, &mut work)
+            };
+            let (record, outcome) = match encoded {
                 Ok(record) => (record, None),
                 Err(outcome) => (Record::default(), Some(outcome)),
             };
@@ -113,53 +125,129 @@ impl Records {
         bytes
     }
 
-    fn take_requests(&self, session: &mut Session, now: Mono) -> Vec<Request> {
+    fn take_requests<'a>(&self, session: &mut Session, account: &'a Account, now: Mono) -> Vec<Request<'a>> {
         let requests = std::iter::from_fn(|| session.dispatcher().next_request(now)).map(|request| {
             let records = request.items.iter().map(|item| (Arc::clone(&self.records[item.index]), *item));
-            Request { id: request.id, lane: request.lane, records: records.collect() }
+            Request { id: request.id, account, lane: request.lane, records: records.collect() }
         });
         requests.collect()
     }
 }
 
 /// The result of one look at the session.
-struct Step {
-    requests: Vec<Request>,
+struct Step<'a> {
+    requests: Vec<Request<'a>>,
     encoded_bytes: usize,
     wake_at: Option<Mono>,
+    in_flight: usize,
     /// The last request has succeeded.
     is_working: bool,
 }
 
-fn step(
-    session: &mut Session,
-    records: &mut Records,
-    (sink, target): (&impl Sink, &Target),
-    now: Mono,
-) -> Result<Step, Failure> {
-    session.dispatcher().pause(now, sink.take_pause().as_millis() as u64);
-    let has_timed_out = session.dispatcher().time_out(now);
-    if has_timed_out && matches!(sink.channel(), Channel::Pipeline { .. }) {
-        session.dispatcher().disconnected();
+/// What [`send_round`] has done.
+#[derive(Clone, Copy)]
+pub(super) struct Round {
+    pub has_sent: bool,
+    pub has_encoded: bool,
+}
+
+/// The requests that a session has open at a sink.
+struct Exchange<'a, S> {
+    sink: &'a S,
+    link: &'a Link,
+    target: &'a Target,
+    records: &'a mut Records,
+    pacer: Pacer,
+    changes: watch::Receiver<()>,
+    replies: Replies<'a>,
+    answered: Vec<(RequestId, Reply)>,
+}
+
+impl<'a, S: Sink> Exchange<'a, S> {
+    fn new(sink: &'a S, link: &'a Link, target: &'a Target, records: &'a mut Records) -> Exchange<'a, S> {
+        Exchange {
+            sink,
+            link,
+            target,
+            records,
+            pacer: Pacer::default(),
+            changes: link.changes(),
+            replies: Replies::new(),
+            answered: Vec::new(),
+        }
     }
-    session.settle();
-    records.follow(session);
-    if let Some(failure) = session.dispatcher().take_failure() {
-        return Err(Failure::new(failure));
+
+    fn step(&mut self, session: &mut Session, may_send: bool) -> Result<Step<'a>, Failure> {
+        let now = self.link.now();
+        for (request, reply) in self.answered.drain(..) {
+            session.dispatcher().reply(now, request, reply);
+        }
+        session.dispatcher().pause(now, self.sink.take_pause().as_millis() as u64);
+        let has_timed_out = session.dispatcher().time_out(now);
+        if has_timed_out && matches!(self.sink.channel(), Channel::Pipeline { .. }) {
+            session.dispatcher().disconnected();
+        }
+        session.settle();
+        self.records.follow(session);
+        if let Some(failure) = session.dispatcher().take_failure() {
+            return Err(Failure::new(failure));
+        }
+        let mut encoded_bytes = 0;
+        let mut requests = Vec::new();
+        if may_send {
+            encoded_bytes = self.records.encode(session, self.sink, self.target);
+            requests = self.records.take_requests(session, self.link.account(), now);
+            session.settle();
+        }
+        if let Some(failure) = session.dispatcher().take_failure() {
+            return Err(Failure::new(failure));
+        }
+        let dispatcher = session.dispatcher();
+        Ok(Step {
+            requests,
+            encoded_bytes,
+            wake_at: dispatcher.wake_at(now),
+            in_flight: dispatcher.in_flight(),
+            is_working: dispatcher.failures() == 0 && !dispatcher.has_unproven_holds(),
+        })
     }
-    let encoded_bytes = records.encode(session, sink, target);
-    let requests = records.take_requests(session, now);
-    session.settle();
-    if let Some(failure) = session.dispatcher().take_failure() {
-        return Err(Failure::new(failure));
+
+    /// Handles the replies that have arrived, and with `may_send` starts the next requests. They are no longer in the result.
+    async fn advance(&mut self, may_send: bool) -> Result<Step<'a>, Failure> {
+        let link = self.link;
+        let has_expressions = may_send && !self.target.connector.mapping.is_empty();
+        let mut step = || link.update(|session| self.step(session, may_send));
+        let mut step = if has_expressions { link.account().in_turn(step).await } else { step() }?;
+        // After a failure, a new connection alone does not show that the target works.
+        if step.is_working || !link.has_backlog() {
+            link.set_state(State::Connected);
+        }
+        if !step.requests.is_empty() {
+            let requests = std::mem::take(&mut step.requests);
+            self.target.timed(self.sink.submit(requests, &mut self.replies)).await?;
+        }
+        if step.encoded_bytes > 0 {
+            self.pacer.spend(step.encoded_bytes).await;
+        }
+        Ok(step)
     }
-    let dispatcher = session.dispatcher();
-    Ok(Step {
-        requests,
-        encoded_bytes,
-        wake_at: dispatcher.wake_at(now),
-        is_working: dispatcher.failures() == 0 && !dispatcher.has_unproven_holds(),
-    })
+
+    /// Waits for a reply, a change of the session or `wake_at`.
+    async fn wait(&mut self, wake_at: Option<Mono>) {
+        let wait = wake_at.map(|at| Duration::from_micros(at.micros_since(self.link.now())));
+        tokio::select! {
+            biased;
+            Some(first) = self.replies.next() => self.answered.extend(first),
+            _ = self.changes.changed() => {}
+            () = tokio::time::sleep(wait.unwrap_or_default()), if wait.is_some() => {}
+        }
+    }
+
+    fn collect_replies(&mut self) {
+        while let Some(Some(more)) = self.replies.next().now_or_never() {
+            self.answered.extend(more);
+        }
+    }
 }
 
 /// Sends messages until a request has failed and the others have ended.
@@ -169,46 +257,32 @@ pub(super) async fn run(
     target: &Target,
     records: &mut Records,
 ) -> Result<Infallible, Failure> {
-    let (mut pacer, mut changes, mut replies) = (Pacer::default(), link.changes(), Replies::new());
-    let mut answered = Vec::new();
+    let mut exchange = Exchange::new(sink, link, target, records);
     link.update(|session| session.dispatcher().connected(sink.channel()));
     link.target_connected();
     loop {
-        let mut advance = || {
-            let now = link.now();
-            link.update(|session| {
-                answered
-                    .drain(..)
-                    .for_each(|(request, reply)| session.dispatcher().reply(now, request, reply));
-                step(session, records, (sink, target), now)
-            })
-        };
-        let step = if target.connector.mapping.is_empty() {
-            advance()
-        } else {
-            link.account().in_turn(advance).await
-        }?;
-        // After a failure, a new connection alone does not show that the target works.
-        if step.is_working || !link.has_backlog() {
-            link.set_state(State::Connected);
-        }
-        if !step.requests.is_empty() {
-            target.timed(sink.submit(step.requests, &mut replies)).await?;
-        }
-        if step.encoded_bytes > 0 {
-            pacer.spend(step.encoded_bytes).await;
-        }
+        let step = exchange.advance(true).await?;
         if step.encoded_bytes < ENCODE_BYTES {
-            let wait = step.wake_at.map(|at| Duration::from_micros(at.micros_since(link.now())));
-            tokio::select! {
-                biased;
-                Some(first) = replies.next() => answered.extend(first),
-                _ = changes.changed() => {}
-                () = tokio::time::sleep(wait.unwrap_or_default()), if wait.is_some() => {}
-            }
+            exchange.wait(step.wake_at).await;
         }
-        while let Some(Some(more)) = replies.next().now_or_never() {
-            answered.extend(more);
-        }
+        exchange.collect_replies();
     }
+}
+
+/// Sends the requests that may start now, and returns when they have ended. The dispatcher must be connected.
+pub(super) async fn send_round(
+    sink: &impl Sink,
+    link: &Link,
+    target: &Target,
+    records: &mut Records,
+) -> Result<Round, Failure> {
+    let mut exchange = Exchange::new(sink, link, target, records);
+    let mut step = exchange.advance(true).await?;
+    let round = Round { has_sent: step.in_flight > 0, has_encoded: step.encoded_bytes > 0 };
+    while step.in_flight > 0 {
+        exchange.wait(step.wake_at).await;
+        exchange.collect_replies();
+        step = exchange.advance(false).await?;
+    }
+    Ok(round)
 }

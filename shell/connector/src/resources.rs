@@ -37,6 +37,7 @@ const MAX_WAITING: usize = 1 << 20;
 
 /// The resources of a broker's connectors.
 pub struct Resources {
+    shares: Arc<Shares>,
     memory: Arc<Pool>,
     sockets: Arc<Pool>,
     admission: Arc<Admission>,
@@ -64,6 +65,7 @@ impl Resources {
         };
         let threads = super::threads::count();
         Resources {
+            shares: Arc::clone(shares),
             memory: shares.pool(MEMORY, budget.share(8) as u64),
             sockets: shares.pool(SOCKETS, (admission.usable_files() / 4).max(8) as u64),
             log_reads: slots("connector_log_reads", 8, 2, 4),
@@ -80,6 +82,10 @@ impl Resources {
     /// applied it already.
     pub fn erase(&self, tenant: &str, erasure: &Erasure) {
         self.erasures.send(tenant, erasure);
+    }
+
+    pub(super) const fn shares(&self) -> &Arc<Shares> {
+        &self.shares
     }
 
     pub fn set_max_packet(&self, bytes: usize) {
@@ -210,6 +216,10 @@ impl Account {
     /// The tenant's erasures since the account was created.
     pub(super) const fn erasures(&self) -> &Receiver {
         &self.erasures
+    }
+
+    pub(super) fn tenant(&self) -> &str {
+        &self.tenant
     }
 
     pub(super) fn status(&self) -> &Arc<Status> {

@@ -117,6 +117,10 @@ impl Status {
         Arc::clone(self.successor.get_or_init(copy))
     }
 
+    pub fn state(&self) -> State {
+        self.lock().state
+    }
+
     pub fn snapshot(&self) -> Snapshot {
         let mut snapshot = self.lock().clone();
         if let Some(side) = snapshot.side {

@@ -1,11 +1,13 @@
 //! The names and definition of a PostgreSQL connector's table.
 
 use mast_config::connector::Connector;
+use mast_config::connector::shared::TENANT_FIELD;
 use mast_config::mapping::Layout;
 use mast_expression::{Field, Value};
 
-/// The types of the default table's columns.
-const DEFAULT_TYPES: [&str; 6] = ["uuid", "timestamptz", "text NOT NULL", "text", "text", "jsonb NOT NULL"];
+/// The types of the default table's columns. Only a shared connector has the last one, for the tenant.
+const DEFAULT_TYPES: [&str; 7] =
+    ["uuid", "timestamptz", "text NOT NULL", "text", "text", "jsonb NOT NULL", "text NOT NULL"];
 
 /// A name as an SQL identifier.
 pub(super) fn quoted(name: &str) -> String {
@@ -51,7 +53,9 @@ pub fn ddl(connector: &Connector, sample: Option<&[Value]>) -> Option<String> {
     let mut columns = Vec::from_iter(
         fields.iter().zip(types).map(|(field, kind)| format!("{} {kind}", quoted(&field.name))),
     );
-    if connector.keys.upsert.is_empty() {
+    if connector.keys.upsert.is_empty() && connector.is_shared {
+        columns.push(format!("PRIMARY KEY ({}, {})", quoted(TENANT_FIELD), quoted(&fields.first()?.name)));
+    } else if connector.keys.upsert.is_empty() {
         columns.first_mut()?.push_str(" PRIMARY KEY");
     } else {
         columns.push(format!("PRIMARY KEY ({})", quoted_list(&connector.keys.upsert)));

@@ -6,6 +6,7 @@
 pub mod alarms;
 pub mod bug;
 pub mod erasures;
+pub mod membership;
 pub mod ownership;
 pub mod responsible;
 pub mod tenant_deletion;

@@ -6,6 +6,7 @@ use super::offline::Offline;
 use bytes::Bytes;
 use mast_admin::objects::plans::{AssignmentObject, PlanObject, SetupObject};
 use mast_admin::objects::rotations::RotationObject;
+use mast_admin::objects::shared_connectors::{MemberObject, SharedConnectorObject};
 use mast_admin::objects::tenant_identity::IdentityObject;
 use mast_admin::state::{State, Stored, StoredObject, UNFINISHED_RESTORE};
 use mast_base::model::declared::PresenceObject;
@@ -249,6 +250,13 @@ impl Backup {
         let of_plans = [PlanObject::KIND, AssignmentObject::KIND, SetupObject::KIND];
         if plan.objects.iter().any(|object| of_plans.contains(&object.kind)) {
             target.check_level(PLANS)?;
+        }
+        if plan
+            .objects
+            .iter()
+            .any(|object| [SharedConnectorObject::KIND, MemberObject::KIND].contains(&object.kind))
+        {
+            target.check_level(mast_nats::cluster_record::SHARED_CONNECTORS)?;
         }
         if let Some(level) = self.origin_level {
             target.check_level(level)?;

@@ -429,11 +429,11 @@ impl Dispatcher {
         self.resume_at = self.resume_at.max(now.after_millis(millis));
     }
 
-    /// Whether a pause or the rate forbids a request now.
+    /// A pause or the rate forbids any request before this time.
     #[doc(hidden)]
     #[must_use]
-    pub fn is_paused(&self, now: Mono) -> bool {
-        now < self.resume_at.max(self.rate.due())
+    pub fn resumes_at(&self) -> Mono {
+        self.resume_at.max(self.rate.due())
     }
 
     /// The request that has waited longest for its reply.
@@ -487,7 +487,7 @@ impl Dispatcher {
     /// When to call [`Dispatcher::time_out`] and [`Dispatcher::next_request`] again if nothing else happens.
     #[must_use]
     pub fn wake_at(&self, now: Mono) -> Option<Mono> {
-        let gate = Some(self.resume_at.max(self.rate.due())).filter(|at| *at > now && !self.is_empty());
+        let gate = Some(self.resumes_at()).filter(|at| *at > now && !self.is_empty());
         let reviews = self.rejections.review_at().into_iter().chain(self.sweep.deadline());
         gate.into_iter().chain(reviews.filter(|at| *at > now)).chain(self.deadline()).min()
     }

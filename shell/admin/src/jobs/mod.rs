@@ -7,6 +7,7 @@ pub(crate) mod backup_directory;
 pub(crate) mod backup_schedule;
 pub mod erasures;
 pub mod handover;
+pub(crate) mod memberships;
 pub(crate) mod plans;
 pub mod tenant_changes;
 pub mod tenant_deletion;

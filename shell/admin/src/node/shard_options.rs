@@ -39,8 +39,12 @@ struct Inputs {
 }
 
 impl Sources {
-    pub(crate) fn set_connector_filters(&self, filters: impl Iterator<Item = (String, String)>) {
-        lock(&self.inputs).connector_filters = filters.collect();
+    /// Returns whether they have changed.
+    pub(crate) fn set_connector_filters(&self, filters: Vec<(String, String)>) -> bool {
+        let current = &mut lock(&self.inputs).connector_filters;
+        let has_changed = *current != filters;
+        *current = filters;
+        has_changed
     }
 
     pub fn policy_of(&self, stream: &StreamObject) -> StreamPolicy {

@@ -14,5 +14,6 @@ pub mod ownership;
 pub mod plans;
 pub mod rotations;
 pub mod rules;
+pub mod shared_connectors;
 pub mod tenant_identity;
 pub(crate) mod users;

@@ -3,6 +3,7 @@
 pub mod audit;
 pub(crate) mod catalog;
 mod plans;
+mod shared_connectors;
 
 use self::catalog::Catalog;
 use crate::objects::kinds::*;
@@ -123,6 +124,8 @@ tables! {
         plans: PlanObject,
         assignments: AssignmentObject,
         setups: SetupObject,
+        shared_connectors: SharedConnectorObject,
+        members: MemberObject,
     }
 }
 

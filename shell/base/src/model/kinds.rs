@@ -109,6 +109,12 @@ macro_rules! with_resource_kinds {
                     .routes(&["/api/v1/tenants/{tenant}/connectors/{name}"]),
                 apply: Connector { order: 17, layout: Named, owner: Tenant, is_slow: true },
             }
+            SharedConnectorObject {
+                stored: ResourceKind::new("shared_connector"),
+            }
+            MemberObject {
+                stored: ResourceKind::new("connector_member").named_by_tenant(),
+            }
             TokenObject {
                 stored: ResourceKind::new("token").admin_credential(),
                 apply: Token { order: 10, layout: Named, owner: Either, is_slow: false },

@@ -62,7 +62,26 @@ impl Turns {
         (workers, workers_per_tenant): (usize, usize),
         capacity: usize,
     ) -> Arc<Turns> {
-        let queue = shares.pool(resource, capacity as u64);
+        Turns::with_queue(shares, shares.pool(resource, capacity as u64), workers, workers_per_tenant)
+    }
+
+    /// Like [`Turns::new`], for a resource of which a node has several, and whose users bound the queue. It has no metrics.
+    pub fn unlisted(
+        shares: &Arc<Shares>,
+        resource: &'static str,
+        workers: usize,
+        workers_per_tenant: usize,
+    ) -> Arc<Turns> {
+        let queue = Arc::new(Pool::new(Arc::clone(shares), resource, u32::MAX.into()));
+        Turns::with_queue(shares, queue, workers, workers_per_tenant)
+    }
+
+    fn with_queue(
+        shares: &Arc<Shares>,
+        queue: Arc<Pool>,
+        workers: usize,
+        workers_per_tenant: usize,
+    ) -> Arc<Turns> {
         Arc::new(Turns {
             shares: Arc::clone(shares),
             queue,
@@ -84,6 +103,9 @@ impl Turns {
             let baseline = state.baseline;
             let own = state.tenants.entry(Arc::from(tenant)).or_default();
             own.used = own.used.max(baseline);
+            while own.waiting.back().is_some_and(oneshot::Sender::is_closed) {
+                own.waiting.pop_back();
+            }
             if own.waiting.len() as u64 >= 2 * self.queue.capacity() {
                 own.waiting.retain(|job| !job.is_closed());
             }

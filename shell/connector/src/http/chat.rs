@@ -60,9 +60,13 @@ fn teams_message(text: &str) -> Value {
 }
 
 /// Tenants and devices choose parts of the text, so it must not be able to mention anyone.
-pub(crate) fn body(format: Format, topic: &str, payload: &[u8]) -> Bytes {
-    let text = text_of(topic, payload);
-    let message = match format {
+pub(crate) fn body(connector: &Connector, topic: &str, payload: &[u8]) -> Bytes {
+    let mut text = text_of(topic, payload);
+    if connector.is_shared {
+        // On one line, or a device could make its second one look like a message of another tenant.
+        text = format!("[{}] {}", connector.tenant, text.replace(char::is_control, " "));
+    }
+    let message = match connector.keys.format {
         Format::Slack => {
             json!({ "text": text.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;") })
         }

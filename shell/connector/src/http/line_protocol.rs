@@ -1,6 +1,7 @@
 //! InfluxDB's line protocol. Text that its parser could take for syntax is escaped or refused.
 
 use mast_config::connector::Connector;
+use mast_config::connector::shared::TENANT_FIELD;
 use mast_core::origin::Origin;
 use mast_expression::Value;
 use std::borrow::Cow;
@@ -77,6 +78,7 @@ pub(crate) fn encode(
     let shares_names = connector.addresses[0].path.contains("/api/");
     let is_reserved = |name: &str| {
         matches!(name, "" | "time" | "_field" | "_measurement")
+            || connector.is_shared && name == TENANT_FIELD
             || shares_names && fields[..tags].iter().any(|tag| tag.name == name)
     };
     let values: Vec<(Cow<'_, str>, &Value)> = match &row[tags..] {

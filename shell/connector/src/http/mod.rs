@@ -9,7 +9,7 @@ use super::idle::IdlePool;
 use super::record::{Record, TENANT_HEADER, is_encoded};
 use super::requests::{Replies, Request, Sink};
 use super::resources::Connections;
-use super::{Account, Failure, Status, Target, dial};
+use super::{Account, Failure, Target, dial};
 use aws_lc_rs::hmac;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -28,7 +28,7 @@ use oauth::Token;
 use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
-use tokio::sync::Mutex;
+use tokio::sync::Semaphore;
 
 /// A longer response is not read, and its connection is not reused.
 const MAX_RESPONSE_BYTES: usize = 64 << 10;
@@ -47,21 +47,23 @@ struct Response {
 }
 
 pub(super) struct Webhook {
-    /// The dispatcher gives each one request at a time.
-    senders: Vec<Mutex<Sender>>,
-    /// Any sender uses these before it opens another, because an idle connection blocks a server with one thread.
-    idle: IdlePool<Connection>,
-    records_per_request: usize,
-    _connections: Connections,
-}
-
-/// Sends requests over one connection, one at a time.
-struct Sender {
     target: Arc<Target>,
     address: Address,
     token: Arc<Token>,
+    /// Any request uses these before it opens another, because an idle connection blocks a server with one thread.
+    idle: IdlePool<Connection>,
+    /// One for each connection that may be open.
+    permits: Semaphore,
+    connections: Connections,
+}
+
+/// Sends one tenant's request. Dropping it closes its connection.
+struct Sender<'a> {
+    target: &'a Target,
+    address: &'a Address,
+    token: &'a Token,
+    account: &'a Account,
     connection: Option<Connection>,
-    status: Arc<Status>,
 }
 
 impl Webhook {
@@ -76,30 +78,31 @@ impl Webhook {
         // The token endpoint needs one more socket.
         let connections =
             account.connections(keys.concurrency, usize::from(target.connector.token_endpoint.is_some()))?;
-        let new_sender = |_| Sender {
+        let mut first = Sender { target, address, token, account, connection: None };
+        target.timed(token.header(target, None)).await?;
+        target.timed(first.connect()).await?;
+        Ok(Webhook {
             target: Arc::clone(target),
             address: address.clone(),
             token: Arc::clone(token),
-            connection: None,
-            status: Arc::clone(account.status()),
-        };
-        let mut senders: Vec<Mutex<Sender>> =
-            (0..connections.count()).map(new_sender).map(Mutex::new).collect();
-        target.timed(token.header(target, None)).await?;
-        target.timed(senders[0].get_mut().connect()).await?;
-        let records_per_request = if is_encoded(&target.connector) { keys.batch } else { 1 };
-        let idle = IdlePool::new(senders[0].get_mut().reusable_connection());
-        Ok(Webhook { senders, idle, records_per_request, _connections: connections })
+            idle: IdlePool::new(first.reusable_connection()),
+            permits: Semaphore::new(connections.count()),
+            connections,
+        })
     }
 
     pub async fn close_idle(&self) -> Infallible {
         self.idle.keep_closing().await
     }
 
+    fn sender<'a>(&'a self, account: &'a Account) -> Sender<'a> {
+        let Webhook { target, address, token, .. } = self;
+        Sender { target, address, token, account, connection: self.idle.take() }
+    }
+
     /// Sends the sample if people read it. InfluxDB gets a request without points, which shows a wrong database or login.
-    pub async fn test(mut self, sample: Option<&Record>) -> Result<(), Failure> {
-        let sender = self.senders[0].get_mut();
-        sender.connection = self.idle.take();
+    pub async fn test(self, account: &Account, sample: Option<&Record>) -> Result<(), Failure> {
+        let mut sender = self.sender(account);
         let is_influx = sender.target.connector.keys.format == Format::Influx;
         let reply = match sample {
             Some(record) if sender.target.sends_test_message() => sender.post(&[record]).await,
@@ -122,18 +125,22 @@ impl Webhook {
 
 impl Sink for Webhook {
     fn channel(&self) -> Channel {
-        Channel::Lanes { count: self.senders.len(), batch: self.records_per_request, fail_separately: false }
+        let connector = &self.target.connector;
+        let batch = if is_encoded(connector) { connector.keys.batch } else { 1 };
+        Channel::Lanes { count: self.connections.count(), batch, fail_separately: false }
     }
 
-    async fn submit<'a>(&'a self, requests: Vec<Request>, replies: &mut Replies<'a>) -> Result<(), Failure> {
-        for Request { id, lane, records } in requests {
+    async fn submit<'a>(
+        &'a self,
+        requests: Vec<Request<'a>>,
+        replies: &mut Replies<'a>,
+    ) -> Result<(), Failure> {
+        for Request { id, account, records, .. } in requests {
             let send = async move {
                 let records = Vec::from_iter(records.iter().map(|(record, _)| &**record));
-                let mut sender = self.senders[lane].lock().await;
+                let _permit = self.permits.acquire().await;
                 self.idle.note_use();
-                if sender.connection.is_none() {
-                    sender.connection = self.idle.take();
-                }
+                let mut sender = self.sender(account);
                 let reply = sender.post(&records).await;
                 if let Some(connection) = sender.reusable_connection() {
                     self.idle.put(connection);
@@ -146,7 +153,7 @@ impl Sink for Webhook {
     }
 }
 
-impl Sender {
+impl Sender<'_> {
     /// Alarms are rare, and an idle connection would keep a server with one thread from taking a test message.
     fn reusable_connection(&mut self) -> Option<Connection> {
         let connection = self.connection.take();
@@ -162,7 +169,7 @@ impl Sender {
         let connection = match self.connection.take() {
             Some(connection) => connection,
             None => {
-                let stream = dial::open(&self.target, &self.address).await?;
+                let stream = dial::open(self.target, self.address).await?;
                 Connection::start(stream).await.map_err(Failure::new)?
             }
         };
@@ -214,8 +221,10 @@ impl Sender {
                 headers.insert(name, value);
             }
         }
-        headers
-            .try_insert(HeaderName::try_from(TENANT_HEADER)?, HeaderValue::from_str(&connector.tenant)?)?;
+        headers.try_insert(
+            HeaderName::try_from(TENANT_HEADER)?,
+            HeaderValue::from_str(self.account.tenant())?,
+        )?;
         let mut request = hyper::Request::post(&self.address.path).body(Full::new(body))?;
         *request.headers_mut() = headers;
         Ok(request)
@@ -258,7 +267,7 @@ impl Sender {
     async fn send_authorized(&mut self, mut request: hyper::Request<Full<Bytes>>) -> Result<Response, Reply> {
         let mut refused = None;
         loop {
-            let header = self.token.header(&self.target, refused.as_ref()).await.map_err(unavailable)?;
+            let header = self.token.header(self.target, refused.as_ref()).await.map_err(unavailable)?;
             request.headers_mut().extend(header.clone().map(|header| (AUTHORIZATION, header)));
             let response = self.send(&request).await?;
             if response.status != StatusCode::UNAUTHORIZED || header.is_none() || refused.is_some() {
@@ -303,11 +312,11 @@ impl Sender {
     fn log_reason(&self, excerpt: &str) {
         let connector = &self.target.connector;
         let is_database = matches!(connector.keys.format, Format::Influx | Format::JsonEachRow);
-        let logged_at = &mut self.status.lock().logged_at;
+        let logged_at = &mut self.account.status().lock().logged_at;
         if is_database && logged_at.is_none_or(|at| at.elapsed() > LOG_INTERVAL) {
             *logged_at = Some(tokio::time::Instant::now());
             let excerpt = mast_base::masking::mask_text(excerpt);
-            mast_base::warn!(tenant = connector.tenant, connector = connector.name, response = ?excerpt, "a connector's database refused a request");
+            mast_base::warn!(tenant = self.account.tenant(), connector = connector.name, response = ?excerpt, "a connector's database refused a request");
         }
     }
 

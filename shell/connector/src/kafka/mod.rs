@@ -24,6 +24,7 @@ use mast_base::sync::lock;
 use mast_config::connector::{Address, Compression};
 use mast_core::connector::dispatch::{Channel, Reply};
 use partition::{Partition, Step};
+use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::sync::atomic::{AtomicI32, AtomicU64, Ordering};
@@ -64,7 +65,6 @@ impl State {
 
 pub(super) struct Producer {
     target: Arc<Target>,
-    account: Arc<Account>,
     state: Arc<State>,
     cluster: Cluster,
     /// The number of partitions when it connected.
@@ -78,13 +78,15 @@ fn topic(target: &Target) -> &str {
     target.connector.keys.kafka_topic.as_deref().unwrap_or_default()
 }
 
-/// The Kafka key: the topic's level number `level`, counted from 1, or else the record's ordering key.
-fn key(record: &Record, level: usize) -> &str {
+/// The Kafka key: the topic's level number `level`, counted from 1, or else the record's ordering key. A shared connector
+/// puts the tenant first, or compaction would keep one tenant's record in place of another's.
+fn key(record: &Record, level: usize) -> Cow<'_, str> {
     let chosen = level
         .checked_sub(1)
         .filter(|_| record.client.is_none())
         .and_then(|level| record.topic.split('/').nth(level));
-    chosen.unwrap_or_else(|| record.order_key())
+    let own = chosen.unwrap_or_else(|| record.order_key());
+    record.key_tenant.as_ref().map_or(Cow::Borrowed(own), |tenant| Cow::Owned(format!("{tenant}/{own}")))
 }
 
 /// Java's default partitioner, so that other producers put a key in the same partition.
@@ -127,7 +129,6 @@ impl Producer {
         cluster.refresh().await?;
         Ok(Producer {
             target: Arc::clone(target),
-            account: Arc::clone(account),
             state: Arc::clone(state),
             lanes: cluster.partitions(),
             cluster,
@@ -144,6 +145,17 @@ impl Producer {
             link.watch(|session| !session.pending().is_empty() || session.finished() != finished).await;
             if self.cluster.refresh().await.is_ok() && self.cluster.partitions() != self.lanes {
                 return link.finish_requests().await;
+            }
+        }
+    }
+
+    /// Returns when the topic has another number of partitions. It checks that only while messages are being sent.
+    pub async fn partitions_changed_in_use(&self) {
+        loop {
+            tokio::time::sleep(METADATA_INTERVAL).await;
+            let is_idle = lock(&self.idle).has_expired(Instant::now());
+            if !is_idle && self.cluster.refresh().await.is_ok() && self.cluster.partitions() != self.lanes {
+                return;
             }
         }
     }
@@ -182,7 +194,7 @@ impl Producer {
     }
 
     /// Follows a change of leader without the dispatcher's backoff, which would lengthen the pause.
-    async fn produce(&self, Request { lane, records, .. }: Request) -> Reply {
+    async fn produce(&self, Request { account, lane, records, .. }: Request<'_>) -> Reply {
         let records = Vec::from_iter(records.iter().map(|(record, _)| &**record));
         let mut reason = "timed out".to_owned();
         // The dispatcher ignores a reply after its own timeout, and would send the records again.
@@ -192,7 +204,7 @@ impl Producer {
         };
         let attempts = async {
             loop {
-                match self.attempt(lane, &mut partition, &records).await {
+                match self.attempt(account, lane, &mut partition, &records).await {
                     Ok(reply) => return reply,
                     Err(failure) => reason = failure.message,
                 }
@@ -203,13 +215,14 @@ impl Producer {
             }
         };
         let reply = timeout_at(deadline, attempts).await;
-        partition.charge(&self.account);
+        partition.charge(account);
         reply.unwrap_or_else(|_| busy(reason))
     }
 
     /// Fails if another attempt may soon succeed.
     async fn attempt(
         &self,
+        account: &Account,
         lane: usize,
         partition: &mut Partition,
         records: &[&Record],
@@ -224,11 +237,8 @@ impl Producer {
         loop {
             partition.follow_erasures(self.state.erasures.load(Ordering::Relaxed));
             let mut next = || partition.step(records, keys, Clock::wall());
-            let step = if keys.compression == Compression::None {
-                next()
-            } else {
-                self.account.in_turn(next).await
-            }?;
+            let step =
+                if keys.compression == Compression::None { next() } else { account.in_turn(next).await }?;
             let is_first_try = matches!(step, Step::Send(_));
             let batch = match step {
                 Step::Done => return Ok(Reply::Accepted),
@@ -287,10 +297,14 @@ impl Sink for Producer {
     }
 
     fn key(&self, record: &Record) -> u32 {
-        hash(key(record, self.target.connector.keys.key_level))
+        hash(&key(record, self.target.connector.keys.key_level))
     }
 
-    async fn submit<'a>(&'a self, requests: Vec<Request>, replies: &mut Replies<'a>) -> Result<(), Failure> {
+    async fn submit<'a>(
+        &'a self,
+        requests: Vec<Request<'a>>,
+        replies: &mut Replies<'a>,
+    ) -> Result<(), Failure> {
         lock(&self.idle).note_use(Instant::now());
         for request in requests {
             replies.push(async move { vec![(request.id, self.produce(request).await)] }.boxed());

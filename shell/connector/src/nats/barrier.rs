@@ -39,12 +39,33 @@ struct State {
 #[derive(Default)]
 pub(super) struct Pings(Mutex<State>);
 
+/// A publish to [`SUBJECT`] that is about to be sent. Dropping it withdraws it, or later barriers would get the wrong answers.
+pub(super) struct Announcement<'a> {
+    pings: &'a Pings,
+    answer: Option<oneshot::Receiver<Denied>>,
+}
+
+impl Announcement<'_> {
+    /// Returns its answer.
+    pub fn published(mut self) -> oneshot::Receiver<Denied> {
+        self.answer.take().expect("only this takes it")
+    }
+}
+
+impl Drop for Announcement<'_> {
+    fn drop(&mut self) {
+        if self.answer.is_some() {
+            lock(&self.pings.0).announced.pop_back();
+        }
+    }
+}
+
 impl Pings {
-    /// The answer to the next publish to [`SUBJECT`].
-    pub fn announce(&self) -> oneshot::Receiver<Denied> {
+    /// Announces the next publish to [`SUBJECT`]. There may be only one announcement at a time.
+    pub fn announce(&self) -> Announcement<'_> {
         let (sender, receiver) = oneshot::channel();
         lock(&self.0).announced.push_back(sender);
-        receiver
+        Announcement { pings: self, answer: Some(receiver) }
     }
 
     /// Handles a line from the server. Returns true if the client must not see it.

@@ -4,7 +4,10 @@ mod barrier;
 mod guard;
 mod headers;
 mod outbound;
+mod publisher;
 mod subject;
+
+pub(super) use publisher::Publisher;
 
 use super::pacer::Pacer;
 use super::record::PROPERTY_PREFIX;
@@ -35,13 +38,14 @@ const ORIGIN: &str = "Mast-Origin";
 /// The number of messages that a subscription may buffer. The guard stops reading before that.
 const SUBSCRIPTION_CAPACITY: usize = 16_384;
 
-struct Connection<'a> {
-    target: &'a Target,
+pub(super) struct Connection {
+    target: Arc<Target>,
     client: Client,
     jetstream: jetstream::Context,
     origin: String,
     pings: Arc<barrier::Pings>,
-    status: Arc<super::Status>,
+    /// Held from a request's first publish to its barrier, which reports the denials of all that precede it.
+    submitting: tokio::sync::Mutex<()>,
     _guard: JoinSet<()>,
 }
 
@@ -97,12 +101,12 @@ fn login(target: &Target) -> Result<ConnectOptions, Failure> {
     })
 }
 
-impl<'a> Connection<'a> {
+impl Connection {
     async fn open(
-        target: &'a Target,
+        target: &Arc<Target>,
         account: &Arc<Account>,
         address: &Address,
-    ) -> Result<(Connection<'a>, Reports), Failure> {
+    ) -> Result<(Connection, Reports), Failure> {
         check(target)?;
         let guard = target.timed(Guard::open(target, account, address)).await?;
         let keys = &target.connector.keys;
@@ -136,12 +140,12 @@ impl<'a> Connection<'a> {
         };
         Ok((
             Connection {
-                target,
+                target: Arc::clone(target),
                 client,
                 jetstream,
                 origin,
                 pings,
-                status: Arc::clone(account.status()),
+                submitting: tokio::sync::Mutex::new(()),
                 _guard: task,
             },
             Reports { events, barriers, ended },
@@ -211,7 +215,7 @@ impl<'a> Connection<'a> {
     /// The next item of `messages`. While there is none, it lets the guard continue.
     async fn next<S: Stream + Unpin>(
         &self,
-        link: &Link,
+        link: Option<&Link>,
         messages: &mut S,
         barriers: &mut Barriers,
     ) -> Option<S::Item> {
@@ -225,7 +229,9 @@ impl<'a> Connection<'a> {
                 while self.client.statistics().in_messages.load(Ordering::Relaxed) < barrier.messages {
                     tokio::time::sleep(Duration::from_millis(1)).await;
                 }
-                link.wait(|session| session.can_publish().then_some(())).await;
+                if let Some(link) = link {
+                    link.wait(|session| session.can_publish().then_some(())).await;
+                }
             };
             tokio::select! {
                 biased;
@@ -240,7 +246,7 @@ impl<'a> Connection<'a> {
     }
 
     /// Lets the guard continue for as long as nothing is subscribed.
-    async fn idle(&self, link: &Link, barriers: &mut Barriers) -> Result<Infallible, Failure> {
+    async fn idle(&self, link: Option<&Link>, barriers: &mut Barriers) -> Result<Infallible, Failure> {
         let never = self.next(link, &mut futures_util::stream::pending::<Infallible>(), barriers).await;
         never.ok_or_else(|| Failure::new(guard::LOST))
     }
@@ -267,7 +273,7 @@ impl<'a> Connection<'a> {
         let qos = if stored { QoS::AtLeastOnce } else { QoS::AtMostOnce };
         Ok(async move {
             let mut pacer = Pacer::default();
-            while let Some(messages) = self.next(link, &mut messages, &mut barriers).await {
+            while let Some(messages) = self.next(Some(link), &mut messages, &mut barriers).await {
                 pacer.spend(messages.iter().map(|(_, message)| message.length).sum()).await;
                 // Overlapping subscriptions each deliver a copy.
                 let is_first = |(index, message): &&(usize, Message)| {
@@ -333,7 +339,7 @@ impl<'a> Connection<'a> {
             // Wait until the previous owner's unacknowledged messages are due for redelivery, or newer ones would
             // overtake them.
             let pause = keys.timeout + keys.timeout / 10;
-            drop(tokio::time::timeout(pause, self.idle(link, &mut barriers)).await);
+            drop(tokio::time::timeout(pause, self.idle(Some(link), &mut barriers)).await);
         }
         let batch = match consumer.cached_info().config.max_batch {
             limit @ 1.. => usize::from(keys.window).min(limit as usize),
@@ -342,7 +348,7 @@ impl<'a> Connection<'a> {
         let messages = consumer.stream().max_messages_per_batch(batch).heartbeat(Duration::from_secs(5));
         let mut batches = messages.messages().await.map_err(Failure::new)?.try_ready_chunks(keys.batch);
         while let Some(batch) = self
-            .next(link, &mut batches, &mut barriers)
+            .next(Some(link), &mut batches, &mut barriers)
             .await
             .transpose()
             .map_err(|error| Failure::new(error.1))?
@@ -368,10 +374,11 @@ impl<'a> Connection<'a> {
 }
 
 /// Returns an error when the connection is lost or the server reports one.
-async fn watch(link: &Link, mut events: mpsc::Receiver<Event>) -> Result<Infallible, Failure> {
+async fn watch(link: Option<&Link>, events: &mut mpsc::Receiver<Event>) -> Result<Infallible, Failure> {
     loop {
         match events.recv().await {
             Some(Event::SlowConsumer(_)) => {
+                let Some(link) = link else { continue };
                 link.update(|session| {
                     session.drop_inbound(
                         QoS::AtMostOnce,
@@ -392,11 +399,11 @@ async fn watch(link: &Link, mut events: mpsc::Receiver<Event>) -> Result<Infalli
 /// Runs one connection.
 pub(super) async fn run(
     link: &Link,
-    target: &Target,
+    target: &Arc<Target>,
     address: &Address,
     records: &mut Records,
 ) -> Result<Infallible, Failure> {
-    let (connection, Reports { events, barriers, mut ended }) =
+    let (connection, Reports { mut events, barriers, mut ended }) =
         Connection::open(target, link.account(), address).await?;
     let mut barriers = Barriers { requests: barriers, current: None };
     link.update(Session::forget_outcomes);
@@ -405,7 +412,7 @@ pub(super) async fn run(
         let inbound: std::pin::Pin<Box<dyn Future<Output = _> + Send>> = match &target.connector.keys.stream {
             Some(stream) => Box::pin(connection.consume(link, connection.consumer(stream).await?, barriers)),
             None if has_subscriptions => Box::pin(connection.subscribe(link, barriers).await?),
-            None => Box::pin(connection.idle(link, &mut barriers)),
+            None => Box::pin(connection.idle(Some(link), &mut barriers)),
         };
         let outbound = async {
             if has_subscriptions {
@@ -420,7 +427,7 @@ pub(super) async fn run(
     };
     let Err(failure) = tokio::select! {
         biased;
-        ended = watch(link, events) => ended,
+        ended = watch(Some(link), &mut events) => ended,
         ended = both => ended,
     };
     let failure = cause_of(failure, &mut ended);
@@ -430,7 +437,11 @@ pub(super) async fn run(
     Err(failure)
 }
 
-pub(super) async fn test(target: &Target, account: &Arc<Account>, address: &Address) -> Result<(), Failure> {
+pub(super) async fn test(
+    target: &Arc<Target>,
+    account: &Arc<Account>,
+    address: &Address,
+) -> Result<(), Failure> {
     let (connection, mut reports) = Connection::open(target, account, address).await?;
     let Some(stream) = &target.connector.keys.stream else { return Ok(()) };
     let found = target.timed(connection.jetstream.get_stream(stream).map_err(Failure::new)).await;

@@ -2,9 +2,9 @@
 
 use super::barrier::{self, Denied};
 use super::{Connection, ORIGIN, guard, subject};
-use crate::Failure;
 use crate::record::Record;
 use crate::requests::{Replies, Request, Sink};
+use crate::{Account, Failure};
 use async_nats::HeaderMap;
 use async_nats::jetstream::context::{
     GetStreamByNameErrorKind, PublishAckFuture, PublishError, PublishErrorKind,
@@ -18,14 +18,14 @@ const MAX_SUBJECT_BYTES: usize = 3900;
 /// The client library blocks at 5,000 unacknowledged publishes.
 const MAX_DEPTH: usize = 4096;
 
-impl Connection<'_> {
+impl Connection {
     /// Resolves when the server has processed everything sent so far.
     pub(super) async fn barrier(
         &self,
     ) -> Result<impl Future<Output = Result<Denied, Failure>> + use<>, Failure> {
-        let answer = self.pings.announce();
+        let announcement = self.pings.announce();
         self.client.publish(barrier::SUBJECT, "".into()).await.map_err(Failure::new)?;
-        Ok(answer.map(|denied| denied.map_err(guard::lost)))
+        Ok(announcement.published().map(|denied| denied.map_err(guard::lost)))
     }
 
     /// The subject and headers of a record, or why it can never be sent.
@@ -59,11 +59,17 @@ impl Connection<'_> {
         if fits { Ok((subject, headers)) } else { Err("it exceeds the NATS server's size limits") }
     }
 
-    async fn acknowledgement(&self, ack: PublishAckFuture, subject: String, item: Item) -> Reply {
+    async fn acknowledgement(
+        &self,
+        account: &Account,
+        ack: PublishAckFuture,
+        subject: String,
+        item: Item,
+    ) -> Reply {
         let error = match ack.await {
             Ok(ack) => {
                 if ack.duplicate {
-                    self.status.lock().duplicates += 1;
+                    account.status().lock().duplicates += 1;
                 }
                 return Reply::Stored(ack.sequence);
             }
@@ -96,21 +102,26 @@ fn is_too_large(error: &jetstream::Error) -> bool {
         .contains(&error.error_code())
 }
 
-impl Sink for Connection<'_> {
+impl Sink for Connection {
     fn channel(&self) -> Channel {
         Channel::Pipeline { depth: self.target.connector.keys.batch.min(MAX_DEPTH) }
     }
 
-    async fn submit<'a>(&'a self, requests: Vec<Request>, replies: &mut Replies<'a>) -> Result<(), Failure> {
+    async fn submit<'a>(
+        &'a self,
+        requests: Vec<Request<'a>>,
+        replies: &mut Replies<'a>,
+    ) -> Result<(), Failure> {
+        let _submitting = self.submitting.lock().await;
         let mut unconfirmed = Vec::new();
-        for Request { id, records, .. } in requests {
+        for Request { id, account, records, .. } in requests {
             let (record, item) = &records[0];
             let (item, body) = (*item, record.body.clone());
             match self.prepare(record, item) {
                 Err(why) => replies.push(async move { vec![(id, Reply::Unsendable(why.into()))] }.boxed()),
                 Ok((subject, headers)) if self.target.connector.keys.jetstream => {
                     let ack = self.jetstream.publish_with_headers(subject.clone(), headers, body).await;
-                    let reply = self.acknowledgement(ack.map_err(Failure::new)?, subject, item);
+                    let reply = self.acknowledgement(account, ack.map_err(Failure::new)?, subject, item);
                     replies.push(reply.map(move |reply| vec![(id, reply)]).boxed());
                 }
                 Ok((subject, headers)) => {

@@ -7,8 +7,10 @@ use crate::Failure;
 use crate::record::Record;
 use crate::table::{self, quoted, quoted_list};
 use mast_config::connector::Connector;
+use mast_config::connector::shared::TENANT_FIELD;
 use mast_config::mapping::Layout;
 use std::borrow::Cow;
+use std::time::Duration;
 use tokio_postgres::Client;
 use tokio_postgres::types::{ToSql, Type};
 
@@ -55,8 +57,9 @@ struct Column {
 }
 
 pub(super) struct Insert {
-    /// Starts the transaction.
-    begin: String,
+    timeout: Duration,
+    /// The connector's own, for the checks that concern no row.
+    tenant: String,
     statement: String,
     /// The number of values in a row.
     width: usize,
@@ -100,6 +103,11 @@ fn written<'a>(connector: &Connector, existing: &'a [Column]) -> Result<Vec<(usi
                     "the table has no column for the message ID; add it with: ALTER TABLE {table} ADD {column} uuid UNIQUE;"
                 )));
             }
+            None if connector.is_shared && field.name == TENANT_FIELD => {
+                return Err(Failure::new(format!(
+                    "the table has no column for the tenant; add it with: ALTER TABLE {table} ADD {TENANT_FIELD} text;"
+                )));
+            }
             None => {
                 let names = Vec::from_iter(existing.iter().map(|column| &*column.name)).join(", ");
                 return Err(Failure::new(format!(
@@ -122,11 +130,13 @@ fn written<'a>(connector: &Connector, existing: &'a [Column]) -> Result<Vec<(usi
     }
 }
 
-async fn advised_key(client: &Client, table: &str, id: &str) -> Result<String, tokio_postgres::Error> {
+async fn advised_key(client: &Client, table: &str, needed: &[&str]) -> Result<String, tokio_postgres::Error> {
     let rows = client.query_typed(PARTITION_KEY, &[(&table, Type::TEXT)]).await?;
     let mut names = rows.iter().map(|row| row.try_get(0)).collect::<Result<Vec<&str>, _>>()?;
-    if !names.contains(&id) {
-        names.push(id);
+    for name in needed {
+        if !names.contains(name) {
+            names.push(name);
+        }
     }
     Ok(Vec::from_iter(names.into_iter().map(quoted)).join(", "))
 }
@@ -148,13 +158,12 @@ async fn check_id_type(client: &Client, column: &Column) -> Result<(), Failure> 
 
 /// A statement must not outlive its request, and a commit must be on disk before mast forgets its messages. Column defaults
 /// and triggers can read `mast.tenant`; a tenant's name has no characters that need escaping.
-fn begin(connector: &Connector) -> String {
+fn begin(timeout: Duration, tenant: &str) -> String {
     format!(
         "BEGIN; SET LOCAL statement_timeout = {}; SET LOCAL client_min_messages = error; \
-         SET LOCAL mast.tenant = '{}'; SELECT WHERE \
+         SET LOCAL mast.tenant = '{tenant}'; SELECT WHERE \
          set_config('synchronous_commit', replace(current_setting('synchronous_commit'), 'off', 'local'), true) IS NULL",
-        connector.keys.timeout.as_millis() * 9 / 10,
-        connector.tenant
+        timeout.as_millis() * 9 / 10,
     )
 }
 
@@ -229,8 +238,14 @@ impl Insert {
         let keys = keys.iter().map(|row| row.try_get(0)).collect::<Result<Vec<Vec<String>>, _>>()?;
         let is_written = |name: &String| columns.iter().any(|(_, column)| column.name == *name);
         let conflicts = if connector.keys.upsert.is_empty() {
-            let Some(key) = keys.iter().find(|key| key.contains(id) && key.iter().all(is_written)) else {
-                let key = advised_key(client, &table, id).await?;
+            let mut needed = vec![id.as_str()];
+            // With an ID that devices choose, one tenant could make another's rows look like repetitions.
+            if connector.is_shared && !connector.mapping.fields()[0].expression.is_variable("id") {
+                needed.insert(0, TENANT_FIELD);
+            }
+            let has_needed = |key: &[String]| needed.iter().all(|name| key.iter().any(|own| own == name));
+            let Some(key) = keys.iter().find(|key| has_needed(key) && key.iter().all(is_written)) else {
+                let key = advised_key(client, &table, &needed).await?;
                 return Err(Failure::new(format!(
                     "the table has no unique key that removes repeated messages; add it with: CREATE UNIQUE INDEX ON {table} ({key});"
                 )));
@@ -263,7 +278,8 @@ impl Insert {
         let signature = Vec::from_iter(existing.iter().map(|column| &*column.signature)).join(",");
         let insert = Insert {
             columns: columns.collect(),
-            begin: begin(connector),
+            timeout: connector.keys.timeout,
+            tenant: connector.tenant.clone(),
             statement: sql,
             width: connector.mapping.fields().len(),
             table,
@@ -275,7 +291,7 @@ impl Insert {
 
     /// Runs the statement without rows, which checks the permissions and that the table has not been altered.
     pub async fn check(&self, client: &Client) -> Result<(), tokio_postgres::Error> {
-        self.execute(client, &vec![Vec::new(); self.columns.len()], COMMIT).await.map(drop)
+        self.execute(client, &self.tenant, &vec![Vec::new(); self.columns.len()], COMMIT).await.map(drop)
     }
 
     /// The values of each column, or why one of the records can never be inserted.
@@ -292,6 +308,7 @@ impl Insert {
     pub async fn execute(
         &self,
         client: &Client,
+        tenant: &str,
         columns: &[Vec<Option<Cow<'_, str>>>],
         end: &str,
     ) -> Result<u64, tokio_postgres::Error> {
@@ -300,7 +317,7 @@ impl Insert {
         parameters.extend(columns.iter().map(|column| (column as &(dyn ToSql + Sync), Type::TEXT_ARRAY)));
         // They are sent in this order, in one round trip. After an error, COMMIT rolls back.
         let (begun, inserted, committed) = futures_util::future::join3(
-            client.batch_execute(&self.begin),
+            client.batch_execute(&begin(self.timeout, tenant)),
             client.execute_typed(&self.statement, &parameters),
             client.batch_execute(end),
         )

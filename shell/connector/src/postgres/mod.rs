@@ -11,7 +11,7 @@ use super::idle::{CHECK_INTERVAL, IdlePool};
 use super::record::Record;
 use super::requests::{Replies, Request, Sink};
 use super::resources::Connections;
-use super::{Account, Failure, Status, Target};
+use super::{Account, Failure, Target};
 use futures_util::FutureExt;
 use insert::Insert;
 use login::LoginError;
@@ -50,7 +50,6 @@ pub(super) struct Database {
     target: Arc<Target>,
     address: Address,
     connections: Connections,
-    status: Arc<Status>,
 }
 
 /// One connection.
@@ -107,7 +106,7 @@ impl Writer {
     }
 
     /// The error is the reply if the table may have been altered since [`Writer::connect`].
-    async fn write(&self, records: &[&Record], status: &Status) -> Result<Reply, Reply> {
+    async fn write(&self, account: &Account, records: &[&Record]) -> Result<Reply, Reply> {
         let columns = match self.insert.parameters(records) {
             Ok(columns) => columns,
             Err(reason) => {
@@ -115,9 +114,9 @@ impl Writer {
                 return checked.map_or_else(|error| reply_to(&error), |()| Ok(Reply::Rejected(reason)));
             }
         };
-        match self.insert.execute(&self.client, &columns, insert::COMMIT).await {
+        match self.insert.execute(&self.client, account.tenant(), &columns, insert::COMMIT).await {
             Ok(skipped) => {
-                status.lock().duplicates += skipped;
+                account.status().lock().duplicates += skipped;
                 Ok(Reply::Accepted)
             }
             Err(error) => reply_to(&error),
@@ -137,7 +136,8 @@ pub(super) async fn test(
         let writer = Writer::connect(target, address).await?;
         let Some(record) = sample else { return Ok(()) };
         let columns = writer.insert.parameters(&[record]).map_err(Failure::of_sample)?;
-        let inserted = writer.insert.execute(&writer.client, &columns, insert::ROLLBACK).await;
+        let inserted =
+            writer.insert.execute(&writer.client, account.tenant(), &columns, insert::ROLLBACK).await;
         inserted.map(drop).map_err(|error| Failure::of_sample(describe(&error)))
     };
     target.timed(attempt).await
@@ -186,7 +186,6 @@ impl Database {
             allowed: connections.count().into(),
             target: Arc::clone(target),
             address: address.clone(),
-            status: Arc::clone(account.status()),
             connections,
         })
     }
@@ -242,7 +241,7 @@ impl Database {
         }
     }
 
-    async fn write(&self, records: &[&Record]) -> Reply {
+    async fn write(&self, account: &Account, records: &[&Record]) -> Reply {
         self.idle.note_use();
         // The dispatcher's backoff alone would miss the pauses between other connectors' turns.
         let last_login = Instant::now() + self.target.connector.keys.timeout / 2;
@@ -250,7 +249,7 @@ impl Database {
             || self.allowed.fetch_update(Relaxed, Relaxed, |count| (count > 1).then(|| count - 1)).is_ok();
         loop {
             let permit = self.permits.acquire().await.expect("the semaphore is never closed");
-            match self.write_on_any(records).await {
+            match self.write_on_any(account, records).await {
                 Ok((writer, reply)) => {
                     self.release(writer, false).await;
                     return reply;
@@ -280,16 +279,20 @@ impl Database {
     }
 
     /// Uses an idle connection, or else a new one.
-    async fn write_on_any(&self, records: &[&Record]) -> Result<(Writer, Reply), LoginError> {
+    async fn write_on_any(
+        &self,
+        account: &Account,
+        records: &[&Record],
+    ) -> Result<(Writer, Reply), LoginError> {
         let idle = self.idle.take();
         // The server may have closed it.
         if let Some(writer) = idle.filter(|writer| !writer.client.is_closed())
-            && let Ok(reply) = writer.write(records, &self.status).await
+            && let Ok(reply) = writer.write(account, records).await
         {
             return Ok((writer, reply));
         }
         let writer = self.connect_another().await?;
-        let reply = writer.write(records, &self.status).await.unwrap_or_else(|reply| reply);
+        let reply = writer.write(account, records).await.unwrap_or_else(|reply| reply);
         Ok((writer, reply))
     }
 }
@@ -307,11 +310,15 @@ impl Sink for Database {
         self.remaining_pause()
     }
 
-    async fn submit<'a>(&'a self, requests: Vec<Request>, replies: &mut Replies<'a>) -> Result<(), Failure> {
-        for Request { id, records, .. } in requests {
+    async fn submit<'a>(
+        &'a self,
+        requests: Vec<Request<'a>>,
+        replies: &mut Replies<'a>,
+    ) -> Result<(), Failure> {
+        for Request { id, account, records, .. } in requests {
             let write = async move {
                 let records = Vec::from_iter(records.iter().map(|(record, _)| &**record));
-                vec![(id, self.write(&records).await)]
+                vec![(id, self.write(account, &records).await)]
             };
             replies.push(write.boxed());
         }

@@ -4,6 +4,7 @@ use super::session_identity;
 use super::task::{client_id, session_backlog};
 use crate::Admin;
 use crate::node::internal_client::{ClientError, InternalClient};
+use futures_util::FutureExt;
 use mast_connector::{Link, Status};
 use mast_core::codec::{Packet, Publish, Reason};
 use mast_core::connector::{DeadLetter, Session};
@@ -53,7 +54,7 @@ pub(super) async fn provide_collector(
 ) -> Infallible {
     loop {
         link.watch(Session::wants_collector).await;
-        match create(admin, tenant, name).await {
+        match create(admin, tenant, name).boxed().await {
             Ok(()) => link.update(|session| session.collector_checked(true)),
             Err(error @ ClientError::Refused(Reason::QUOTA_EXCEEDED | Reason::NOT_AUTHORIZED)) => {
                 mast_base::warn!(connector = name, %error, "dead letters are not kept");

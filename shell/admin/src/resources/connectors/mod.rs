@@ -7,6 +7,7 @@ mod metrics;
 mod own_tenant;
 mod owner;
 pub mod rewind;
+pub mod shared;
 mod side_queue;
 mod task;
 
@@ -22,6 +23,7 @@ use crate::objects::connector_name::ConnectorName;
 use crate::objects::connectors::ConnectorObject;
 use mast_base::model::problem::Problem;
 use mast_config::connector::Connector;
+use mast_config::connector::shared::unmarked_name;
 use mast_config::destinations::Destination;
 use mast_config::given::{self};
 use mast_config::{Config, ConfigErrors};
@@ -59,11 +61,12 @@ impl ConnectorObject {
 fn target(config: &Config, connector: Connector, reach: Reach, owner: ConnectorOwner) -> Target {
     let Connector { tenant, name, .. } = &connector;
     let identity = match (config.cluster.role, config.default_tenant.as_ref() == Some(tenant)) {
+        _ if connector.is_shared => format!("{}{name}", identity_prefix(config)),
         (mast_config::Role::AllInOne, true) => format!("{}.{name}", identity::node_name(config)),
         (mast_config::Role::AllInOne, false) => format!("{}.{tenant}.{name}", identity::node_name(config)),
         _ => format!("{}.{tenant}.{name}", config.cluster.name),
     };
-    Target { connector, reach, owner, identity, cluster: config.cluster.name.clone() }
+    Target { connector, reach, owner, identity, cluster: config.cluster.name.clone(), member: None }
 }
 
 /// Begins the default identity of every connector at its target.
@@ -75,7 +78,7 @@ pub fn identity_prefix(config: &Config) -> String {
     }
 }
 
-/// Every connector that should run. The file's take precedence over stored ones of the same name.
+/// The tenants' own connectors. The file's take precedence over stored ones of the same name.
 fn wanted(admin: &Admin) -> BTreeMap<ConnectorName, Target> {
     let (config, mut all) = (admin.control.config(), BTreeMap::new());
     for object in admin.state().connectors.values().map(|stored| &stored.value) {
@@ -95,24 +98,36 @@ fn wanted(admin: &Admin) -> BTreeMap<ConnectorName, Target> {
     all
 }
 
-impl Resource for ConnectorObject {
-    async fn reconcile(admin: &Arc<Admin>, cause: Cause<'_>) -> Result<(), Problem> {
-        let (wanted, mut events) = (wanted(admin), BTreeMap::<String, u8>::new());
-        for connector in
-            wanted.values().map(|target| &target.connector).filter(|connector| connector.events != 0)
-        {
+/// Tells the shards which client events and QoS 0 messages the connectors need stored.
+async fn apply_shard_inputs(admin: &Admin) -> Result<(), Problem> {
+    let mut events = BTreeMap::<String, u8>::new();
+    let mut filters = Vec::new();
+    for target in admin.connectors.targets(|connector| connector.events != 0 || connector.keys.keep_qos0) {
+        let connector = &target.connector;
+        if connector.events != 0 {
             *events.entry(connector.tenant.clone()).or_default() |= connector.events;
         }
-        admin.control.set_client_events(events);
-        let storing =
-            wanted.values().map(|target| &target.connector).filter(|connector| connector.keys.keep_qos0);
-        admin.shard_options.set_connector_filters(storing.flat_map(|connector| {
-            connector.routes.local_filters().map(|filter| (connector.tenant.clone(), filter.to_owned()))
-        }));
-        admin.apply_shard_options().await?;
-        // The edge that took the request starts a new connector, so that the request can wait for its subscriptions.
-        admin.connectors.apply(admin, wanted, !matches!(cause, Cause::Remote(_)));
+        if connector.keys.keep_qos0 {
+            let own = connector.routes.local_filters();
+            filters.extend(own.map(|filter| (connector.tenant.clone(), filter.to_owned())));
+        }
+    }
+    admin.control.set_client_events(events);
+    if admin.shard_options.set_connector_filters(filters) {
+        admin.apply_shard_options().await
+    } else {
         Ok(())
+    }
+}
+
+impl Resource for ConnectorObject {
+    async fn reconcile(admin: &Arc<Admin>, cause: Cause<'_>) -> Result<(), Problem> {
+        let is_own = |name: &ConnectorName| unmarked_name(&name.name).is_none();
+        // The edge that took the request starts a new connector, so that the request can wait for its subscriptions.
+        admin.connectors.apply(admin, is_own, wanted(admin), !matches!(cause, Cause::Remote(_)));
+        apply_shard_inputs(admin).await?;
+        // A reload can change the other options, and give a connector's tenant its ID.
+        admin.apply_shard_options().await
     }
 }
 
@@ -120,8 +135,8 @@ impl Resource for ConnectorObject {
 fn session_identity(admin: &Admin, tenant: TenantId, name: &str, client_type: ClientType) -> Identity {
     let registry = admin.control.registry();
     let tenant_name = registry.name(tenant).unwrap_or_default();
-    let found = admin.connectors.list(|connector| connector.is(tenant_name, name)).pop();
-    connector_identity(tenant, client_type, found.map_or(ConnectorOwner::Tenant, |(target, _)| target.owner))
+    let found = admin.connectors.target(&ConnectorName::new(tenant_name, name));
+    connector_identity(tenant, client_type, found.map_or(ConnectorOwner::Tenant, |target| target.owner))
 }
 
 /// The permissions of a connector's session.

@@ -1,29 +1,35 @@
 //! Runs the connectors of this node. It drives [`mast_jobs::ownership`], which decides which those are.
 
-use super::task;
+use super::shared::{Shared, membership};
+use super::task::{self, Reports};
 use crate::Admin;
 use crate::changes::propagation::Start;
 use crate::objects::connector_name::ConnectorName;
+use crate::objects::shared_connectors::{MemberObject, Phase};
 use mast_base::sync::lock;
 use mast_cluster::members::{Question, Recipients};
+use mast_config::connector::Connector;
 use mast_connector::{Account, Resources, Snapshot, State, Status, Target};
 use mast_core::erasure::Erasure;
 use mast_core::ids::TenantId;
 use mast_jobs::ownership::{ANNOUNCE_INTERVAL, Action, Event, Ownership, Progress};
 use mast_obs::budget::Budget;
 use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, OnceLock, Weak};
 use std::time::Duration;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
-/// How long startup and API requests wait for a connector's subscriptions.
+/// How long startup and API requests wait for the next connector's subscriptions.
 const READY_TIMEOUT: Duration = Duration::from_secs(5);
 
 struct Entry {
     target: Arc<Target>,
     status: Arc<Status>,
     running: Option<Running>,
+    /// For a tenant of a shared connector: a task with this target has done the work of its phase.
+    is_done: Arc<AtomicBool>,
 }
 
 struct Running {
@@ -38,12 +44,16 @@ impl Drop for Running {
 }
 
 impl Entry {
+    fn start(&self) -> Start {
+        self.running.as_ref().map_or(Start::Standby, |running| running.start.borrow().clone())
+    }
+
     fn progress(&self) -> Progress {
         let Some(running) = &self.running else { return Progress::Failed };
         match &*running.start.borrow() {
             Start::Standby => Progress::TakenOver,
             Start::Failed { .. } => Progress::Failed,
-            _ if self.status.snapshot().state != State::Standby => Progress::Delivering,
+            _ if self.status.state() != State::Standby => Progress::Delivering,
             Start::Subscribed => Progress::Interrupted,
             Start::Pending => Progress::Starting,
         }
@@ -63,7 +73,8 @@ impl Table {
             let Some(entry) = self.entries.get_mut(name) else { continue };
             if let Action::Start(_) = action {
                 let (report, start) = watch::channel(Start::Pending);
-                let task = task::spawn(admin, &entry.target, &entry.status, report);
+                let reports = Reports { start: report, is_done: Arc::clone(&entry.is_done) };
+                let task = task::spawn(admin, &entry.target, &entry.status, reports);
                 entry.running = task.map(|task| Running { task, start });
             } else if entry.running.take().is_some() {
                 entry.status = entry.status.successor();
@@ -102,6 +113,7 @@ pub struct Connectors {
     resources: OnceLock<Arc<Resources>>,
     collector_turns: Mutex<BTreeMap<TenantId, Weak<tokio::sync::Mutex<()>>>>,
     pub threads: mast_connector::Threads,
+    pub(crate) shared: Shared,
 }
 
 impl Connectors {
@@ -111,18 +123,23 @@ impl Connectors {
             resources: OnceLock::new(),
             collector_turns: Mutex::default(),
             threads: mast_connector::Threads::default(),
+            shared: Shared::default(),
         }
     }
 
-    /// Gives a connector of `tenant` access to memory and sockets. Their amounts are fixed by the first call.
-    pub fn account(&self, admin: &Admin, tenant: &str, status: Arc<Status>) -> Arc<Account> {
-        let (config, control) = (admin.control.config(), &admin.control);
-        let resources = self.resources.get_or_init(|| {
-            let admission = Arc::clone(&control.acceptor().admission);
+    /// The memory and sockets of all connectors. Their amounts are fixed by the first call.
+    pub(super) fn resources(&self, admin: &Admin) -> &Arc<Resources> {
+        self.resources.get_or_init(|| {
+            let config = admin.control.config();
+            let admission = Arc::clone(&admin.control.acceptor().admission);
             let max_packet = config.mqtt.max_packet_size as usize;
-            Arc::new(Resources::new(control.auth.shares(), Budget::of(&config), max_packet, admission))
-        });
-        Account::new(resources, tenant, status)
+            Arc::new(Resources::new(admin.control.auth.shares(), Budget::of(&config), max_packet, admission))
+        })
+    }
+
+    /// Gives a connector of `tenant` access to them.
+    pub fn account(&self, admin: &Admin, tenant: &str, status: Arc<Status>) -> Arc<Account> {
+        Account::new(self.resources(admin), tenant, status)
     }
 
     /// Waits until no other task of this node uses a session for the tenant's dead letters, which it would take over.
@@ -144,24 +161,37 @@ impl Connectors {
         }
     }
 
-    /// Stops the connectors that were changed or removed. With `claim`, it starts new ones without waiting for an owner.
-    pub(super) fn apply(&self, admin: &Arc<Admin>, wanted: BTreeMap<ConnectorName, Target>, claim: bool) {
+    /// Replaces the connectors that `is_covered` selects with `wanted`, and stops those that were changed or removed. With
+    /// `claim`, it starts new ones without waiting for an owner.
+    pub(super) fn apply(
+        &self,
+        admin: &Arc<Admin>,
+        is_covered: impl Fn(&ConnectorName) -> bool,
+        wanted: BTreeMap<ConnectorName, Target>,
+        claim: bool,
+    ) {
         self.reconfigure(admin);
         let config = admin.control.config();
         let mut table = lock(&self.table);
-        let removed = table.entries.extract_if(.., |name, _| !wanted.contains_key(name));
+        let removed = table.entries.extract_if(.., |name, _| is_covered(name) && !wanted.contains_key(name));
         let mut events = Vec::from_iter(removed.map(|(name, _)| Event::Removed(name)));
         for (name, target) in wanted {
             match table.entries.get_mut(&name) {
                 Some(entry) if *entry.target == target => {}
                 Some(entry) => {
                     entry.target = Arc::new(target);
+                    entry.is_done = Arc::default();
                     events.push(Event::Changed(name));
                 }
                 None => {
                     let spread =
                         crc32fast::hash(format!("{} {}", config.node_name, target.identity).as_bytes());
-                    let entry = Entry { target: Arc::new(target), status: Arc::default(), running: None };
+                    let entry = Entry {
+                        target: Arc::new(target),
+                        status: Arc::default(),
+                        running: None,
+                        is_done: Arc::default(),
+                    };
                     table.entries.insert(name.clone(), entry);
                     events.push(Event::Added { name, spread, claim });
                 }
@@ -176,6 +206,10 @@ impl Connectors {
             self.announce(admin, Vec::new()).await;
         }
         lock(&self.table).update(admin, [Event::Ready]);
+        // A tenant that has not joined its shared connectors stays closed, and the background job continues.
+        if let Err(problem) = membership::settle(admin, membership::Scope::All).await {
+            mast_base::warn!(problem = problem.what, "a shared connector is not ready");
+        }
         self.ready(|_| true).await;
     }
 
@@ -185,23 +219,60 @@ impl Connectors {
             Some(entry.running.as_ref().filter(|_| chosen(name))?.start.clone())
         };
         let waiting: Vec<_> = lock(&self.table).entries.iter().filter_map(running).collect();
-        let all = async {
-            for mut start in waiting {
-                drop(start.wait_for(|start| *start != Start::Pending).await);
+        for mut start in waiting {
+            let started = async { drop(start.wait_for(|start| *start != Start::Pending).await) };
+            if tokio::time::timeout(READY_TIMEOUT, started).await.is_err() {
+                return;
             }
-        };
-        tokio::time::timeout(READY_TIMEOUT, all).await.unwrap_or_default();
+        }
+    }
+
+    pub fn target(&self, name: &ConnectorName) -> Option<Arc<Target>> {
+        lock(&self.table).entries.get(name).map(|entry| Arc::clone(&entry.target))
+    }
+
+    pub(super) fn targets(&self, chosen: impl Fn(&Connector) -> bool) -> Vec<Arc<Target>> {
+        let table = lock(&self.table);
+        let targets = table.entries.values().map(|entry| &entry.target);
+        targets.filter(|target| chosen(&target.connector)).cloned().collect()
+    }
+
+    /// Whether this node has done the work of the phase that `record` is in. Its task can lag behind the record.
+    pub(super) fn has_done(&self, name: &ConnectorName, record: &MemberObject) -> bool {
+        let table = lock(&self.table);
+        let Some(entry) = table.entries.get(name) else { return false };
+        let is_current = entry.target.member.as_ref().is_some_and(|member| {
+            member.joined() == record.joined
+                && member.until().is_some() == matches!(record.phase, Phase::Leaving { .. })
+        });
+        is_current && entry.is_done.load(Ordering::Relaxed)
     }
 
     pub(super) fn contains(&self, name: &ConnectorName) -> bool {
         lock(&self.table).entries.contains_key(name)
     }
 
-    /// How far the connector's current attempt to start has come on this node.
+    /// How far the connector's current attempt to start has come on this node. A shared connector's name without a tenant
+    /// stands for the one of its tenants that is furthest behind.
     pub fn start_of(&self, name: &ConnectorName) -> Start {
         let table = lock(&self.table);
-        let running = table.entries.get(name).and_then(|entry| entry.running.as_ref());
-        running.map_or(Start::Standby, |running| running.start.borrow().clone())
+        if !name.tenant.is_empty() {
+            return table.entries.get(name).map_or(Start::Standby, Entry::start);
+        }
+        let members = table.entries.iter().filter(|(member, _)| member.name == name.name);
+        let starts = members.map(|(member, entry)| match entry.start() {
+            Start::Failed { error, new_session } => {
+                Start::Failed { error: format!("tenant {}: {error}", member.tenant), new_session }
+            }
+            start @ (Start::Standby | Start::Pending | Start::Subscribed) => start,
+        });
+        let rank = |start: &Start| match start {
+            Start::Pending => 0,
+            Start::Failed { .. } => 1,
+            Start::Subscribed => 2,
+            Start::Standby => 3,
+        };
+        starts.min_by_key(rank).unwrap_or(Start::Standby)
     }
 
     /// Starts the connector on this node now, even if another edge has its session.

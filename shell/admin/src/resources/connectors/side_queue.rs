@@ -3,6 +3,7 @@
 use super::{dead_letters, session_identity, task};
 use crate::Admin;
 use crate::node::internal_client::InternalClient;
+use futures_util::FutureExt;
 use mast_connector::{Link, LinkError, Target, side_queue};
 use mast_core::connector::Session;
 use mast_core::identity::ClientType;
@@ -14,17 +15,14 @@ use std::time::Duration;
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
 
 /// Returns if the side queue's session ends while it is in use. The connector must then restart.
-pub(super) async fn provide(
-    admin: &Arc<Admin>,
-    tenant: TenantId,
-    target: Option<&Arc<Target>>,
-    main: &Link,
-) -> LinkError {
-    let Some(target) = target else { return std::future::pending().await };
+pub(super) async fn provide(admin: &Arc<Admin>, tenant: TenantId, target: &Target, main: &Link) -> LinkError {
     loop {
         main.watch(|session| session.held_slots() > 0).await;
+        let Some(target) = side_queue::target(target).map(Arc::new) else {
+            return std::future::pending().await;
+        };
         let mut was_open = false;
-        match run(admin, tenant, target, main, &mut was_open).await {
+        match run(admin, tenant, &target, main, &mut was_open).boxed().await {
             Ok(()) => {}
             Err(error) if was_open => return error,
             Err(error) => {

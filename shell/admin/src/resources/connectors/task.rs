@@ -1,13 +1,14 @@
 //! Runs one connector on this node: resumes its session, updates its subscriptions and delivers its messages.
 
 use super::own_tenant::TenantAccess;
+use super::shared::leaving;
 use super::{dead_letters, rewind, side_queue};
 use crate::Admin;
 use crate::changes::propagation::Start;
 use crate::node::internal_client::{ClientError, InternalClient, SOURCE, connector_identity};
 use futures_util::FutureExt;
 use mast_config::connector::Connector;
-use mast_connector::{Link, LinkError, Status, Target};
+use mast_connector::{Link, LinkError, Member, Status, Target};
 use mast_core::ask::{Answer, Ask};
 use mast_core::codec::Reason;
 use mast_core::connector::{
@@ -18,6 +19,7 @@ use mast_core::ids::TenantId;
 use mast_runtime::accept::local;
 use std::io;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
@@ -31,13 +33,44 @@ pub fn client_id(name: &str) -> String {
     format!("{CONNECTOR_PREFIX}{name}")
 }
 
-/// Runs a connector until its session ends. `start` becomes `Standby` if another edge took it over. `None` if its tenant
-/// is not served.
+/// What a task tells its node.
+pub(super) struct Reports {
+    /// It becomes `Standby` if another edge took the session over.
+    pub start: watch::Sender<Start>,
+    /// For a tenant of a shared connector: the work of its phase is done.
+    pub is_done: Arc<AtomicBool>,
+}
+
+impl Reports {
+    fn note_done(&self, admin: &Admin, target: &Target) {
+        if target.member.is_some() && !self.is_done.swap(true, Ordering::Relaxed) {
+            admin.connectors.shared.progress.note_done(&target.connector.tenant);
+        }
+    }
+}
+
+/// Whether the broker has decided against the session or one of its filters, so that waiting would not help.
+const fn is_refusal(error: &LinkError) -> bool {
+    matches!(
+        error,
+        LinkError::Session(
+            SessionError::Closed(Reason::NOT_AUTHORIZED | Reason::BANNED)
+                | SessionError::Filter(
+                    _,
+                    Reason::NOT_AUTHORIZED
+                        | Reason::TOPIC_FILTER_INVALID
+                        | Reason::WILDCARD_SUBSCRIPTIONS_NOT_SUPPORTED
+                )
+        )
+    )
+}
+
+/// Runs a connector until its session ends. `None` if its tenant is not served.
 pub(super) fn spawn(
     admin: &Arc<Admin>,
     target: &Arc<Target>,
     status: &Arc<Status>,
-    start: watch::Sender<Start>,
+    reports: Reports,
 ) -> Option<JoinHandle<()>> {
     let tenant = admin.control.tenant(&target.connector.tenant)?;
     let runtime = admin
@@ -49,7 +82,12 @@ pub(super) fn spawn(
     let (admin, target, status) = (Arc::clone(admin), Arc::clone(target), Arc::clone(status));
     Some(runtime.spawn(async move {
         let mut new_session = false;
-        let error = run(&admin, tenant, &target, &status, &start, &mut new_session).await;
+        let error = run(&admin, tenant, &target, &status, &reports, &mut new_session).await;
+        // A tenant is not kept closed by a connector that the rules exclude from it. The connector's alarm reports that.
+        if is_refusal(&error) {
+            reports.note_done(&admin, &target);
+        }
+        let start = &reports.start;
         let moved = [Reason::SESSION_TAKEN_OVER, Reason::USE_ANOTHER_SERVER, Reason::SERVER_MOVED, Reason::SERVER_SHUTTING_DOWN];
         let taken_over = matches!(&error, LinkError::Session(SessionError::Closed(reason)) if moved.contains(reason));
         let text = error.to_string();
@@ -93,7 +131,7 @@ pub(super) fn connect(
         async move { session_backlog(&admin, tenant, &client).await.unwrap_or(unknown_backlog) }.boxed()
     });
     let own_tenant = Arc::new(TenantAccess::new(admin, tenant, &target.connector, target.owner));
-    Ok((Link::new(session, &target.connector, account, admin.clock, count_backlog, own_tenant), stream))
+    Ok((Link::new(session, target, account, admin.clock, count_backlog, own_tenant), stream))
 }
 
 async fn run(
@@ -101,7 +139,7 @@ async fn run(
     tenant: TenantId,
     target: &Arc<Target>,
     status: &Arc<Status>,
-    start: &watch::Sender<Start>,
+    reports: &Reports,
     new_session: &mut bool,
 ) -> LinkError {
     let Connector { name, routes, events, kind, .. } = &target.connector;
@@ -110,7 +148,6 @@ async fn run(
         Ok(connection) => connection,
         Err(error) => return error.into(),
     };
-    let side_target = mast_connector::side_queue::target(target).map(Arc::new);
     let work = async {
         link.wait(|session| session.is_ready().then_some(())).await;
         let ask = Ask::Subscriptions { tenant, client: client.as_str().into(), after: None, max: u32::MAX };
@@ -123,7 +160,7 @@ async fn run(
         let (filters, retry_topic) =
             (subscriptions.iter().map(|subscription| &*subscription.filter), DeadLetter::retry_topic(name));
         let mut existing = Vec::from_iter(filters.filter(|filter| *filter != retry_topic));
-        if side_target.is_some() {
+        if kind.definition().has_side_queue {
             link.update(|session| session.use_side_queue(name, &mut existing, admin.clock.now()));
             if let Some(time) = status.snapshot().side_refused_at {
                 link.update(|session| session.suspend_side_queue(time));
@@ -142,11 +179,18 @@ async fn run(
                 link.update(|session| session.unsubscribe(&std::mem::take(&mut former)));
                 link.wait(|session| session.is_ready().then_some(())).await;
             }
-            start.send_replace(Start::Subscribed);
+            reports.start.send_replace(Start::Subscribed);
+            let finish_phase = async {
+                if let Some(until) = target.member.as_ref().and_then(Member::until) {
+                    leaving::wait_for_backlog(admin, tenant, &target.connector, &link, until).boxed().await;
+                }
+                reports.note_done(admin, target);
+            };
             tokio::join!(
+                finish_phase,
                 rewind::prepare(admin, &target.connector.tenant, &link),
-                retire(admin, (tenant, &client), &link, &former),
-                side_queue::reclaim(admin, tenant, name, &link).boxed()
+                async { retire(admin, (tenant, &client), &link, &former).boxed().await },
+                async { side_queue::reclaim(admin, tenant, name, &link).boxed().await }
             );
         };
         match tokio::join!(report, mast_connector::deliver(&link, target)).1 {}
@@ -154,7 +198,7 @@ async fn run(
     let error = tokio::select! {
         error = link.pump(stream) => error,
         error = work => error,
-        error = side_queue::provide(admin, tenant, side_target.as_ref(), &link).boxed() => error,
+        error = side_queue::provide(admin, tenant, target, &link) => error,
         never = dead_letters::provide_collector(admin, tenant, name, &link) => match never {},
         never = dead_letters::apply_limits(admin, tenant, name, status) => match never {},
     };

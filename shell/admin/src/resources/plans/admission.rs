@@ -1,4 +1,4 @@
-//! Refuses the clients of a new tenant until its plan is in place on this node.
+//! Refuses the clients of a new tenant until its plan is in place on this node, and its shared connectors have subscribed.
 //!
 //! Each node decides for itself, from the stored objects. A running node never holds a tenant again once it has admitted it, so
 //! a later change of its plan refuses no client.
@@ -6,10 +6,14 @@
 use super::copies::Missing;
 use crate::Admin;
 use crate::objects::plans::PlanObject;
+use crate::resources::connectors::shared;
 use crate::resources::declared::all_streams;
 use crate::state::State;
 use mast_base::model::problem::Problem;
+use mast_base::model::records::TenantObject;
 use mast_core::ids::TenantId;
+use std::collections::BTreeSet;
+use std::sync::Arc;
 
 impl Admin {
     /// Whether this node still refuses a new tenant's clients.
@@ -18,12 +22,16 @@ impl Admin {
         self.control.acceptor().authenticator.is_held(tenant)
     }
 
-    /// Starts serving stored tenants. Those with a plan admit no client before [`Admin::admit_ready_tenants`].
+    /// Starts serving stored tenants. Those with a plan or a shared connector admit no client before [`Admin::admit_ready_tenants`].
     #[doc(hidden)]
     pub fn open_new_tenants(&self, names: &[&str]) {
         for name in names {
-            let has_plan = self.state().plan_name_of(name).is_some();
-            if has_plan {
+            let must_wait = {
+                let state = self.state();
+                state.plan_name_of(name).is_some()
+                    || self.lacks_shared_connector(&state, &self.control.config(), name)
+            };
+            if must_wait {
                 self.control.hold_unless_open(name);
             }
         }
@@ -45,7 +53,14 @@ impl Admin {
         for tenant in self.control.acceptor().authenticator.held_tenants() {
             let state = self.state();
             let id = self.control.tenant(&tenant);
-            if (id.is_some() || state.plan_name_of(&tenant).is_none()) && self.is_complete(&state, &tenant) {
+            let is_ready = if id.is_some() {
+                self.is_complete(&state, &tenant)
+                    && !self.lacks_shared_connector(&state, &self.control.config(), &tenant)
+            } else {
+                let stored = state.get::<TenantObject>(&[&tenant]);
+                state.plan_name_of(&tenant).is_none() && stored.is_none_or(|stored| stored.value.ending)
+            };
+            if is_ready {
                 ready.push((tenant, id));
             }
         }
@@ -55,7 +70,7 @@ impl Admin {
     /// Applies the plans of the held tenants that are complete, and then admits their clients. It applies them itself, because
     /// the state can be ahead of the changes that have been reconciled. Call it only with the change lock.
     #[doc(hidden)]
-    pub async fn admit_ready_tenants(&self) -> Result<(), Problem> {
+    pub async fn admit_ready_tenants(self: &Arc<Admin>) -> Result<(), Problem> {
         let ready = self.ready_tenants();
         if ready.is_empty() {
             return Ok(());
@@ -64,6 +79,7 @@ impl Admin {
         if self.apply_plans_of(&tenants) {
             self.apply_shard_options().await?;
         }
+        shared::apply(self, Some(&BTreeSet::from_iter(tenants)), false).await?;
         self.settle().await?;
         for (tenant, id) in ready {
             if self.control.tenant(&tenant) == id {

@@ -1,0 +1,143 @@
+//! Runs a shared connector as one ordinary connector in each of its tenants. Only their connections are shared.
+//!
+//! [`membership`] stores which tenants those are, and this module starts and stops what is stored.
+
+mod definitions;
+pub(super) mod leaving;
+pub mod membership;
+
+pub use definitions::Definition;
+
+use super::apply_shard_inputs;
+use crate::Admin;
+use crate::changes::reconcile::{Cause, Resource};
+use crate::objects::connector_name::ConnectorName;
+use crate::objects::shared_connectors::{MemberObject, Phase, SharedConnectorObject};
+use crate::state::{Kind, State};
+use mast_base::model::problem::Problem;
+use mast_base::sync::lock;
+use mast_config::Config;
+use mast_config::connector::shared::{marked_name, unmarked_name};
+use mast_connector::Target;
+use mast_core::time::Wall;
+use mast_nats::cluster_record::SHARED_CONNECTORS;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, Mutex};
+
+/// A node's state for shared connectors.
+#[derive(Default)]
+pub struct Shared {
+    /// It is held from reading the stored objects until they are applied, because a reload does not take the change lock.
+    definitions: Mutex<definitions::Definitions>,
+    pub(crate) progress: membership::Progress,
+}
+
+pub fn require_format_level(admin: &Admin) -> Result<(), Problem> {
+    admin.require_format_level(SHARED_CONNECTORS, "shared connectors")
+}
+
+impl Admin {
+    /// The shared connectors that this node runs, by name without its mark.
+    #[doc(hidden)]
+    pub fn shared_connectors(&self) -> BTreeMap<String, Arc<Definition>> {
+        lock(&self.connectors.shared.definitions).all().clone()
+    }
+
+    /// Whether a shared connector that selects the tenant could miss its messages.
+    pub(crate) fn lacks_shared_connector(&self, state: &State, config: &Config, tenant: &str) -> bool {
+        let mut connectors = state.connector_selectors(config);
+        connectors.any(|(name, _)| state.membership(config, tenant, name).is_missing())
+            && require_format_level(self).is_ok()
+    }
+
+    /// Refuses the clients of the tenants that a new configuration adds, until its shared connectors have subscribed.
+    #[doc(hidden)]
+    pub fn hold_added_tenants(&self, config: &Config) {
+        for tenant in &config.tenants {
+            let must_wait = self.lacks_shared_connector(&self.state(), config, tenant);
+            if must_wait {
+                self.control.hold_unless_open(tenant);
+            }
+        }
+    }
+}
+
+fn target_of(definition: &Definition, member: &MemberObject) -> Target {
+    let until = match member.phase {
+        Phase::Leaving { until } => Some(Wall(until)),
+        Phase::Joining | Phase::Active | Phase::Ending => None,
+    };
+    definition.pool().target_of(&member.tenant, member.joined, until)
+}
+
+/// Starts and stops the shared connectors of these tenants, or of all.
+pub(crate) async fn apply(
+    admin: &Arc<Admin>,
+    tenants: Option<&BTreeSet<String>>,
+    claim: bool,
+) -> Result<(), Problem> {
+    {
+        let mut definitions = lock(&admin.connectors.shared.definitions);
+        let config = admin.control.config();
+        // A changed definition concerns all its tenants.
+        let tenants = if definitions.refresh(admin, &config) { None } else { tenants };
+        let state = admin.state();
+        let members: Vec<_> = match tenants {
+            Some(tenants) => {
+                tenants.iter().flat_map(|tenant| state.of_tenant::<MemberObject>(tenant)).collect()
+            }
+            None => MemberObject::table(&state).values().collect(),
+        };
+        let mut wanted = BTreeMap::new();
+        for member in members.into_iter().map(|stored| &stored.value) {
+            if let Some(definition) = definitions.all().get(&member.connector)
+                && state.membership(&config, &member.tenant, &member.connector).runs()
+            {
+                let name = ConnectorName::new(&member.tenant, &marked_name(&member.connector));
+                wanted.insert(name, target_of(definition, member));
+            }
+        }
+        drop(state);
+        let is_covered = |name: &ConnectorName| {
+            unmarked_name(&name.name).is_some()
+                && tenants.is_none_or(|tenants| tenants.contains(&name.tenant))
+        };
+        admin.connectors.apply(admin, is_covered, wanted, claim);
+    }
+    apply_shard_inputs(admin).await
+}
+
+impl Resource for SharedConnectorObject {
+    async fn reconcile(admin: &Arc<Admin>, cause: Cause<'_>) -> Result<(), Problem> {
+        match cause {
+            Cause::TenantDeleted(_) => return Ok(()),
+            Cause::Startup => {
+                let config = admin.control.config();
+                for tenant in admin.control.tenant_names() {
+                    let must_wait = admin.lacks_shared_connector(&admin.state(), &config, &tenant);
+                    if must_wait {
+                        admin.control.acceptor().authenticator.hold_tenant(&tenant);
+                    }
+                }
+            }
+            Cause::Ready | Cause::Reload | Cause::Local(_) | Cause::Remote(_) => {}
+        }
+        apply(admin, None, !matches!(cause, Cause::Remote(_))).await?;
+        if cause == Cause::Reload {
+            admin.connectors.shared.progress.request_pass();
+        }
+        Ok(())
+    }
+}
+
+impl Resource for MemberObject {
+    async fn reconcile(admin: &Arc<Admin>, cause: Cause<'_>) -> Result<(), Problem> {
+        let tenants = cause.changed::<Self>().into_iter().filter_map(|name| name.into_iter().next());
+        let tenants = BTreeSet::from_iter(tenants);
+        if tenants.is_empty() {
+            return Ok(());
+        }
+        // The edge that stores a membership starts it, so that its request can wait for the subscriptions.
+        apply(admin, Some(&tenants), matches!(cause, Cause::Local(_))).await
+    }
+}

@@ -1,0 +1,50 @@
+//! Looks up shared connectors and their tenants. A connector of the configuration file hides a stored one of its name.
+
+use super::{Kind, State};
+use crate::objects::shared_connectors::{MemberObject, SharedConnectorObject};
+use mast_config::Config;
+use mast_config::selector::Selector;
+use mast_jobs::membership::{Choice, Membership};
+
+#[doc(hidden)]
+impl State {
+    /// The name and selector of each shared connector that is not being deleted.
+    pub fn connector_selectors<'a>(
+        &'a self,
+        config: &'a Config,
+    ) -> impl Iterator<Item = (&'a str, &'a Selector)> {
+        let of_file = &config.settings().shared_connectors;
+        let stored = SharedConnectorObject::table(self).values().map(|stored| &stored.value);
+        let stored =
+            stored.filter(|object| !object.is_deleted() && !of_file.contains_key(object.connector_name()));
+        let stored = stored.map(|object| (object.connector_name(), object.selector()));
+        of_file.iter().map(|(name, shared)| (name.as_str(), &shared.selector)).chain(stored)
+    }
+
+    /// The members of a shared connector. It visits those of all.
+    pub fn members_of<'a>(&'a self, connector: &'a str) -> impl Iterator<Item = &'a MemberObject> {
+        let all = MemberObject::table(self).values().map(|stored| &stored.value);
+        all.filter(move |member| member.connector == connector)
+    }
+
+    /// Its `is_done` is false, because only the node that runs the connector knows that.
+    pub(crate) fn membership(&self, config: &Config, tenant: &str, connector: &str) -> Membership {
+        let choose = |selector: &Selector| {
+            if selector.selects(tenant, self.plan_name_of(tenant)) {
+                Choice::Selected
+            } else {
+                Choice::Excluded
+            }
+        };
+        let stored = self.get::<SharedConnectorObject>(&[connector]).map(|stored| &stored.value);
+        let choice = match (config.settings().shared_connectors.get(connector), stored) {
+            // The sessions of a deleted connector end even if the file has since defined one of its name.
+            (_, Some(stored)) if stored.is_deleted() => Choice::Deleted,
+            (Some(of_file), _) => choose(&of_file.selector),
+            (None, Some(stored)) => choose(stored.selector()),
+            (None, None) => Choice::Unknown,
+        };
+        let phase = self.get::<MemberObject>(&[tenant, connector]).map(|stored| stored.value.phase);
+        Membership { choice, phase, is_done: false }
+    }
+}

@@ -1,0 +1,317 @@
+//! The connections of a shared connector on one node. Its tenants take turns at them (`turn.rs`), and only the pool connects,
+//! so an outage costs one retry loop however many tenants wait.
+
+mod connection;
+mod health;
+mod turn;
+
+pub(super) use turn::serve;
+
+use crate::attempts::RETURN_INTERVALS;
+use crate::{Account, Failure, Resources, State, Target};
+use connection::{Connection, Lasting};
+use futures_util::future::BoxFuture;
+use health::Health;
+use mast_base::clock::Clock;
+use mast_base::shares::Turns;
+use mast_config::connector::Connector;
+use mast_core::time::Wall;
+use std::fmt;
+use std::sync::Arc;
+use std::sync::atomic::AtomicUsize;
+use std::time::Duration;
+use tokio::sync::{Mutex, RwLock, Semaphore, watch};
+use tokio::time::Instant;
+
+/// Pays for the sockets of all pools. No tenant can have this name.
+const ACCOUNT: &str = "_global";
+
+/// Whether a pool can be used.
+#[derive(Clone, Debug, PartialEq, Eq)]
+enum Availability {
+    /// It has no member, or is making its first attempt.
+    Unknown,
+    Up,
+    Down(String),
+}
+
+pub struct Pool {
+    /// It has no tenant.
+    target: Arc<Target>,
+    account: Arc<Account>,
+    clock: Clock,
+    lasting: Lasting,
+    /// A turn holds the read lock, so the connection is replaced only when its requests have ended.
+    connection: RwLock<Option<Connection>>,
+    availability: watch::Sender<Availability>,
+    /// Its receivers are woken only when an outage ends or the connection becomes suspect.
+    health: watch::Sender<Health>,
+    turns: Arc<Turns>,
+    /// The turns that are held or awaited.
+    demand: AtomicUsize,
+    /// Tenants whose last turn has failed hold at most half of the turns, because each can last until its timeout.
+    retries: Semaphore,
+    probe: Mutex<()>,
+    /// The number of links that use it.
+    members: watch::Sender<usize>,
+}
+
+/// A tenant's part in a shared connector.
+#[derive(Clone)]
+pub struct Member {
+    pool: Arc<Pool>,
+    joined: u64,
+    until: Option<Wall>,
+}
+
+impl Member {
+    pub const fn pool(&self) -> &Arc<Pool> {
+        &self.pool
+    }
+
+    /// Tells this membership from the tenant's earlier ones.
+    pub const fn joined(&self) -> u64 {
+        self.joined
+    }
+
+    /// Set if the tenant is leaving. Messages that were received after this time are skipped.
+    pub const fn until(&self) -> Option<Wall> {
+        self.until
+    }
+}
+
+impl PartialEq for Member {
+    fn eq(&self, other: &Member) -> bool {
+        Arc::ptr_eq(&self.pool, &other.pool) && self.joined == other.joined && self.until == other.until
+    }
+}
+
+impl fmt::Debug for Member {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Member")
+            .field("joined", &self.joined)
+            .field("until", &self.until)
+            .finish_non_exhaustive()
+    }
+}
+
+/// Keeps a pool connected until it is dropped.
+pub(super) struct Attachment(Arc<Pool>);
+
+impl Drop for Attachment {
+    fn drop(&mut self) {
+        self.0.members.send_modify(|count| *count -= 1);
+    }
+}
+
+/// Why a connection is replaced.
+enum Ending {
+    Failed(Failure),
+    /// Requests have failed, but perhaps not because of it.
+    Suspect,
+    /// The first address works again.
+    FirstIsBack,
+    /// Its partitions have changed, or it has no member left.
+    Outdated,
+}
+
+/// Leaves a quarter of the turns for the other tenants.
+const fn turns_per_tenant(concurrency: usize) -> usize {
+    if concurrency == 1 { 1 } else { concurrency - concurrency.div_ceil(4) }
+}
+
+impl Pool {
+    pub fn new(target: Target, resources: &Arc<Resources>, clock: Clock) -> Arc<Pool> {
+        let keys = &target.connector.keys;
+        let per_tenant = turns_per_tenant(keys.concurrency);
+        Arc::new(Pool {
+            account: Account::new(resources, ACCOUNT, Arc::default()),
+            clock,
+            lasting: Lasting::default(),
+            connection: RwLock::new(None),
+            availability: watch::Sender::new(Availability::Unknown),
+            health: watch::Sender::new(Health::new(keys.retry_min, keys.retry_max)),
+            turns: Turns::unlisted(resources.shares(), "shared_connector", keys.concurrency, per_tenant),
+            demand: AtomicUsize::new(0),
+            retries: Semaphore::new(keys.concurrency.div_ceil(2)),
+            probe: Mutex::new(()),
+            members: watch::Sender::new(0),
+            target: Arc::new(target),
+        })
+    }
+
+    /// The settings of its connections.
+    pub const fn target(&self) -> &Arc<Target> {
+        &self.target
+    }
+
+    /// The connector that runs in one tenant. See [`Member`] for the other parameters.
+    pub fn target_of(self: &Arc<Pool>, tenant: &str, joined: u64, until: Option<Wall>) -> Target {
+        let Target { connector, reach, owner, identity, cluster, .. } = &*self.target;
+        Target {
+            connector: connector.for_tenant(tenant),
+            reach: reach.clone(),
+            owner: *owner,
+            identity: identity.clone(),
+            cluster: cluster.clone(),
+            member: Some(Member { pool: Arc::clone(self), joined, until }),
+        }
+    }
+
+    pub fn state(&self) -> State {
+        let availability = self.availability.borrow().clone();
+        match availability {
+            _ if !self.target.connector.keys.enabled => State::Disabled,
+            _ if *self.members.borrow() == 0 => State::Standby,
+            Availability::Unknown => State::Connecting,
+            Availability::Up if !self.health.borrow().is_outage() => State::Connected,
+            Availability::Up | Availability::Down(_) => State::Retrying,
+        }
+    }
+
+    /// Why its state is [`State::Retrying`].
+    pub fn error(&self) -> Option<String> {
+        if let Availability::Down(error) = &*self.availability.borrow() {
+            return Some(error.clone());
+        }
+        let health = self.health.borrow();
+        health
+            .is_outage()
+            .then(|| health.error().unwrap_or("it rejects the messages of several tenants").to_owned())
+    }
+
+    pub(super) fn attach(self: &Arc<Pool>) -> Attachment {
+        self.members.send_modify(|count| *count += 1);
+        Attachment(Arc::clone(self))
+    }
+
+    #[cfg(feature = "kafka")]
+    pub(super) fn kafka_state(&self) -> Arc<crate::kafka::State> {
+        Arc::clone(&self.lasting.kafka)
+    }
+
+    /// Connects while it has members, until it is cancelled.
+    pub fn keep_connected(self: Arc<Pool>) -> BoxFuture<'static, ()> {
+        Box::pin(async move {
+            let Connector { keys, addresses, kind, .. } = &self.target.connector;
+            if !keys.enabled {
+                return;
+            }
+            let prefers_first = kind.has_key("round_robin") && !keys.round_robin;
+            let mut backoff = keys.retry_min;
+            let mut return_interval = RETURN_INTERVALS.0;
+            let mut index = 0;
+            // The addresses in a row that could not be opened.
+            let mut failures = 0;
+            loop {
+                if *self.members.borrow() == 0 {
+                    *self.connection.write().await = None;
+                    self.set_availability(Availability::Unknown);
+                    drop(self.members.subscribe().wait_for(|count| *count > 0).await);
+                }
+                let opened_at = Instant::now();
+                let successes = self.health.borrow().successes();
+                if let Err(failure) = self.open(index).await {
+                    let error = format!("{}: {failure}", addresses[index].authority());
+                    index = (index + 1) % addresses.len();
+                    failures += 1;
+                    if failures % addresses.len() == 0 {
+                        self.set_availability(Availability::Down(error));
+                        tokio::time::sleep(jittered(backoff)).await;
+                        backoff = keys.retry_max.min(2 * backoff);
+                    }
+                    continue;
+                }
+                failures = 0;
+                self.set_availability(Availability::Up);
+                let return_after = (prefers_first && index > 0).then_some(return_interval);
+                let ending = self.use_connection(opened_at + backoff, return_after).await;
+                let has_worked =
+                    self.health.borrow().successes() != successes || opened_at.elapsed() > keys.retry_max;
+                backoff = if has_worked { keys.retry_min } else { keys.retry_max.min(2 * backoff) };
+                match ending {
+                    Ending::Outdated => continue,
+                    Ending::FirstIsBack => return_interval = RETURN_INTERVALS.1.min(2 * return_interval),
+                    Ending::Suspect => {}
+                    Ending::Failed(ref failure) => {
+                        let error = format!("{}: {failure}", addresses[index].authority());
+                        self.set_availability(Availability::Down(error));
+                        tokio::time::sleep(jittered(backoff)).await;
+                    }
+                }
+                if has_worked && index == 0 {
+                    return_interval = RETURN_INTERVALS.0;
+                }
+                let starts_over = has_worked || matches!(ending, Ending::FirstIsBack);
+                index = if starts_over { 0 } else { (index + 1) % addresses.len() };
+            }
+        })
+    }
+
+    /// Waits for the turns at the previous connection, and replaces it.
+    async fn open(&self, index: usize) -> Result<(), Failure> {
+        let mut connection = self.connection.write().await;
+        *connection = None;
+        let address = &self.target.connector.addresses[index];
+        *connection = Some(Connection::open(&self.target, &self.account, address, &self.lasting).await?);
+        self.health.send_modify(Health::reconnected);
+        Ok(())
+    }
+
+    /// Returns when the connection must be replaced. Failed requests are no reason for that before `earliest_check`.
+    async fn use_connection(&self, earliest_check: Instant, return_after: Option<Duration>) -> Ending {
+        let guard = self.connection.read().await;
+        let Some(connection) = &*guard else { return Ending::Outdated };
+        let suspect = async {
+            tokio::time::sleep_until(earliest_check).await;
+            drop(self.health.subscribe().wait_for(Health::suspects_connection).await);
+        };
+        let unused = async { drop(self.members.subscribe().wait_for(|count| *count == 0).await) };
+        let first_is_back = async {
+            let Some(interval) = return_after else { return std::future::pending().await };
+            loop {
+                tokio::time::sleep(interval).await;
+                if self
+                    .target
+                    .test_address(&self.account, &self.target.connector.addresses[0], None)
+                    .await
+                    .is_ok()
+                {
+                    return;
+                }
+            }
+        };
+        tokio::select! {
+            ended = connection.maintain() => ended.map_or_else(Ending::Failed, |()| Ending::Outdated),
+            () = suspect => Ending::Suspect,
+            () = unused => Ending::Outdated,
+            () = first_is_back => Ending::FirstIsBack,
+        }
+    }
+
+    /// An outage is logged once.
+    fn set_availability(&self, new: Availability) {
+        let connector = &self.target.connector.name;
+        self.availability.send_if_modified(|current| {
+            let has_changed = std::mem::discriminant(current) != std::mem::discriminant(&new);
+            match &new {
+                Availability::Up if has_changed => mast_base::info!(connector, "shared connector connected"),
+                Availability::Down(error) if has_changed => {
+                    mast_base::warn!(
+                        connector,
+                        error,
+                        "shared connector failed; keeping its tenants' backlogs and retrying"
+                    );
+                }
+                Availability::Unknown | Availability::Up | Availability::Down(_) => {}
+            }
+            *current = new;
+            has_changed
+        });
+    }
+}
+
+/// Keeps many brokers from reconnecting at the same moment.
+fn jittered(pause: Duration) -> Duration {
+    pause - pause * (mast_base::entropy::entropy().unwrap_or_default() as u32 % 250) / 1000
+}
