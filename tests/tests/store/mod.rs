@@ -8,6 +8,7 @@ mod encoding;
 mod faults;
 mod kill;
 mod kill_nine;
+mod largest_queue;
 mod recovery;
 mod salvage;
 mod space;
