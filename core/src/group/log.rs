@@ -158,11 +158,19 @@ impl Groups {
     }
 
     /// Lets a tenant's groups count their messages up to `end`, which a limit has deleted, even if no member is receiving.
-    pub(crate) fn count_trimmed(&mut self, cx: &mut Context, tenant: crate::ids::TenantId, end: Seq) {
+    /// With `filter`, only the groups with that filter have lost any.
+    pub(crate) fn count_trimmed(
+        &mut self,
+        cx: &mut Context,
+        tenant: TenantId,
+        filter: Option<&str>,
+        end: Seq,
+    ) {
         let awaits_claims = self.awaits_claims(cx);
         let is_overtaken = |group: &Group| {
             let is_rereading = group.kind.is_managed() && cx.options.is_in_stream(tenant, &group.filter);
             group.tenant == tenant
+                && filter.is_none_or(|filter| *filter == *group.filter)
                 && group.feed.is_behind()
                 && !group.feed.read_pos().covers(EMBEDDED, end)
                 && !is_rereading

@@ -29,6 +29,10 @@ impl StoreNotice {
             StoreNotice::Trimmed { tenant, end } => {
                 CommittedRecord { seq: *end, ..record(tenant, "trimmed", None) }
             }
+            StoreNotice::GroupsTrimmed { tenant, filter, end } => {
+                let filter = Bytes::copy_from_slice(filter.as_bytes());
+                CommittedRecord { seq: *end, ..record(tenant, "groups-trimmed", Some(filter)) }
+            }
             StoreNotice::QuorumLost => record(OWN, "quorum", None),
             StoreNotice::QuorumRegained => record(OWN, "quorum", Some(Bytes::new())),
             StoreNotice::Progress => record(OWN, "progress", None),
@@ -43,6 +47,10 @@ impl StoreNotice {
             b"low-water" => StoreNotice::ReportLowWater { request: numbers?.next()? },
             b"gap" => StoreNotice::Gap { end: numbers?.map(Seq).collect() },
             b"trimmed" => StoreNotice::Trimmed { tenant: tenant.into(), end: record.seq },
+            b"groups-trimmed" => {
+                let filter = core::str::from_utf8(record.value.as_deref()?).ok()?;
+                StoreNotice::GroupsTrimmed { tenant: tenant.into(), filter: filter.into(), end: record.seq }
+            }
             b"quorum" if record.value.is_none() => StoreNotice::QuorumLost,
             b"quorum" => StoreNotice::QuorumRegained,
             b"progress" => StoreNotice::Progress,
@@ -126,6 +134,7 @@ mod tests {
             StoreNotice::QuorumRegained,
             StoreNotice::Progress,
             StoreNotice::Trimmed { tenant: "acme".into(), end: Seq(5) },
+            StoreNotice::GroupsTrimmed { tenant: "acme".into(), filter: "a/#".into(), end: Seq(6) },
         ];
         let notices = Notices::new(all, None);
         assert_eq!(Notices::decode(&notices.encode()), Some(notices));

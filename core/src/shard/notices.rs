@@ -29,7 +29,12 @@ pub(super) fn handle(shard: &mut Shard, notice: StoreNotice) {
         StoreNotice::Trimmed { tenant, end } => {
             if let Some(tenant) = cx.tenancy.registry.id(&tenant) {
                 shard.expiry.schedule(tenant, cx.clients.now.wall);
-                shard.groups.count_trimmed(cx, tenant, end);
+                shard.groups.count_trimmed(cx, tenant, None, end);
+            }
+        }
+        StoreNotice::GroupsTrimmed { tenant, filter, end } => {
+            if let Some(tenant) = cx.tenancy.registry.id(&tenant) {
+                shard.groups.count_trimmed(cx, tenant, Some(&*filter), end);
             }
         }
         StoreNotice::QuorumRegained => *cx.lacks_quorum = false,

@@ -8,6 +8,8 @@ use alloc::vec::Vec;
 
 /// Beyond this many filters of a tenant, those that differ only in numbered levels are merged.
 const EXACT_FILTERS: usize = 1024;
+/// A size limit can shorten a queue separately only if its filter is not merged, so those of applications are merged later.
+const EXACT_APPLICATION_FILTERS: usize = 2048;
 /// Beyond this many, further filters count as `#`.
 const MAX_FILTERS: usize = 4096;
 
@@ -56,12 +58,41 @@ pub struct Need {
     pub after: u64,
     /// The client ID or group name of the reader that is furthest behind.
     pub holder: Box<str>,
+    /// Like `after`, but before the readers' messages in flight.
+    pub unfinished_after: u64,
+    /// The filter also stands for other filters than itself.
+    pub is_merged: bool,
 }
 
-fn lower(needs: &mut BTreeMap<Box<str>, Need>, filter: &str, after: u64, holder: &str) {
-    if needs.get(filter).is_none_or(|need| after < need.after) {
-        needs.insert(filter.into(), Need { after, holder: holder.into() });
+/// A session or group, and how far it has read.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Progress<'a> {
+    pub holder: &'a str,
+    pub after: u64,
+    pub unfinished_after: u64,
+    /// An application or a connector, whose queue can be large.
+    pub is_application: bool,
+}
+
+impl<'a> Progress<'a> {
+    /// A reader that has finished all messages up to `after`.
+    pub const fn new(holder: &'a str, after: u64) -> Progress<'a> {
+        Progress { holder, after, unfinished_after: after, is_application: false }
     }
+}
+
+fn lower(needs: &mut BTreeMap<Box<str>, Need>, filter: &str, progress: Progress<'_>, is_merged: bool) {
+    let Progress { holder, after, unfinished_after, .. } = progress;
+    let Some(need) = needs.get_mut(filter) else {
+        needs.insert(filter.into(), Need { after, holder: holder.into(), unfinished_after, is_merged });
+        return;
+    };
+    if after < need.after {
+        need.after = after;
+        need.holder = holder.into();
+    }
+    need.unfinished_after = need.unfinished_after.min(unfinished_after);
+    need.is_merged |= is_merged;
 }
 
 /// Replaces the levels that look like a device's ID with `+`.
@@ -76,24 +107,31 @@ fn generalize(filter: &str, client_id: &str) -> String {
 }
 
 impl TenantNeeds {
-    pub(crate) fn add_subscription(&mut self, filter: &str, after: u64, client_id: &str) {
-        match self.sessions.len() {
-            ..EXACT_FILTERS => lower(&mut self.sessions, filter, after, client_id),
-            EXACT_FILTERS..MAX_FILTERS => {
-                lower(&mut self.sessions, &generalize(filter, client_id), after, client_id)
-            }
-            _ => lower(&mut self.sessions, "#", after, client_id),
+    pub(crate) fn add_subscription(&mut self, filter: &str, progress: Progress<'_>) {
+        let exact_filters = if progress.is_application { EXACT_APPLICATION_FILTERS } else { EXACT_FILTERS };
+        if self.sessions.len() < exact_filters || self.sessions.contains_key(filter) {
+            self.add_exact_subscription(filter, progress);
+        } else if self.sessions.len() < MAX_FILTERS {
+            let general = generalize(filter, progress.holder);
+            lower(&mut self.sessions, &general, progress, general != filter);
+        } else {
+            self.add_all_topics(progress);
         }
     }
 
     /// Adds a filter without merging it, however many there are.
-    pub(crate) fn add_exact_subscription(&mut self, filter: &str, after: u64, client_id: &str) {
-        lower(&mut self.sessions, filter, after, client_id);
+    pub(crate) fn add_exact_subscription(&mut self, filter: &str, progress: Progress<'_>) {
+        lower(&mut self.sessions, filter, progress, false);
+    }
+
+    /// Adds `#` in place of a session's own filters.
+    pub(crate) fn add_all_topics(&mut self, progress: Progress<'_>) {
+        lower(&mut self.sessions, "#", progress, true);
     }
 
     pub(crate) fn add_group(&mut self, filter: &str, after: u64, (uid, name): (SessionUid, &str)) {
         self.readers.push((uid, after));
-        lower(&mut self.groups, filter, after, name);
+        lower(&mut self.groups, filter, Progress::new(name, after), false);
     }
 }
 
@@ -107,10 +145,15 @@ mod tests {
     fn the_filters_of_a_large_fleet_are_merged_without_covering_its_other_topics() {
         let mut needs = TenantNeeds::default();
         for number in 0..3 * MAX_FILTERS as u64 {
-            needs.add_subscription(&format!("dev/{number}/cmd/#"), number, "device");
+            needs.add_subscription(&format!("dev/{number}/cmd/#"), Progress::new("device", number));
         }
         assert_eq!(needs.sessions.len(), EXACT_FILTERS + 1);
         assert_eq!(needs.sessions["dev/+/cmd/#"].after, EXACT_FILTERS as u64);
         assert!(!needs.sessions.keys().any(|filter| matches(filter, "dev/7/state")));
+        assert!(needs.sessions["dev/+/cmd/#"].is_merged);
+        assert!(!needs.sessions["dev/7/cmd/#"].is_merged);
+
+        needs.add_subscription("data/v2/#", Progress { is_application: true, ..Progress::new("backend", 0) });
+        assert!(!needs.sessions["data/v2/#"].is_merged);
     }
 }

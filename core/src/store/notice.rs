@@ -21,10 +21,13 @@ pub enum StoreNotice {
     QuorumRegained,
     /// The store is slow but making progress, so pending operations get more time.
     Progress,
+    /// Like `Trimmed`, but only for the groups with this filter.
+    GroupsTrimmed { tenant: Box<str>, filter: Box<str>, end: Seq },
 }
 
 crate::field::variants! {
-    StoreNotice { 0 ReportLowWater { request }, 1 Gap { end }, 2 Trimmed { tenant, end }, 3 QuorumLost, 4 QuorumRegained, 5 Progress }
+    StoreNotice { 0 ReportLowWater { request }, 1 Gap { end }, 2 Trimmed { tenant, end }, 3 QuorumLost, 4 QuorumRegained, 5 Progress,
+        6 GroupsTrimmed { tenant, filter, end } }
 }
 
 /// Notices that a shard handles together, after the messages that were announced before them.

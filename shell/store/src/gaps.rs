@@ -47,7 +47,7 @@ fn count_all(
 pub(super) fn trimmed_backlog(shared: &Shared, read: &LogRead, upto: u64) -> Result<(u64, Seq), Refusal> {
     let trimmed = {
         let index = shared.index();
-        index.tenants.slot_of(read.tenant).map_or(0, |slot| index.tenants.get(slot).trimmed)
+        index.tenants.slot_of(read.tenant).map_or(0, |slot| index.tenants.get(slot).mark_for(read))
     };
     let cut = trimmed.min(upto).max(read.after.0);
     Ok((count_all(BacklogScope::All, shared, read, cut)?.0, Seq(cut)))
@@ -112,9 +112,14 @@ pub(super) fn announce(shared: &Shared) -> bool {
     }
     trimmed.sort_by_key(|(_, end)| *end);
     let all = Vec::from_iter(trimmed.into_iter().map(|(tenant, end)| StoreNotice::Trimmed { tenant, end }));
+    notify(shared, &all);
+    true
+}
+
+/// Sends notices to every shard.
+pub(super) fn notify(shared: &Shared, all: &[StoreNotice]) {
     for mut state in (0..).map_while(|shard| shared.sink(ShardIx(shard))) {
-        let notices = Notices::new(all.clone(), Some(Seq(state.announced)));
+        let notices = Notices::new(all.to_vec(), Some(Seq(state.announced)));
         state.sink.notify(notices);
     }
-    true
 }

@@ -51,7 +51,7 @@ fn stream_of<'a>(tenant: &'a Tenant, filter: &str) -> Option<&'a Stream> {
 fn start_of(tenant: &Tenant, read: &LogRead) -> Option<(u64, Wall)> {
     let filter = &read.filters.first()?.filter;
     let stream = stream_of(tenant, filter)?;
-    Some((stream.intact_after(filter, tenant.trimmed), stream.evicted))
+    Some((stream.intact_after(filter, tenant.mark_for(read)), stream.evicted))
 }
 
 /// The sequence after which the stream of a read was created; 0 if that is unknown.
@@ -74,7 +74,7 @@ fn is_evicted_since(timeline: &Timeline, evicted: Wall, since: Wall) -> bool {
 
 /// Like [`start_of`], but also for a read outside the streams.
 fn floor_of(tenant: &Tenant, read: &LogRead) -> (u64, Wall) {
-    start_of(tenant, read).unwrap_or((tenant.trimmed, UNKNOWN_RECEIVE_TIME))
+    start_of(tenant, read).unwrap_or_else(|| (tenant.mark_for(read), UNKNOWN_RECEIVE_TIME))
 }
 
 /// A page whose evicted messages have yet to be counted. A sweep can run at any time before that.

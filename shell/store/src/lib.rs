@@ -44,6 +44,7 @@ mod history;
 pub mod index;
 pub mod inline;
 pub mod journal;
+mod largest_queues;
 pub mod loader;
 pub mod maintenance;
 pub mod open;

@@ -77,7 +77,7 @@ pub fn serve(shared: &Shared, request: ReadRequest) {
 }
 
 /// Calls `take` for each message up to `upto` that `read` selects. Returns the sequence at which `take` stopped, or
-/// `None` if it reached the end. `floor` replaces the tenant's trim mark.
+/// `None` if it reached the end. `floor` replaces the reader's trim mark.
 pub(super) fn select(
     shared: &Shared,
     read: &LogRead,
@@ -111,6 +111,9 @@ pub(super) fn select_for(
         from = wanted.resolve(&*lock_index()?, read, i, STEPS_PER_LOCK as usize);
     }
     let mut after = read.after.0;
+    if floor.is_none() {
+        after = after.max(lock_index()?.tenants.get(slot).mark_for(read));
+    }
     loop {
         let index = lock_index()?;
         let mut on_pick = |seq: u64, place: &super::index::blocks::Place| {
@@ -160,7 +163,9 @@ fn read_log(shared: &Shared, read: &LogRead, announced: u64) -> Result<ReadResul
     let loss = {
         let index = shared.index();
         let slot = index.tenants.slot_of(read.tenant);
-        slot.map_or(UncountedLoss::Nothing, |slot| UncountedLoss::UpTo(Seq(index.tenants.trimmed(slot))))
+        slot.map_or(UncountedLoss::Nothing, |slot| {
+            UncountedLoss::UpTo(Seq(index.tenants.get(slot).mark_for(read)))
+        })
     };
     Ok(ReadResult::Page(LogPage { entries, lost, upto: Seq(upto), first: loss.encode() }))
 }
@@ -227,7 +232,10 @@ fn bound_backlog(
 ) -> Result<Option<ReadResult>, Refusal> {
     let trimmed = || {
         let index = shared.index();
-        index.tenants.slot_of(read.tenant).map(|slot| index.tenants.trimmed(slot).max(read.after.0))
+        index
+            .tenants
+            .slot_of(read.tenant)
+            .map(|slot| index.tenants.get(slot).mark_for(read).max(read.after.0))
     };
     let scope = Measurement::decode(max_count, max_bytes).scope(reader);
     let before = trimmed();

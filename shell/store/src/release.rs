@@ -16,7 +16,7 @@ use std::collections::BTreeMap;
 use std::sync::Mutex;
 
 /// Steps per acquisition of the index lock, which take under a millisecond.
-const STEPS: u32 = 2048;
+pub(super) const STEPS: u32 = 2048;
 const LISTED_HOLDERS: usize = 3;
 const MIN_LISTED_BYTES: u64 = 100 << 10;
 /// History that a reader still needs frees no space, so each further attempt evicts this many times the excess.
@@ -55,7 +55,7 @@ impl Reports {
     }
 }
 
-/// Releases messages and evicts history. Afterwards, a tenant is over its limit only because of its backlog. `hurry`
+/// Releases messages. A tenant that is still over its limit loses history, and then messages of its largest queues. `hurry`
 /// ignores the minimum retention.
 pub(super) fn run(shared: &Shared, round: &[LogNeeds], now: Wall, hurry: bool) {
     let holds = Holds::new(round);
@@ -69,6 +69,21 @@ pub(super) fn run(shared: &Shared, round: &[LogNeeds], now: Wall, hurry: bool) {
             break;
         }
         release(shared, &holds, aged);
+    }
+    super::largest_queues::shorten(shared, &holds);
+}
+
+/// Removes spilled messages that have lost their last reader.
+pub(super) fn forget_spills(shared: &Shared, slot: u32, mut unneeded: Vec<u64>) {
+    if unneeded.is_empty() {
+        return;
+    }
+    unneeded.sort_unstable();
+    let mut rest = unneeded.iter().peekable();
+    shared.index().tenants.get_mut(slot).spilled.retain(|seq| rest.next_if_eq(&seq).is_none());
+    for seqs in unneeded.chunks(STEPS as usize) {
+        let mut index = shared.index();
+        seqs.iter().for_each(|seq| index.forget(slot, *seq));
     }
 }
 
@@ -172,17 +187,8 @@ impl Pass<'_> {
             !list.is_empty()
         });
         unneeded.retain(|seq| tenant.drop_reader_of(*seq));
-        if unneeded.is_empty() {
-            return;
-        }
-        unneeded.sort_unstable();
-        let mut rest = unneeded.iter().peekable();
-        tenant.spilled.retain(|seq| rest.next_if_eq(&seq).is_none());
         drop(index);
-        for seqs in unneeded.chunks(STEPS as usize) {
-            let mut index = shared.index();
-            seqs.iter().for_each(|seq| index.forget(slot, *seq));
-        }
+        forget_spills(shared, slot, unneeded);
     }
 
     fn largest_holders(&self, index: &Index) -> Vec<Holder> {

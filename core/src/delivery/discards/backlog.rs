@@ -6,7 +6,7 @@ use crate::delivery::pages::{PAGE_BYTES, PAGE_MESSAGES};
 use crate::ids::{SessionUid, TenantId};
 use crate::session::feed::Source;
 use crate::session::{Session, Subscription};
-use crate::store::needs::LogNeeds;
+use crate::store::needs::{LogNeeds, Progress};
 use crate::store::partitioned::{ALL_TOPICS, BacklogScope};
 use crate::store::port::{LogEntry, LogFilter, LogRead, Read};
 use crate::store::position::{EMBEDDED, Position, Seq};
@@ -143,7 +143,7 @@ impl Backlog {
         let tenant = needs.tenants.entry(self.tenant).or_default();
         tenant.readers.push((self.uid, after));
         for filter in self.ended.keys() {
-            tenant.add_subscription(filter, after, &self.client_id);
+            tenant.add_subscription(filter, Progress::new(&self.client_id, after));
         }
     }
 

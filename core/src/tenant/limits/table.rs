@@ -151,8 +151,8 @@ limits! {
         "Bytes stored for one offline session, as above."
         v5 "The oldest are missing on return; with `refuse-new` its publishers get 0x97." v3 "The oldest are missing on return; with `refuse-new` its publishers are disconnected.";
     LogBytes "log_bytes" Bytes "limits.max_offline_bytes_per_tenant" true
-        "Bytes of the tenant's messages in the log. Above it the oldest are deleted, even if a session still needs them."
-        v5 "The oldest are missing on return." v3 "The oldest are missing on return.";
+        "Bytes of the tenant's messages in the log. Above it the largest queues lose their oldest messages."
+        v5 "The oldest of a large queue are missing on return." v3 "The oldest of a large queue are missing on return.";
     PacketSize "packet_size" PacketBytes "mqtt.max_packet_size" false
         "Bytes of one packet from a client, for connections made from now on."
         v5 "Maximum Packet Size in CONNACK; DISCONNECT 0x95." v3 "The connection ends.";

@@ -67,8 +67,17 @@ fn decode_runs(text: &str) -> Option<Vec<Run>> {
 }
 
 /// Stands for the messages that are stored for one reader. No topic contains a control character, and no wildcard matches `$`.
-pub(super) fn name_of_reader(reader: SessionUid) -> String {
+pub(crate) fn name_of_reader(reader: SessionUid) -> String {
     format!("$\u{1}{}", reader.0)
+}
+
+/// The inverse of [`name_of_reader`].
+pub(crate) fn reader_of_name(name: &str) -> Option<SessionUid> {
+    name.strip_prefix("$\u{1}")?.parse().ok().map(SessionUid)
+}
+
+const fn memory_of(topic: &str, runs: &[Run]) -> usize {
+    topic.len() + TOPIC_BYTES + size_of_val(runs)
 }
 
 /// One tenant's deleted messages.
@@ -98,9 +107,12 @@ impl Evicted {
     pub(super) fn rows(&self, trimmed: u64) -> Vec<(String, u64)> {
         let row = |(topic, runs): (_, &Vec<Run>)| (format!("{} {topic}", encode_runs(runs)), 0);
         let mut rows = Vec::from_iter(self.topics.iter().take(MAX_ROWS).map(row));
-        if self.topics.len() <= MAX_ROWS && self.swept_upto == trimmed {
-            rows.push((UNKNOWN_ROW.to_owned(), self.unknown_upto));
+        let omitted = self.topics.values().skip(MAX_ROWS).flat_map(|runs| runs.iter().rev().take(2));
+        let mut unknown_upto = omitted.map(|run| run.last).fold(self.unknown_upto, u64::max);
+        if self.topics.len() > MAX_ROWS || self.swept_upto != trimmed {
+            unknown_upto = unknown_upto.max(trimmed);
         }
+        rows.push((UNKNOWN_ROW.to_owned(), unknown_upto));
         rows
     }
 
@@ -121,7 +133,7 @@ impl Evicted {
     }
 
     fn add_topic(&mut self, topic: &str, runs: Vec<Run>) {
-        self.bytes += topic.len() + TOPIC_BYTES + size_of_val(&runs[..]);
+        self.bytes += memory_of(topic, &runs);
         self.topics.insert(topic.into(), runs);
     }
 
@@ -163,8 +175,37 @@ impl Evicted {
             runs.shrink_to_fit();
             !runs.is_empty()
         });
-        self.bytes =
-            self.topics.iter().map(|(topic, runs)| topic.len() + TOPIC_BYTES + size_of_val(&runs[..])).sum();
+        self.bytes = self.topics.iter().map(|(topic, runs)| memory_of(topic, runs)).sum();
+    }
+
+    /// The first `count` topics whose names follow `name`.
+    pub fn topics_after(&self, name: &str, count: usize) -> Vec<Box<str>> {
+        let topics = self.topics.range::<str, _>((Bound::Excluded(name), Bound::Unbounded));
+        topics.take(count).map(|(topic, _)| topic.clone()).collect()
+    }
+
+    /// Forgets the messages of one topic that all of its readers have passed.
+    pub fn prune_topic(&mut self, topic: &str, upto: u64) {
+        let Some(runs) = self.topics.get_mut(topic) else { return };
+        self.bytes = self.bytes.saturating_sub(memory_of(topic, runs));
+        runs.retain(|run| run.last > upto);
+        runs.shrink_to_fit();
+        if runs.is_empty() {
+            self.topics.remove(topic);
+        } else {
+            self.bytes += memory_of(topic, runs);
+        }
+    }
+
+    /// A topic's messages up to this sequence are deleted. Only its last two runs can have grown.
+    pub(super) fn last_of(&self, topic: &str) -> u64 {
+        let runs = self.topics.get(topic).into_iter().flat_map(|runs| runs.iter().rev().take(2));
+        runs.map(|run| run.last).max().unwrap_or(0)
+    }
+
+    /// Whether a reader has lost a message that was stored for it.
+    pub(super) fn has_lost(&self, reader: SessionUid, seq: u64) -> bool {
+        !self.topics.is_empty() && seq <= self.last_of(&name_of_reader(reader))
     }
 
     /// How many messages up to `upto` a read has lost, and whether those are known to be all.

@@ -2,10 +2,13 @@
 
 use mast_core::ids::{SessionUid, TenantId};
 use mast_core::store::needs::{LogNeeds, Need};
+use mast_core::topic::matches;
 use std::collections::BTreeMap;
 
 /// A topic that visits more nodes than this counts as needed by its tenant's slowest reader.
 const MAX_VISITS: u32 = 256;
+/// The most needs that are listed for one topic.
+const MAX_NEEDS: usize = 1024;
 /// The rest of a longer filter counts as `#`.
 const MAX_LEVELS: usize = 16;
 
@@ -16,6 +19,13 @@ pub(crate) struct Hold<'a> {
     pub holder: (&'static str, &'a str),
 }
 
+/// One shard's need for the messages of a filter.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct FilterNeed<'a> {
+    pub filter: &'a str,
+    pub need: &'a Need,
+}
+
 fn earlier<'a>(one: Option<Hold<'a>>, other: Option<Hold<'a>>) -> Option<Hold<'a>> {
     one.into_iter().chain(other).min()
 }
@@ -24,6 +34,8 @@ fn earlier<'a>(one: Option<Hold<'a>>, other: Option<Hold<'a>>) -> Option<Hold<'a
 pub(crate) struct TenantHolds<'a> {
     /// The filters as a tree of levels: each node's number and hold, by its parent and level. The root is 0.
     nodes: BTreeMap<(usize, &'a str), (usize, Option<Hold<'a>>)>,
+    /// The needs whose filters end at a node, by its number.
+    needs: BTreeMap<usize, Vec<FilterNeed<'a>>>,
     slowest: Option<Hold<'a>>,
     groups: BTreeMap<&'a str, u64>,
     readers: Vec<(SessionUid, u64)>,
@@ -44,6 +56,35 @@ impl<'a> TenantHolds<'a> {
                 *own = earlier(*own, hold);
             }
         }
+        self.needs.entry(parent).or_default().push(FilterNeed { filter, need });
+    }
+
+    /// All needs of the readers of a topic, or `None` if it takes too much work to find them.
+    pub fn needs_of(&self, topic: &str) -> Option<Vec<FilterNeed<'a>>> {
+        let mut found: Vec<FilterNeed<'a>> = Vec::new();
+        let mut open = vec![(0, topic.split('/'))];
+        let mut visits = 0;
+        while let Some((node, mut levels)) = open.pop() {
+            let level = levels.next();
+            for end in self.child(node, "#").into_iter().chain(level.is_none().then_some(node)) {
+                found.extend(self.needs.get(&end).into_iter().flatten().copied());
+            }
+            if let Some(level) = level {
+                let children = [level, "+"].into_iter().filter_map(|level| self.child(node, level));
+                open.extend(children.map(|child| (child, levels.clone())));
+            }
+            visits += 1;
+            if visits > MAX_VISITS || found.len() > MAX_NEEDS {
+                return None;
+            }
+        }
+        // The tree shortens long filters, and lets a wildcard match a leading `$`.
+        found.retain(|own| own.need.is_merged || matches(own.filter, topic));
+        Some(found)
+    }
+
+    fn child(&self, node: usize, level: &str) -> Option<usize> {
+        self.nodes.get(&(node, level)).map(|(number, _)| *number)
     }
 
     /// The earliest hold on a topic, and the work that it took to find it.
@@ -78,6 +119,11 @@ impl<'a> TenantHolds<'a> {
     pub fn of_reader(&self, uid: SessionUid) -> Option<u64> {
         let (found, after) = self.readers.get(self.readers.partition_point(|(other, _)| *other < uid))?;
         (*found == uid).then_some(*after)
+    }
+
+    /// Whether a group with this filter is behind.
+    pub fn has_group(&self, filter: &str) -> bool {
+        self.groups.contains_key(filter)
     }
 
     /// The filters of the groups that are behind, with their low-water marks.

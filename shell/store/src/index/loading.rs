@@ -72,7 +72,9 @@ impl Index {
         let slot = self.tenants.slot(tenant);
         let tenant = self.tenants.get(slot);
         let stream_mark = tenant.stream_of(name).map_or(u64::MAX, |at| tenant.streams[at].mark);
-        NamedTopic { tenant: slot, name, mark: stream_mark.min(tenant.trimmed), number: u32::MAX }
+        // A message that is remembered as lost must not return, or it would count twice.
+        let mark = stream_mark.min(tenant.trimmed).max(tenant.evicted.last_of(name));
+        NamedTopic { tenant: slot, name, mark, number: u32::MAX }
     }
 
     fn load_entry(
@@ -85,6 +87,12 @@ impl Index {
         let owners = owners.get(&entry.seq);
         let mark = if owners.is_some() { self.tenants.trimmed(topic.tenant) } else { topic.mark };
         if entry.seq <= mark {
+            return;
+        }
+        let evicted = &self.tenants.get(topic.tenant).evicted;
+        let mut readers = owners.cloned().unwrap_or_default();
+        readers.retain(|reader| !evicted.has_lost(*reader, entry.seq));
+        if readers.is_empty() && owners.is_some_and(|owners| !owners.is_empty()) {
             return;
         }
         if owners.is_none() && topic.number == u32::MAX {
@@ -108,7 +116,7 @@ impl Index {
             self.account(old.segment, -i64::from(old.size), -1);
         } else {
             match owners {
-                Some(owners) => self.tenants.spill(topic.tenant, entry.seq, owners),
+                Some(_) => self.tenants.spill(topic.tenant, entry.seq, &readers),
                 None => self.tenants.load(topic.number, entry.seq),
             }
             self.tenants.account_topic(place.topic, entry.seq, i64::from(entry.size), 1);

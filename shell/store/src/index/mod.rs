@@ -7,7 +7,8 @@
 
 pub mod blocks;
 mod chunked;
-mod evicted;
+pub(crate) mod cuts;
+pub(crate) mod evicted;
 pub(crate) mod holds;
 mod loading;
 mod pages;

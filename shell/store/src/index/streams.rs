@@ -62,7 +62,7 @@ impl Stream {
         (self.bytes.saturating_sub(self.backlog.0), self.count.saturating_sub(self.backlog.1))
     }
 
-    /// The sequence after which no message of a filter is missing. `trimmed` is the tenant's mark.
+    /// The sequence after which no message of a filter is missing. `trimmed` is the reader's trim mark.
     pub fn intact_after(&self, filter: &str, trimmed: u64) -> u64 {
         self.intact.get(filter).map_or(self.mark, |after| trimmed.max(*after).min(self.mark))
     }
@@ -139,13 +139,13 @@ impl Index {
     }
 
     /// The trim marks that a checkpoint stores. A stream has two rows: its mark, and under an empty filter its `evicted`.
-    /// Its `intact` filters, and deleted messages that a reader has yet to count,
+    /// Its `intact` filters, the cuts of queues, and deleted messages that a reader has yet to count,
     /// have rows of the second form, which earlier releases ignore.
     pub(crate) fn marks(&self) -> Vec<(Box<str>, u64)> {
         let mut rows = Vec::from_iter(self.tenants.retired_marks());
         for tenant in self.tenants.iter() {
             rows.push((tenant.name.clone(), tenant.trimmed));
-            let evicted = if tenant.unneeded_upto() < tenant.trimmed {
+            let evicted = if tenant.unneeded_upto() < tenant.trimmed || !tenant.cuts.is_empty() {
                 tenant.evicted.rows(tenant.trimmed)
             } else if tenant.trimmed > 0 && !tenant.ended {
                 // An idle session's stored cursor can be before the mark. After a crash, that must not count as a loss.
@@ -154,7 +154,7 @@ impl Index {
                 Vec::new()
             };
             rows.extend(
-                evicted.into_iter().map(|(name, value)| {
+                evicted.into_iter().chain(tenant.cuts.rows()).map(|(name, value)| {
                     (format!("{}{SEPARATOR}{name}{SEPARATOR}", tenant.name).into(), value)
                 }),
             );
@@ -181,7 +181,10 @@ impl Index {
                     tenant.trimmed = *value;
                     tenant.evicted = super::evicted::Evicted::opened_at(*value);
                 }
-                Some((name, "")) => tenant.evicted.restore_row(name, *value),
+                Some((name, "")) => {
+                    tenant.evicted.restore_row(name, *value);
+                    tenant.cuts.restore_row(name, *value);
+                }
                 Some((id, filter)) => {
                     let evicted = Wall(values.get(&name[..name.len() - filter.len()]).copied().unwrap_or(0));
                     let prefix = format!("{}{SEPARATOR}{id}:", tenant.name);

@@ -91,6 +91,7 @@ pub struct Tenant {
     topic_memory: u64,
     pub(crate) streams: Vec<Stream>,
     pub(crate) evicted: super::evicted::Evicted,
+    pub(crate) cuts: super::cuts::Cuts,
     /// Set during a round if the tenant is over its limit: the bytes of its messages that the round says nothing about.
     pub(crate) recent_bytes: Option<u64>,
     /// For each spilled message with several readers, how many there are beyond the first.
@@ -252,6 +253,7 @@ impl Tenants {
             recent_bytes: None,
             further_readers: BTreeMap::new(),
             evicted: Default::default(),
+            cuts: Default::default(),
         });
         self.slots.insert(name.into(), slot);
         slot
@@ -471,6 +473,12 @@ impl Tenants {
         let tenant = &self.tenants[slot as usize];
         let range = tenant.in_order.range::<str, _>((Bound::Included(prefix), Bound::Unbounded));
         range.map(|(name, &ix)| (&**name, ix)).take_while(move |(name, _)| name.starts_with(prefix))
+    }
+
+    /// The numbers of a tenant's topics whose names follow `name`, in order.
+    pub(super) fn numbers_after(&self, slot: u32, name: &str) -> impl Iterator<Item = u32> {
+        let in_order = &self.tenants[slot as usize].in_order;
+        in_order.range::<str, _>((Bound::Excluded(name), Bound::Unbounded)).map(|(_, ix)| *ix)
     }
 
     /// Whether more than `count` topics of a tenant begin with `prefix`. Such names are adjacent, so only a few are compared.

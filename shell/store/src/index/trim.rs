@@ -3,7 +3,8 @@
 //!
 //! Each tenant has a *trim mark*, the sequence up to which its messages count as deleted. `raise_marks` advances it as
 //! far as the shards' low-water marks (`floors`) and the minimum retention allow, or further to enforce an age or size
-//! limit. `sweep` then removes the messages up to the marks.
+//! limit. `sweep` then removes the messages up to the marks. For a size limit, this is the last resort: see
+//! `largest_queues/mod.rs`.
 
 use super::Index;
 use super::tenants::Floor;
@@ -19,7 +20,7 @@ pub struct TrimRules {
     pub retention_bytes: u64,
     /// Messages older than this are deleted, even if a session still needs them.
     pub max_age: Duration,
-    /// The default limit on a tenant's logged bytes. Beyond it, the oldest messages are deleted.
+    /// The default limit on a tenant's logged bytes. Beyond it, the largest queues lose their oldest messages.
     pub tenant_bytes: u64,
 }
 
@@ -29,7 +30,7 @@ fn before(now: Wall, age: Duration) -> Option<Wall> {
 }
 
 impl super::tenants::Tenant {
-    /// The size above which its oldest messages are deleted.
+    /// The size above which it loses messages.
     pub(crate) fn enforced_limit(&self, rules: &TrimRules) -> u64 {
         self.limit.filter(|limit| !limit.observe).map_or(rules.tenant_bytes, |limit| limit.value)
     }
@@ -80,11 +81,24 @@ impl Index {
             unneeded_upto = unneeded_upto.min(self.older_than(now, rules.min_retention));
         }
         let mut target = unneeded_upto.max(self.older_than(now, rules.max_age)).max(tenant.trimmed);
-        let enforced = tenant.enforced_limit(rules);
-        if self.charged_bytes(slot) > enforced {
-            target = target.max(self.over_limit(slot, enforced));
+        if let excess @ 1.. = self.excess(slot, rules) {
+            target = target.max(self.over_limit(slot, excess));
         }
         target.min(head)
+    }
+
+    /// The bytes that a tenant over its limit must lose to be 5% below it; otherwise 0.
+    pub(crate) fn excess(&self, slot: u32, rules: &TrimRules) -> u64 {
+        let limit = self.tenants.get(slot).enforced_limit(rules);
+        let charged = self.charged_bytes(slot);
+        if charged > limit { charged - (limit - limit / 20) } else { 0 }
+    }
+
+    /// Counts that a tenant's own limit has shortened its queues, unless it is still exceeded and `raise_marks` counts it.
+    pub(crate) fn count_shortening(&mut self, slot: u32, rules: &TrimRules) {
+        let is_within_limit = self.excess(slot, rules) == 0;
+        let tenant = self.tenants.get_mut(slot);
+        tenant.hits.0 += u64::from(is_within_limit && tenant.limit.is_some_and(|limit| !limit.observe));
     }
 
     /// The bytes that count against a tenant's limit now.
@@ -140,10 +154,9 @@ impl Index {
         before(now, age).map_or(0, |wall| self.seq_at(wall))
     }
 
-    /// The sequence up to which a tenant's log must be trimmed to be 5% below `limit`.
-    fn over_limit(&self, slot: u32, limit: u64) -> u64 {
+    /// The sequence up to which a tenant's log must be trimmed to lose `excess` bytes.
+    fn over_limit(&self, slot: u32, mut excess: u64) -> u64 {
         let tenant = self.tenants.get(slot);
-        let mut excess = self.charged_bytes(slot) - (limit - limit / 20);
         let mut at = tenant.trimmed;
         let mut budget = u32::MAX;
         while let Ok(Some((seq, place))) = self.blocks.next(at, u64::MAX, &mut budget) {
@@ -173,6 +186,7 @@ impl Index {
             tenant.count_limit(charged);
             tenant.recent_bytes = None;
             tenant.evicted.prune(tenant.unneeded_upto());
+            tenant.cuts.retain(|_, cut| cut > target);
             if target > tenant.trimmed {
                 tenant.trimmed = target;
                 rose |= tenant.count > 0;
