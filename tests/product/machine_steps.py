@@ -88,6 +88,8 @@ def crash(world, edge, idle):
 
 def load_backup(world: World, file: Path, *options: str) -> None:
     world.deployment.restore(file, *options)
+    with world:
+        world.tenant.note_restore()
     if world.tenant.stream and world.has_had_wrong_clock:
         with world:
             world.tenant.stream.may_hide = True

@@ -5,10 +5,10 @@ from collections import defaultdict
 from collections.abc import Iterable
 from dataclasses import dataclass, field, replace
 from fnmatch import fnmatchcase
-from functools import lru_cache
+from functools import lru_cache, partial
 
 from account import SESSION_ENDS, Account
-from retention import EXPIRY_MS, MAX_AGE_MS, Log, older_than
+from retention import EXPIRY_MS, MAX_AGE_MS, Log, Queue, older_than
 
 TOPICS = ["m/1/v", "m/1/event", "m/2/v", "m/3/v", "m/4/v", "m/4/event"]
 RETAINED_TOPICS = ["m/1/v", "m/3/v", "$app/config"]
@@ -44,6 +44,10 @@ def matches(topic_filter, topic):
         wanted.pop()
         levels = levels[: len(wanted)]
     return len(wanted) == len(levels) and all(own in ("+", level) for own, level in zip(wanted, levels, strict=True))
+
+
+def matches_any(filters: Iterable[str], topic: str) -> bool:
+    return any(matches(own, topic) for own in filters)
 
 
 def plain_filter(topic_filter):
@@ -119,6 +123,10 @@ class Tenant:
     def __init__(self, has_max_age=False, is_clustered=False):
         self.is_clustered = is_clustered
         self.log = Log()
+        # All filters that each consumer has had.
+        self.queued_filters: dict[str, set[str]] = defaultdict(set)
+        # How many queues of copies a consumer can have. The connector also has a side queue and dead letters.
+        self.copy_queues = {CONNECTOR: 3, READER: 1} | dict.fromkeys(GROUP_FILTERS, 1)
         self.has_max_age = has_max_age
         self.messages = {}
         self.accounts = {name: Account(name) for name in [*DEVICES, READER, *GROUP_FILTERS, CONNECTOR]}
@@ -350,6 +358,39 @@ class Tenant:
             # A started QoS 2 delivery must not go to another member [MQTT-4.8.2-5].
             account.may_drop("connection_closed", [message for message in account.owed if message.qos == 2])
 
+    def note_restore(self) -> None:
+        """A restored backlog consists of copies."""
+        self.copy_queues |= dict.fromkeys(DEVICES, 1)
+
+    def note_queues(self) -> None:
+        for name, session in self.sessions.items():
+            consumer = WORKERS.get(name, name)
+            self.queued_filters[consumer].update(map(plain_filter, session.filters))
+            if not session.is_persistent:
+                self.copy_queues.setdefault(consumer, 1)
+        for group in self.declared:
+            self.queued_filters[group].add(GROUP_FILTERS[group])
+        self.queued_filters[CONNECTOR].update(self.former_routes, [self.route] if self.route else [])
+
+    def queues(self) -> list[Queue]:
+        """All that can have held messages. The devices that wait for commands have no account."""
+        queues = [Queue(None, partial(matches, "commands/#"))]
+        for name, filters in self.queued_filters.items():
+            queues += [Queue(name, partial(matches, own)) for own in filters]
+            if filters:
+                queues += [Queue(name, partial(matches_any, filters))] * self.copy_queues.get(name, 0)
+        return queues
+
+    def beyond_log_bytes(self, limit: float) -> list[tuple[str | None, list[Message]]]:
+        """Pairs consumers with messages that they may lose."""
+        if self.log.size <= limit:
+            return []
+        if not self.is_clustered:
+            return self.log.beyond_common_size(limit, self.queues())
+        # A cluster deletes whole chunks, and one chunk can exceed the limits that this test sets.
+        messages = [message for _, message in self.log.entries if message]
+        return [(name, messages) for name in self.accounts]
+
     def apply_limits(self):
         """Notes what the limits may drop. It must run whenever a backlog grows, before a consumer can shorten it."""
         log_bytes = self.active_limits.get("log_bytes", float("inf"))
@@ -357,10 +398,11 @@ class Tenant:
             self.stream.may_evict |= self.log.size > min(log_bytes, self.stream.max_size)
             if self.stream.may_evict or self.stream.may_hide:
                 self.release_history()
-        trimmed = self.log.beyond_bytes(log_bytes, is_chunked=self.is_clustered)
+        self.note_queues()
+        for name, trimmed in self.beyond_log_bytes(log_bytes):
+            if trimmed and name in self.accounts:
+                self.accounts[name].may_drop("log_trimmed", trimmed)
         for name, account in self.accounts.items():
-            if trimmed:
-                account.may_drop("log_trimmed", trimmed)
             is_limited = name in DEVICES and name in self.sessions and self.sessions[name].is_limited
             if limit := self.active_limits.get("offline_messages") if is_limited else self.declared.get(name):
                 account.limit_count(limit, has_total_order=not self.is_clustered)

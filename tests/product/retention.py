@@ -1,10 +1,12 @@
 """Which messages a limit on their number, size or age may drop."""
 
 import itertools
+from collections.abc import Callable
+from dataclasses import dataclass
 
 MAX_AGE_MS = 2000
 EXPIRY_MS = 1000
-# A tenant above its `log_bytes` loses its oldest messages until it is at this percentage.
+# A tenant above its `log_bytes` loses messages until it is at this percentage.
 TRIMMED_PERCENT = 95
 
 
@@ -27,6 +29,24 @@ def older_than(messages, age, now):
     return [message for message in messages if now - message.sent + message.downtime >= age]
 
 
+def common_size(sizes: list[int], room: float) -> float:
+    """The size to which the largest queues must shrink, so that all fit into `room`."""
+    for done, size in enumerate(sorted(sizes)):
+        share = room / (len(sizes) - done)
+        if size > share:
+            return share
+        room -= size
+    return float("inf")
+
+
+@dataclass
+class Queue:
+    """The backlog of one of a consumer's filters, or the copies that are stored for that consumer alone."""
+
+    consumer: str | None
+    holds: Callable[[str], bool]
+
+
 class Log:
     """All that a tenant's log can hold, oldest first. A size counts topic, properties and payload."""
 
@@ -38,16 +58,19 @@ class Log:
         self.entries.append((size, message))
         self.size += size
 
-    def beyond_bytes(self, limit, is_chunked):
-        """A cluster deletes whole chunks, and one chunk can exceed the limits that this test sets."""
-        if self.size <= limit:
-            return []
-        excess = self.size if is_chunked else self.size - limit * TRIMMED_PERCENT // 100
-        taken = []
-        for size, message in self.entries:
-            if excess <= 0:
-                break
-            excess -= size
-            if message:
-                taken.append(message)
-        return taken
+    def beyond_common_size(self, limit: float, queues: list[Queue]) -> list[tuple[str | None, list]]:
+        """A single node shortens its largest queues to one size. Their consumers lose all before the cut."""
+        sizes = [[size * (not each or queue.holds(each.topic)) for size, each in self.entries] for queue in queues]
+        level = common_size([sum(own) for own in sizes], limit * TRIMMED_PERCENT // 100)
+        losses = []
+        for queue, own in zip(queues, sizes):
+            excess = sum(own) - level
+            taken = []
+            for size, (_, message) in zip(own, self.entries):
+                if excess <= 0:
+                    break
+                excess -= size
+                if message:
+                    taken.append(message)
+            losses.append((queue.consumer, taken))
+        return losses

@@ -161,6 +161,15 @@ class Limits(Case):
         burst = self.publish(101, size=100)
         self.assert_needs(burst[-95], burst[-94:])
 
+    def test_a_log_above_its_limit_spares_a_small_queue_and_gives_the_rest_to_a_large_one(self):
+        self.subscribe()
+        self.tenant.limits["log_bytes"] = 10_000
+        self.tenant.sessions["d2"] = Session(is_persistent=True, filters={"cmd": 1})
+        self.tenant.publish(Message(0, "cmd", "." * 97, 1, "p", False, 0))
+        burst = self.publish(200, size=100)
+        self.assertTrue(self.tenant.account_of("d2").unexplained())
+        self.assert_needs(burst[-94], burst[-93:])
+
 
 class Ages(Case):
     def test_the_maximum_age_spares_a_younger_message(self):
