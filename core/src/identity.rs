@@ -21,6 +21,9 @@ pub const ALARM_TOPIC: &str = "$SYS-alarms";
 /// Begins the ID of the client that publishes them. No connector has an empty name, so a bridge cannot forge an alarm.
 #[doc(hidden)]
 pub const ALARM_CLIENT: &str = "$connector//alarms/";
+/// Begins the ID of a client that publishes or receives replies for a caller of the HTTP API. Rules see the rest of the ID.
+#[doc(hidden)]
+pub const HTTP_CLIENT_PREFIX: &str = "$connector//http/";
 /// Ends the reserved topic of a connector's side queue.
 pub(crate) const SIDE_QUEUE_SUFFIX: &str = "/waiting";
 
@@ -48,9 +51,14 @@ pub(crate) fn is_retry_topic(topic: &str) -> bool {
     topic.strip_prefix(RESERVED_PREFIX).is_some_and(is_retry_queue)
 }
 
+/// Whether a session acts for a caller of the HTTP API. The API bounds its subscriptions.
+pub(crate) fn is_http_session(client_id: &str) -> bool {
+    client_id.starts_with(HTTP_CLIENT_PREFIX)
+}
+
 /// Whether a filter counts as one of its tenant's subscriptions. Those with which a connector runs its queues do not.
 pub(crate) fn is_counted_filter(client_id: &str, filter: &str) -> bool {
-    !filter.starts_with(RESERVED_PREFIX) && !is_shared_session(client_id)
+    !filter.starts_with(RESERVED_PREFIX) && !is_shared_session(client_id) && !is_http_session(client_id)
 }
 
 /// The user of connectors and of the broker's other sessions.

@@ -7,7 +7,7 @@ use crate::clients::{Clients, Followup};
 use crate::codec::{Property, PropsBuf};
 use crate::context::Context;
 use crate::delivery::sharing;
-use crate::identity::Claims;
+use crate::identity::{Claims, HTTP_CLIENT_PREFIX};
 use crate::ids::{ConnId, SessionId, TenantId};
 use crate::invariant::DebugExpect;
 use crate::message::{Message, QoS};
@@ -34,6 +34,7 @@ pub(crate) fn resolve(
     // Without rules, the service decides whatever the credential's ACL omits.
     policy.allow_otherwise |= policy.is_open() && cx.options.service(tenant).is_some();
     let name = cx.tenants.get(tenant.0 as usize).map_or("", |t| &*t.name);
+    let client_id = client_id.strip_prefix(HTTP_CLIENT_PREFIX).unwrap_or(client_id);
     let mut principal = policy.resolve(&Who { tenant: name, user, client_id, claims });
     if let Some(erasures) = cx.options.erasures(tenant) {
         principal.withhold(erasures.clone());

@@ -24,6 +24,8 @@ mod notices;
 #[doc(hidden)]
 pub mod owner_checks;
 mod parts;
+#[doc(hidden)]
+pub mod preflight;
 mod presence;
 mod publish;
 pub(crate) mod publish_checks;

@@ -256,10 +256,11 @@ impl Shard {
         // A connector's held topics must leave room for its routes.
         let count =
             if is_counted { session.counted_subscriptions() } else { session.subscriptions().len() as u64 };
-        if existing.is_none() && count >= u64::from(max_filters) {
+        let is_bounded = existing.is_none() && !crate::identity::is_http_session(session.client_id());
+        if is_bounded && count >= u64::from(max_filters) {
             return Reason::QUOTA_EXCEEDED;
         }
-        if existing.is_none()
+        if is_bounded
             && self.cx.tenancy.registry.ids().nth(1).is_some()
             && session.subscription_bytes() + u64::from(subscription_bytes(raw))
                 > max_subscription_bytes(max_filters)

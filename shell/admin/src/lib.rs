@@ -99,6 +99,8 @@ pub struct Admin {
     pub websockets: request_pools::WebSockets,
     #[doc(hidden)]
     pub request_pools: request_pools::RequestPools,
+    #[doc(hidden)]
+    pub http_clients: node::http_clients::HttpClients,
     process: OnceLock<process::Process>,
     clock: Clock,
     pending: Arc<PendingChanges>,
@@ -143,6 +145,7 @@ impl Admin {
             pending,
             drops: Drops::new(&state, control.node()),
             past_alarms: alarms::AlarmHistory::new(&state, control.node()),
+            http_clients: node::http_clients::HttpClients::new(control.auth.shares()),
             request_pools: request_pools::RequestPools::new(control.auth.shares(), &control.config()),
             connectors: connectors::Connectors::new(writer.is_shared()),
             state: RwLock::new(state),

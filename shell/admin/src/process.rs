@@ -44,6 +44,7 @@ impl Process {
         task::spawn(crate::statistics::history::record(admin.clone()));
         task::spawn(crate::statistics::activity::follow(admin.clone()));
         task::spawn(crate::jobs::backup_schedule::run(admin.clone()));
+        task::spawn(crate::node::http_clients::close_idle(admin.clone()));
         metrics.register(move |out| {
             let Some(admin) = admin.upgrade() else { return };
             let registry = admin.control.registry();
@@ -68,6 +69,7 @@ impl Process {
                 let help = "Messages that are known to have had neither a connected subscriber nor a queue.";
                 out.counter("mast_unrouted_total", help, &[("tenant", &tenant)], count);
             }
+            admin.http_clients.write_metrics(out);
             admin.past_alarms.write_metrics(out);
             admin.history.write_metrics(label_of, out);
             admin.write_connector_metrics(out);

@@ -1,5 +1,5 @@
 //! Charges requests, their bodies and their responses to the caller's tenant. Global callers share one account, which
-//! limits only their reads of messages.
+//! limits only their reads of messages. A request that waits for a device is charged to the device's tenant.
 
 use super::nodes::Forwarded;
 use super::wire::{self, AdminHandle};
@@ -11,9 +11,11 @@ use axum::http::StatusCode;
 use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
 use http_body_util::{BodyExt, Limited};
-use mast_admin::node::request_pools::RequestPools;
+use mast_admin::Admin;
+use mast_admin::node::request_pools::{RequestCharges, RequestPools};
 use mast_base::model::problem::Problem;
 use mast_base::shares::Charge;
+use mast_net::listen::admission::Descriptors;
 use mast_obs::http_slots::{Slot, Stay};
 use std::sync::Arc;
 use std::time::Duration;
@@ -41,28 +43,46 @@ pub(super) async fn charge(State(handle): State<AdminHandle>, mut request: Reque
     let Ok(wire::Caller { admin, tenant, .. }) = wire::caller(&handle, request.headers()) else {
         return run_anonymous(&handle, request, next).await;
     };
-    let charges = tenant
-        .as_ref()
-        .map(|tenant| admin.request_pools.charge_request(tenant, request.body().size_hint().upper()));
-    let charges = match charges.transpose() {
-        Ok(charges) => charges.map(Arc::new),
+    let admitted = match admit(&admin, tenant.as_deref(), &request) {
+        Ok(admitted) => admitted,
         Err(problem) => return refuse(problem, request.into_body()).await,
     };
-    if let Some(charges) = &charges {
+    if let Some(charges) = &admitted.charges {
         request.extensions_mut().insert(Arc::clone(charges));
-    }
-    if let Err(problem) = protect(&request) {
-        return refuse(problem, request.into_body()).await;
     }
     let response = run_charged(&admin.request_pools, tenant.as_deref(), request, next).await;
     response.unwrap_or_else(|problem| ([("retry-after", "1")], problem).into_response())
 }
 
-/// A request whose connection could be closed must not start, because its caller would not learn what it did.
-fn protect(request: &Request) -> Result<(), Problem> {
-    let Some(slot) = request.extensions().get::<Slot>() else { return Ok(()) };
+/// What a request holds until its response is built.
+struct Admitted {
+    charges: Option<Arc<RequestCharges>>,
+    _descriptor: Option<Descriptors>,
+}
+
+fn admit(admin: &Admin, tenant: Option<&str>, request: &Request) -> Result<Admitted, Problem> {
+    let pools = &admin.request_pools;
+    let body_length = request.body().size_hint().upper();
     let route = request.extensions().get().map_or("", MatchedPath::as_str);
-    let stay = if route.ends_with(WAITING_ROUTE) { Stay::Long } else { Stay::Brief };
+    if !route.ends_with(WAITING_ROUTE) {
+        let charges = tenant.map(|tenant| pools.charge_request(tenant, body_length)).transpose()?;
+        protect(request, Stay::Brief)?;
+        return Ok(Admitted { charges: charges.map(Arc::new), _descriptor: None });
+    }
+    let target = request.uri().path().rsplit('/').nth(1).filter(|name| admin.control.tenant(name).is_some());
+    let charges = pools.charge_waiting(tenant.or(target).unwrap_or(GLOBAL_ACCOUNT), body_length)?;
+    // Only the slots have reserved descriptors, so a request stays in its slot if there is no other.
+    let descriptor = admin.control.acceptor().admission.take_descriptors(1);
+    match request.extensions().get::<Slot>() {
+        Some(slot) if descriptor.is_some() => slot.wait(),
+        Some(_) | None => protect(request, Stay::Long)?,
+    }
+    Ok(Admitted { charges: Some(Arc::new(charges)), _descriptor: descriptor })
+}
+
+/// A request whose connection could be closed must not start, because its caller would not learn what it did.
+fn protect(request: &Request, stay: Stay) -> Result<(), Problem> {
+    let Some(slot) = request.extensions().get::<Slot>() else { return Ok(()) };
     slot.protect(stay).map_err(|_| {
         Problem::new(
             429,
@@ -71,6 +91,15 @@ fn protect(request: &Request) -> Result<(), Problem> {
             "repeat it later, send fewer at once, or raise limits.max_admin_connections",
         )
     })
+}
+
+/// Reserves room for the response that carries a device's reply of `bytes`, unless it is small.
+pub(super) fn reserve_reply(caller: &wire::Caller, bytes: usize) -> Result<Option<Charge>, Problem> {
+    if (bytes as u64) < MIN_CHARGED_RESPONSE {
+        return Ok(None);
+    }
+    let account = caller.tenant.as_deref().unwrap_or(GLOBAL_ACCOUNT);
+    caller.admin.request_pools.admit_response(account, bytes as u64).map(Some)
 }
 
 /// Builds a response with `bytes` of messages. A large one would hold up the thread that also accepts connections. The

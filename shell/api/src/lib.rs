@@ -54,6 +54,7 @@ mod plan_change;
 mod plans;
 pub mod presence;
 pub mod publish;
+mod publish_batch;
 pub mod queue;
 mod ranking;
 pub mod recordings;
@@ -63,6 +64,7 @@ mod request;
 pub mod retained;
 pub mod rotations;
 pub mod rules;
+mod sender;
 mod session_requests;
 pub mod sessions;
 pub mod sparkplug;
@@ -167,6 +169,7 @@ fn routes(handle: &AdminHandle) -> Routes {
         .merge(console_logins::routes())
         .merge(overview::routes(handle))
         .merge(publish::routes())
+        .merge(publish_batch::routes())
         .merge(request::routes())
         .merge(queue::routes(handle))
         .merge(reload::routes(handle))

@@ -2,6 +2,7 @@
 //!
 //! A caller has the permissions of its MQTT connection in the console, so the node rules apply.
 
+use crate::sender::{self, CLIENT_ID};
 use crate::wire::Caller;
 use mast_base::model::operators::Role;
 use mast_base::model::problem::Problem;
@@ -12,9 +13,6 @@ use mast_core::ids::TenantId;
 use mast_core::message::Message;
 use mast_core::message::QoS;
 use std::sync::Arc;
-
-/// Stands for the random client ID of a console connection.
-const CLIENT_ID: &str = "console-";
 
 pub(super) struct MessageAccess(Principal);
 
@@ -41,8 +39,7 @@ impl MessageAccess {
     }
 
     pub fn of(caller: &Caller, tenant: TenantId) -> Result<MessageAccess, Problem> {
-        let principal =
-            caller.admin.control.permissions_of(&crate::publish::identity(caller, tenant), CLIENT_ID);
+        let principal = caller.admin.control.permissions_of(&sender::identity(caller, tenant), CLIENT_ID);
         MessageAccess::new(caller, tenant, principal)
     }
 

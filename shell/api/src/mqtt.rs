@@ -16,8 +16,9 @@ use mast_base::model::problem::Problem;
 use mast_base::task;
 use mast_core::codec::{self, ConnAck, Disconnect};
 use mast_core::codec::{Packet, Props, Reason, Version};
+use mast_core::ids::TenantId;
 use mast_net::listen::ws_codec::{self, WsCodec, WsState};
-use mast_runtime::accept::local::{decode, encode};
+use mast_runtime::accept::local::{LocalClient, decode, encode};
 use std::io;
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -93,6 +94,13 @@ fn required_role(packet: &[u8]) -> Role {
     }
 }
 
+fn connect_as(caller: &Caller, tenant: TenantId, keep_alive: u16) -> io::Result<LocalClient> {
+    if caller.admin.control.registry().name(tenant).is_some_and(|name| caller.admin.is_starting(name)) {
+        return Err(io::Error::other("the tenant is starting: its plan is not in place yet"));
+    }
+    LocalClient::connect(caller.admin.control.acceptor(), super::sender::identity(caller, tenant), keep_alive)
+}
+
 async fn relay(caller: &Caller, tenant: &str, browser: &mut Browser) -> io::Result<()> {
     let permits = |role| {
         Principal::find(&caller.admin, &caller.credential).is_some_and(|principal| principal.role >= role)
@@ -103,7 +111,7 @@ async fn relay(caller: &Caller, tenant: &str, browser: &mut Browser) -> io::Resu
             if connect.version == Version::V5
                 && super::access::passes_csrf(&caller.headers, connect.password) =>
         {
-            super::publish::connect(caller, id, connect.keep_alive)?
+            connect_as(caller, id, connect.keep_alive)?
         }
         _ => {
             return browser

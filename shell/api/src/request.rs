@@ -2,29 +2,24 @@
 
 use super::Routes;
 use super::history::StoredMessage;
-use super::publish::{self, NewMessage};
+use super::publish::NewMessage;
+use super::sender::{self, Sender};
 use super::wire::{Body, Caller, Names, Params, answer};
 use axum::response::Response;
 use bytes::Bytes;
+use mast_admin::node::http_clients::{Expected, Failure, Outcome, Publication};
 use mast_base::model::problem::Problem;
-use mast_core::codec::{Ack, FiltersBuf, Packet, Props, Reason, SubOptions, Subscribe};
-use mast_core::message::QoS;
-use mast_runtime::accept::local::{LocalClient, decode, encode};
+use mast_core::codec::{Packet, Publish};
+use mast_core::connector::Session;
+use mast_runtime::accept::local::decode;
 use serde::Deserialize;
-use std::io;
 use std::time::Duration;
 use utoipa_axum::routes;
 
 const DEFAULT_TIMEOUT_SECS: u32 = 10;
 /// The HTTP server ends a request after 30 seconds.
 const MAX_TIMEOUT_SECS: u32 = 25;
-const INTERRUPTIONS: [Reason; 5] = [
-    Reason::USE_ANOTHER_SERVER,
-    Reason::SERVER_SHUTTING_DOWN,
-    Reason::SERVER_BUSY,
-    Reason::ADMINISTRATIVE_ACTION,
-    Reason::UNSPECIFIED_ERROR,
-];
+const MAY_HAVE_ARRIVED: &str = "the device may have received the command";
 
 #[derive(Deserialize, utoipa::IntoParams)]
 #[serde(deny_unknown_fields)]
@@ -41,58 +36,98 @@ pub(super) fn routes() -> Routes {
     Routes::new().routes(routes!(send_request))
 }
 
-struct Exchange {
-    client: LocalClient,
-    correlation: String,
-    accepts_uncorrelated: bool,
-    is_sent: bool,
+/// A command that has passed its checks.
+struct Exchange<'a> {
+    sender: Sender<'a>,
+    command: Publication,
+    expected: Expected,
+    timeout: Duration,
 }
 
-fn subscribe_packet(topic: &str) -> io::Result<Vec<u8>> {
-    let options = SubOptions { no_local: true, retain_handling: 2, ..SubOptions::new(QoS::AtLeastOnce) };
-    let mut filters = FiltersBuf::new();
-    filters.push(topic, options).map_err(|_| io::ErrorKind::InvalidInput)?;
-    encode(&Packet::Subscribe(Subscribe { packet_id: 1, props: Props::EMPTY, filters: filters.as_filters() }))
-}
+impl<'a> Exchange<'a> {
+    fn new(
+        caller: &'a Caller,
+        tenant: &'a str,
+        query: &RequestQuery,
+        mut message: NewMessage,
+    ) -> Result<Exchange<'a>, Problem> {
+        let sender = Sender::new(caller, tenant)?;
+        let seconds = query.timeout.unwrap_or(DEFAULT_TIMEOUT_SECS);
+        if !(1..=MAX_TIMEOUT_SECS).contains(&seconds) {
+            return Err(Problem::invalid(
+                format!("timeout must be 1 to {MAX_TIMEOUT_SECS} seconds"),
+                "subscribe to the replies of a slower command",
+            )
+            .at("timeout"));
+        }
+        let topic = message.prepare_request(seconds)?;
+        let correlation = mast_admin::access::tokens::generate_id().map_err(|_| Problem::no_random())?;
+        let command = sender.check(message.packet(Some(correlation.as_bytes()))?)?;
+        let expected = Expected {
+            follows_command: topic == message.topic,
+            topic,
+            correlation,
+            accepts_uncorrelated: query.uncorrelated == Some(true),
+        };
+        Ok(Exchange { sender, command, expected, timeout: Duration::from_secs(seconds.into()) })
+    }
 
-impl Exchange {
-    /// Returns the PUBLISH packet of the reply, or the reason for which the broker refused a step.
-    async fn run(&mut self, response_topic: &str, command: &[u8]) -> io::Result<Result<Bytes, Reason>> {
-        loop {
-            let packet = self.client.receive().await?;
-            let decoded = decode(&packet).ok_or(io::ErrorKind::InvalidData)?;
-            // That does not say whether the command was delivered.
-            if self.is_sent
-                && matches!(&decoded, Packet::Disconnect(end) if INTERRUPTIONS.contains(&end.reason))
-            {
-                return Err(io::ErrorKind::ConnectionAborted.into());
-            }
-            if let Some(reason) = publish::reason_in(&decoded).filter(|reason| reason.is_error()) {
-                return Ok(Err(reason));
-            }
-            match decoded {
-                Packet::ConnAck(_) => self.client.send(&subscribe_packet(response_topic)?).await?,
-                Packet::SubAck(_) => {
-                    self.is_sent = true;
-                    self.client.send(command).await?;
-                }
-                Packet::Publish(reply) => {
-                    if reply.qos > QoS::AtMostOnce {
-                        let ack =
-                            Ack { packet_id: reply.packet_id, reason: Reason::SUCCESS, props: Props::EMPTY };
-                        self.client.send(&encode(&Packet::PubAck(ack))?).await?;
-                    }
-                    let data = reply.props.correlation_data();
-                    if self.is_sent
-                        && data.map_or(self.accepts_uncorrelated, |data| data == self.correlation.as_bytes())
-                    {
-                        return Ok(Ok(packet));
-                    }
-                }
-                _ => {}
-            }
+    /// Returns the PUBLISH packet of the reply, and counts the outcome.
+    async fn run(self, caller: &Caller) -> Result<Bytes, Problem> {
+        let Exchange { sender, command, expected, timeout } = self;
+        let topic = expected.topic.clone();
+        let ended = tokio::select! {
+            ended = tokio::time::timeout(timeout, send_and_wait(&sender, &command, expected)) => ended.unwrap_or(Ok(None)),
+            problem = sender.access_lost() => Err(problem),
+        };
+        let has_reply = matches!(ended, Ok(Some(_)));
+        let sent = command.finish();
+        // A caller that has lost its access since the last check does not get the reply.
+        let ended = sender.recheck().and(ended);
+        if let Err(failure) = sent
+            && failure != Failure::Unconfirmed
+        {
+            let problem = sender::explain(failure, &ended.err().unwrap_or_else(sender::not_sent_in_time));
+            sender::count(caller, Some(&problem));
+            return Err(problem);
+        }
+        let counts = &caller.admin.http_clients;
+        counts.count(if has_reply || sent.is_ok() { Outcome::Published } else { Outcome::Unconfirmed });
+        counts.count(if has_reply { Outcome::Replied } else { Outcome::NoReply });
+        match ended {
+            Ok(reply) => reply.ok_or_else(|| no_reply(&topic)),
+            Err(problem) => Err(Problem { what: format!("{}; {MAY_HAVE_ARRIVED}", problem.what), ..problem }),
         }
     }
+}
+
+/// `None` if no reply can arrive any more.
+async fn send_and_wait(
+    sender: &Sender<'_>,
+    command: &Publication,
+    expected: Expected,
+) -> Result<Option<Bytes>, Problem> {
+    let mut reply = sender.client().expect_reply(command, expected).await.map_err(sender::refused)?;
+    tokio::select! {
+        early = &mut reply => return Ok(early.ok()),
+        () = sender.client().publish(std::slice::from_ref(command)) => {}
+    }
+    match command.finish() {
+        Ok(()) | Err(Failure::Unconfirmed) => Ok(reply.await.ok()),
+        Err(Failure::Refused(_) | Failure::NotSent) => Ok(None),
+    }
+}
+
+/// A proxy could take a 5xx status for a failure of the broker, and send the command again.
+fn no_reply(topic: &str) -> Problem {
+    let hint = "check that the device is connected, may publish to that topic and returns the Correlation Data; for one that does not return it, set uncorrelated (--uncorrelated)";
+    Problem::new(424, "no_reply", format!("no reply arrived on {topic}; {MAY_HAVE_ARRIVED}"), hint)
+}
+
+fn view(packet: &[u8]) -> Option<StoredMessage> {
+    let Packet::Publish(reply) = decode(packet)? else { return None };
+    let (_, payload) = Session::travelling_parts(&reply);
+    Some(StoredMessage::of_packet(&Publish { payload, ..reply }))
 }
 
 /// Publishes a command and returns its reply. `response_topic` defaults to the topic followed by `/reply`, and `expires_in`
@@ -104,45 +139,15 @@ async fn send_request(
     caller: Caller,
     Names(tenant): Names<String>,
     Params(query): Params<RequestQuery>,
-    Body(mut message): Body<NewMessage>,
+    Body(message): Body<NewMessage>,
 ) -> Result<Response, Problem> {
-    let tenant = caller.tenant(&tenant)?;
-    let seconds = query.timeout.unwrap_or(DEFAULT_TIMEOUT_SECS);
-    if !(1..=MAX_TIMEOUT_SECS).contains(&seconds) {
-        return Err(Problem::invalid(
-            format!("timeout must be 1 to {MAX_TIMEOUT_SECS} seconds"),
-            "subscribe to the replies of a slower command",
-        )
-        .at("timeout"));
-    }
-    let response_topic = message.prepare_request(seconds)?;
-    let correlation = mast_admin::access::tokens::generate_id().map_err(|_| Problem::no_random())?;
-    let command = message.packet(Some(correlation.as_bytes()))?;
-    let client = publish::connect(&caller, tenant, 0).map_err(|error| publish::interrupted(&error))?;
-    let mut exchange = Exchange {
-        client,
-        correlation,
-        accepts_uncorrelated: query.uncorrelated == Some(true),
-        is_sent: false,
-    };
-    let result =
-        tokio::time::timeout(Duration::from_secs(seconds.into()), exchange.run(&response_topic, &command))
-            .await;
-    publish::disconnect(exchange.client).await;
-    let packet = match result.unwrap_or_else(|elapsed| Err(elapsed.into())) {
-        Ok(reply) => reply.map_err(publish::refused)?,
-        Err(error) if !exchange.is_sent => return Err(publish::interrupted(&error)),
-        Err(_) => {
-            let what =
-                format!("no reply arrived on {response_topic}; the device may have received the command");
-            let hint = "check that the device is connected, may publish to that topic and returns the Correlation Data; for one that does not return it, set uncorrelated (--uncorrelated)";
-            // A proxy could take a 5xx status for a failure of the broker, and send the command again.
-            return Err(Problem::new(424, "no_reply", what, hint));
-        }
-    };
-    let respond = move |packet: Bytes| match decode(&packet) {
-        Some(Packet::Publish(reply)) => Some(StoredMessage::of_packet(&reply)),
-        _ => None,
-    };
-    crate::fair_use::encode_payloads(packet.len(), move || answer(200, &respond(packet))).await
+    let exchange = Exchange::new(&caller, &tenant, &query, message)
+        .inspect_err(|problem| sender::count(&caller, Some(problem)))?;
+    let packet = exchange.run(&caller).await?;
+    // The status 429 would say that the command was not published.
+    let _reserved = crate::fair_use::reserve_reply(&caller, packet.len()).map_err(|problem| {
+        let what = format!("the device replied, but its reply was discarded: {}", problem.what);
+        Problem { status: 424, code: "reply_discarded", what, ..problem }
+    })?;
+    crate::fair_use::encode_payloads(packet.len(), move || answer(200, &view(&packet))).await
 }

@@ -82,7 +82,7 @@ pub fn caller(handle: &AdminHandle, headers: &HeaderMap) -> Result<Caller, Probl
     with_credential(handle, &admin.token_id(given).ok_or_else(unknown)?, headers)
 }
 
-fn unknown() -> Problem {
+pub(super) fn unknown() -> Problem {
     unauthorized("token_unknown", "this token is unknown or has expired")
 }
 

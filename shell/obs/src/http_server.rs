@@ -41,6 +41,13 @@ const ACCEPT_ERROR_PAUSE: Duration = Duration::from_millis(100);
 /// The size of a connection's read buffer, which bounds a request's headers.
 const MAX_BUFFER_BYTES: usize = 128 << 10;
 
+/// The number of unauthenticated connections that fit into an eighth of the open files and a quarter of the memory budget.
+fn affordable_connections(limits: &Limits) -> usize {
+    let by_files = super::process::open_file_limit().unwrap_or(u64::MAX) / 8;
+    let by_memory = super::budget::bytes(limits).unwrap_or(u64::MAX) / 4 / MAX_BUFFER_BYTES as u64;
+    usize::try_from(by_files.min(by_memory)).unwrap_or(usize::MAX)
+}
+
 /// A connection, with or without TLS.
 pub trait Stream: AsyncRead + AsyncWrite + Unpin + Send {}
 
@@ -79,7 +86,7 @@ impl HttpServer {
     pub fn with_tls(limits: &Limits, secure: Option<Secure>) -> Arc<HttpServer> {
         Arc::new(HttpServer {
             head_timeout: limits.admin_timeout,
-            slots: Slots::new(limits.max_admin_connections),
+            slots: Slots::new(limits.max_admin_connections, affordable_connections(limits)),
             secure,
             closed_timeout: AtomicU64::new(0),
             closed_full: AtomicU64::new(0),

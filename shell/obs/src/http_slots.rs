@@ -10,16 +10,20 @@ use std::net::IpAddr;
 use std::sync::{Arc, Mutex, Weak};
 use tokio::task::AbortHandle;
 
-/// Requests that wait for a device leave one of this many connections to other requests.
+/// Requests that wait in their slot leave one of this many connections to other requests.
 const PARTS: usize = 8;
 /// The most protected requests, as a multiple of the capacity.
 const PROTECTED_FACTOR: usize = 2;
-/// The most leaving connections without protection, as a multiple of the capacity. Further ones are closed at once.
-const LEAVING_FACTOR: usize = 4;
+/// The most requests that wait for a device without a slot, as a multiple of the capacity.
+pub const WAITING_FACTOR: usize = 32;
+/// The most leaving connections without protection, as a multiple of the capacity, if the node is short of resources.
+const MIN_LEAVING_FACTOR: usize = 4;
 
 /// A bounded set of connections. Any of them can be closed to make room, unless its current request protects it.
 pub(super) struct Slots {
     capacity: usize,
+    /// The most leaving connections without protection. Further ones are closed at once.
+    max_leaving: usize,
     state: Mutex<State>,
 }
 
@@ -34,6 +38,8 @@ enum Activity {
     Idle,
     Request,
     ProtectedRequest,
+    /// A request that gives up its slot to any new connection, but is not closed.
+    Waiting,
     /// A response's body is being produced, for as long as this is alive. Its tenant is charged for no longer.
     Streaming(Weak<()>),
 }
@@ -51,7 +57,7 @@ struct Connection {
 #[derive(Clone, Copy, Debug)]
 pub enum Stay {
     Brief,
-    /// It waits for a device.
+    /// It waits for a device, and cannot [leave its slot](Slot::wait).
     Long,
 }
 
@@ -70,8 +76,11 @@ pub struct Slot {
 struct FreeOnDrop(Slot);
 
 impl Slots {
-    pub fn new(capacity: usize) -> Arc<Slots> {
-        Arc::new(Slots { capacity, state: Mutex::default() })
+    /// `affordable` is the number of unauthenticated connections for which the node has descriptors and memory to spare. Within
+    /// that, as many can be about to send their request as can then wait.
+    pub fn new(capacity: usize, affordable: usize) -> Arc<Slots> {
+        let max_leaving = affordable.clamp(MIN_LEAVING_FACTOR * capacity, WAITING_FACTOR * capacity);
+        Arc::new(Slots { capacity, max_leaving, state: Mutex::default() })
     }
 
     pub fn has_requests(&self) -> bool {
@@ -88,9 +97,11 @@ impl Slots {
         while state.count(|connection| !connection.is_leaving) >= self.capacity && state.dismiss_one() {
             has_replaced = true;
         }
-        let is_evictable = |connection: &Connection| connection.is_leaving && !connection.is_protected();
+        let is_evictable = |connection: &Connection| {
+            connection.is_leaving && !connection.is_protected() && !connection.is_waiting()
+        };
         let mut evicted = Vec::new();
-        while state.count(is_evictable) > LEAVING_FACTOR * self.capacity {
+        while state.count(is_evictable) > self.max_leaving {
             evicted.extend(state.victim(is_evictable).and_then(|number| state.open.remove(&number)));
         }
         state.sequence += 1;
@@ -121,14 +132,18 @@ impl Slots {
 impl Connection {
     fn is_protected(&self) -> bool {
         match &self.activity {
-            Activity::Idle | Activity::Request => false,
+            Activity::Idle | Activity::Request | Activity::Waiting => false,
             Activity::ProtectedRequest => true,
             Activity::Streaming(producer) => producer.strong_count() > 0,
         }
     }
 
+    fn is_waiting(&self) -> bool {
+        matches!(self.activity, Activity::Waiting)
+    }
+
     fn has_request(&self) -> bool {
-        matches!(self.activity, Activity::Request) || self.is_protected()
+        matches!(self.activity, Activity::Request | Activity::Waiting) || self.is_protected()
     }
 }
 
@@ -183,6 +198,11 @@ impl Slot {
         Ok(())
     }
 
+    /// Like [`Slot::protect`], but the request does not count against the capacity. The caller bounds such requests.
+    pub fn wait(&self) {
+        lock(&self.slots.state).set_activity(self.number, Activity::Waiting);
+    }
+
     pub(super) fn start_request(&self) {
         lock(&self.slots.state).set_activity(self.number, Activity::Request);
     }
@@ -227,7 +247,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_flood_from_one_address_replaces_only_its_own_connections() {
-        let slots = Slots::new(4);
+        let slots = Slots::new(4, 0);
         let other = open(&slots, 1);
         let flood = Vec::from_iter((0..40).map(|_| open(&slots, 2)));
         assert!(!other.is_leaving());
@@ -236,8 +256,17 @@ mod tests {
     }
 
     #[tokio::test]
+    async fn waiting_requests_stay_open_and_leave_all_slots_to_others() {
+        let slots = Slots::new(4, 0);
+        let waiting = Vec::from_iter((0..100).map(|_| open(&slots, 1)).inspect(Slot::wait));
+        let others = (0..100).map(|_| open(&slots, 1));
+        assert_eq!(others.filter(|slot| slot.protect(Stay::Brief).is_ok()).count(), 8);
+        assert!(waiting.iter().all(is_open));
+    }
+
+    #[tokio::test]
     async fn long_requests_are_refused_first_and_no_protected_one_is_closed() {
-        let slots = Slots::new(4);
+        let slots = Slots::new(4, 0);
         let protected = |stay| {
             let all = (0..100).map(|_| open(&slots, 1));
             Vec::from_iter(all.filter(|slot| slot.protect(stay).is_ok()))

@@ -18,6 +18,9 @@ use mast_obs::http_server::{Secure, Stream};
 use mast_obs::health::Health;
 use mast_obs::metrics::{CONTENT_TYPE, Metrics};
 
+/// Connections that wait in the kernel to be accepted. A backend may open one for each of its concurrent requests.
+const BACKLOG: u32 = 4096;
+
 /// The state behind the routes.
 #[derive(Clone)]
 pub struct HttpState {
@@ -96,7 +99,9 @@ pub struct HttpBindError {
 pub fn bind(addresses: &[SocketAddr]) -> Result<Vec<TcpListener>, HttpBindError> {
     addresses
         .iter()
-        .map(|a| mast_net::listen::bind::tcp(*a, 128).map_err(|source| HttpBindError { address: *a, source }))
+        .map(|a| {
+            mast_net::listen::bind::tcp(*a, BACKLOG).map_err(|source| HttpBindError { address: *a, source })
+        })
         .collect()
 }
 

@@ -5,6 +5,7 @@ pub mod control;
 pub mod edge;
 pub mod eviction;
 pub(crate) mod hashing;
+pub mod http_clients;
 pub mod internal_client;
 pub mod limit_layers;
 pub(crate) mod limits;

@@ -4,6 +4,7 @@ use mast_base::model::problem::Problem;
 use mast_base::shares::{Charge, Pool, ShareExceeded, Shares};
 use mast_config::Config;
 use mast_obs::budget::Budget;
+use mast_obs::http_slots::WAITING_FACTOR;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 
@@ -26,6 +27,7 @@ pub const MAX_OPEN: usize = 32;
 /// The resources of the admin endpoint that tenants share.
 pub struct RequestPools {
     requests: Arc<Pool>,
+    waiting_requests: Arc<Pool>,
     body_bytes: Arc<Pool>,
     response_bytes: Arc<Pool>,
     websockets: Arc<Pool>,
@@ -46,6 +48,7 @@ impl RequestPools {
         RequestPools {
             // The last quarter is for global callers, logins and health checks.
             requests: shares.pool("admin_requests", connections * 3 / 4),
+            waiting_requests: shares.pool("admin_waiting_requests", connections * WAITING_FACTOR as u64),
             body_bytes: shares.pool("admin_body_bytes", body_bytes),
             response_bytes: shares
                 .pool("admin_response_bytes", Budget::of(config).share(RESPONSE_BUDGET_PARTS) as u64),
@@ -61,7 +64,21 @@ impl RequestPools {
 
     /// A body of unknown length is charged as one of the largest size. A user import limits what it reads beyond that.
     pub fn charge_request(&self, tenant: &str, body_length: Option<u64>) -> Result<RequestCharges, Problem> {
-        let request = self.requests.try_charge(tenant, 1);
+        self.charge_to(&self.requests, tenant, body_length)
+    }
+
+    /// The same for a request that waits for a device's reply. `tenant` is the device's.
+    pub fn charge_waiting(&self, tenant: &str, body_length: Option<u64>) -> Result<RequestCharges, Problem> {
+        self.charge_to(&self.waiting_requests, tenant, body_length)
+    }
+
+    fn charge_to(
+        &self,
+        requests: &Arc<Pool>,
+        tenant: &str,
+        body_length: Option<u64>,
+    ) -> Result<RequestCharges, Problem> {
+        let request = requests.try_charge(tenant, 1);
         let request = request.map_err(|exceeded| throttled(exceeded, "limits.max_admin_connections"))?;
         let bytes = body_length.unwrap_or(u64::MAX).min(self.max_body);
         let body = (bytes > 0).then(|| self.body_bytes.try_charge(tenant, bytes)).transpose();

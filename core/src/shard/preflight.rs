@@ -1,0 +1,40 @@
+//! Predicts whether a shard would close the connection for a PUBLISH. A client that publishes for several callers checks
+//! each message first, so that a bad one does not interrupt the others.
+
+use super::publish_checks::{check_publish, violation};
+use crate::codec::{Packet, Publish, Reason, Version, Violation};
+use crate::settings::Settings;
+use crate::tenant::limits::{Row, TenantLimits};
+use crate::topic;
+
+/// Checks a message against the node's settings and its tenant's limits. A shard does not check the size of a hidden
+/// client's packets, so this enforces that limit.
+///
+/// # Errors
+/// The message must not be sent.
+pub fn check(settings: &Settings, limits: &TenantLimits, publish: &Publish<'_>) -> Result<(), Violation> {
+    let size = Packet::Publish(*publish).encoded_len(Version::V5) as u64;
+    if size > u64::from(settings.max_packet) {
+        return Err(violation(Reason::PACKET_TOO_LARGE, "it exceeds mqtt.max_packet_size", ""));
+    }
+    check_publish(settings, publish, publish.topic, false)?;
+    let (bytes, levels) = topic::measure(publish.topic);
+    let checks = [
+        (Row::PacketSize, size, Reason::PACKET_TOO_LARGE, "it exceeds the tenant limit packet_size"),
+        (Row::TopicBytes, bytes, Reason::TOPIC_NAME_INVALID, "it exceeds the tenant limit topic_bytes"),
+        (Row::TopicLevels, levels, Reason::TOPIC_NAME_INVALID, "it exceeds the tenant limit topic_levels"),
+        (Row::MaxQos, publish.qos as u64, Reason::QOS_NOT_SUPPORTED, "it exceeds the tenant limit max_qos"),
+        (
+            Row::Retain,
+            u64::from(publish.retain),
+            Reason::RETAIN_NOT_SUPPORTED,
+            "the tenant limit retain is off",
+        ),
+    ];
+    for (row, value, reason, why) in checks {
+        if limits.get(row).is_some_and(|limit| !limit.observe && value > limit.value) {
+            return Err(violation(reason, why, ""));
+        }
+    }
+    Ok(())
+}
