@@ -28,6 +28,7 @@ const PAGE_BYTES: usize = 1 << 20;
 impl SessionFilter {
     fn admits(&self, session: &Session) -> bool {
         session.client_id().starts_with(&*self.client_prefix)
+            && !crate::identity::is_http_session(session.client_id())
             && self.user.as_ref().is_none_or(|user| session.principal() == Some(user))
             && self.connected.is_none_or(|connected| session.conn().is_some() == connected)
     }

@@ -14,7 +14,7 @@ use crate::conn::quota::ConnQuota;
 use crate::conn::timeouts::Activity;
 use crate::field::Added;
 use crate::field::{Sink, Source};
-use crate::identity::CONNECTOR_PREFIX;
+use crate::identity::{CONNECTOR_PREFIX, CONNECTOR_USER};
 use crate::ids::{ConnId, SessionId, TenantId};
 use crate::message::Message;
 use crate::redaction::parser::Stream;
@@ -273,6 +273,11 @@ impl Conn {
     /// Whether this is a connector's own connection. MQTT 5 has no bridge flag that a client could set.
     pub fn is_connector(&self) -> bool {
         self.is_bridge() && self.version == Version::V5
+    }
+
+    /// Whether it counts as a connected client. A hidden client that acts for a user, such as a caller of the API, does not.
+    pub fn is_counted(&self) -> bool {
+        !self.is_connector() || self.username().is_none_or(|user| user == CONNECTOR_USER)
     }
 
     /// Whether its deliveries get no topic alias, message ID or origin.

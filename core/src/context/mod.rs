@@ -355,7 +355,9 @@ impl Context {
 
     /// Records something about a session's client, if it still has the session.
     pub(crate) fn record_activity(&mut self, id: SessionId, kind: impl FnOnce() -> Kind) {
-        if let Some(session) = self.clients.sessions.get(id.idx, id.generation) {
+        if let Some(session) = self.clients.sessions.get(id.idx, id.generation)
+            && !crate::identity::is_http_session(session.client_id())
+        {
             self.activity.record(session.tenant(), session.client_id(), self.clients.system_now.wall, kind);
         }
     }

@@ -57,8 +57,9 @@ impl Shard {
         if self.cx.clients.conns.len() <= slot {
             self.cx.clients.conns.resize_with(slot + 1, || None);
         }
+        let counted = conn.is_counted();
         self.cx.clients.conns[slot] = Some(Box::new(conn));
-        if let Some(tenant) = self.cx.tenants.state_mut(mount.tenant()) {
+        if counted && let Some(tenant) = self.cx.tenants.state_mut(mount.tenant()) {
             tenant.counters.connected += 1;
             tenant.counters.connects += 1;
         }
@@ -451,6 +452,7 @@ impl Shard {
         let Some(conn) = self.cx.clients.live_conn(id) else { return };
         let unprocessed = conn.begin_close();
         let tenant = conn.tenant();
+        let counted = conn.is_counted();
         let (client_id, source) = conn.take_applicant();
         let user = conn.username().map(Box::from);
         let publisher = Party { tenant, role: Role::Publisher, name: &client_id };
@@ -459,7 +461,7 @@ impl Shard {
         });
         if let Some(tenant) = self.cx.tenants.state_mut(tenant) {
             // The counters start again if the tenant was deleted while the CONNECT waited for the store.
-            tenant.counters.connected = tenant.counters.connected.saturating_sub(1);
+            tenant.counters.connected = tenant.counters.connected.saturating_sub(counted.into());
             let tenant = Box::from(&*tenant.name);
             self.cx.activity.refuse(reason);
             self.cx.log(LogEvent::Refused { tenant, client_id, user, source, reason });

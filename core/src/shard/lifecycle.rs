@@ -39,8 +39,10 @@ impl Shard {
         let (idx, generation) = self.cx.clients.sessions.insert(session);
         let id = SessionId { idx, generation };
         if let Some(tenant) = self.cx.tenants.state_mut(tenant) {
+            if !crate::identity::is_http_session(&client_id) {
+                tenant.counters.sessions += 1;
+            }
             tenant.clients.insert(client_id, id);
-            tenant.counters.sessions += 1;
             tenant.usage.persistent_sessions += u64::from(persistent);
         }
         id
@@ -82,10 +84,10 @@ impl Shard {
     /// Detaches a closing connection from its session.
     pub(crate) fn detach(&mut self, conn: ConnId, id: SessionId, publish_will: bool, was_online: bool) {
         let now = self.cx.clients.now;
-        if let Some(tenant) = self.cx.clients.conn(conn).map(|c| c.tenant())
+        if let Some((tenant, counted)) = self.cx.clients.conn(conn).map(|c| (c.tenant(), c.is_counted()))
             && let Some(state) = self.cx.tenants.state_mut(tenant)
         {
-            state.counters.connected = state.counters.connected.saturating_sub(1);
+            state.counters.connected = state.counters.connected.saturating_sub(counted.into());
             self.quotas.release_conn(&mut self.cx, conn, tenant);
         }
         let head = self.cx.clients.head.clone();
@@ -276,7 +278,9 @@ impl Shard {
         if let Some(tenant) = self.cx.tenants.get_mut(tenant_id.0 as usize) {
             name = tenant.name.clone();
             tenant.clients.remove(session.client_id());
-            tenant.counters.sessions -= 1;
+            if !crate::identity::is_http_session(session.client_id()) {
+                tenant.counters.sessions -= 1;
+            }
             tenant.counters.subscriptions -= subscriptions;
         }
         for (filter, subscription) in session.subscriptions() {

@@ -10,6 +10,7 @@ pub use device::{Certificate, Device, Event, Happening};
 use self::table::{Entry, Table};
 use mast_base::sync::lock;
 use mast_core::activity::{Activity, Kind, Publication, Publications, short_name};
+use mast_core::identity::HTTP_CLIENT_PREFIX;
 use mast_core::ids::TenantId;
 use mast_core::time::Wall;
 use std::collections::{BTreeMap, HashMap};
@@ -135,7 +136,9 @@ impl Tenants {
         self.bytes -= devices.bytes() + topics.bytes();
         match input {
             Input::Publication(Publication { client, topic, messages, bytes, at, .. }) => {
-                devices.update(client, |device| device.note_topic(&topic, messages, at));
+                if !client.starts_with(HTTP_CLIENT_PREFIX) {
+                    devices.update(client, |device| device.note_topic(&topic, messages, at));
+                }
                 topics.update(topic, |topic| topic.add(at, messages, bytes));
             }
             Input::Certificate(_, client, at, certificate) => {
