@@ -26,6 +26,7 @@ pub mod console_logins;
 pub mod dead_letters;
 mod declared;
 pub mod devices;
+mod document_headers;
 pub mod drops;
 pub mod erasures;
 pub mod explain;
@@ -208,6 +209,7 @@ static DOCUMENT: LazyLock<Value> = LazyLock::new(|| {
     let mut document = serde_json::json!(routes(&AdminHandle::default()).into_openapi());
     let mut operations = Vec::new();
     for (path, item) in document["paths"].as_object_mut().into_iter().flatten() {
+        document_headers::add(path, item);
         for (method, operation) in item.as_object_mut().into_iter().flatten() {
             operation["x-role"] =
                 serde_json::json!(access::required_role(&method.to_ascii_uppercase(), path));

@@ -189,6 +189,7 @@ fn check(admin: &Admin, tenant: &str, body: Vec<u8>) -> Result<Checked, Problem>
     let free = free_memory(admin);
     let fits = |count: usize| count <= BATCH_ROWS || count as u64 * MEMORY_PER_USER <= free;
     let mut corrected = BTreeSet::new();
+    let mut without_password = 0;
     let mut digests = Digests::new(import.hash_format.as_deref())?;
     let ignored_columns = user_csv::parse(&import.csv, &mut digests, |line, user| {
         if !fits(users.len()) {
@@ -211,6 +212,7 @@ fn check(admin: &Admin, tenant: &str, body: Vec<u8>) -> Result<Checked, Problem>
             {
                 corrected.insert(user.name.clone());
             } else if stored_hash.is_some() {
+                without_password += usize::from(needs_password(&user));
                 let exists = || {
                     rejected("this user already exists; to keep it, use --skip-existing (API: skip_existing)")
                 };
@@ -234,7 +236,9 @@ fn check(admin: &Admin, tenant: &str, body: Vec<u8>) -> Result<Checked, Problem>
         mistakes.push(format!("and {unreported} more rows"));
     }
     users.sort_by_cached_key(|user| !corrected.contains(&user.name));
-    let warnings = Vec::from_iter(digests.warning().into_iter().chain(digest_warning(&users)));
+    let lost = (without_password > 0).then(|| lost_passwords(without_password));
+    let mut warnings = Vec::from_iter(digests.warning().into_iter().chain(digest_warning(&users)));
+    warnings.extend(lost.as_deref());
     let warning = (!warnings.is_empty()).then(|| warnings.join("; "));
     for user in &mut users {
         if import.quick_hashes == Some(true)
@@ -254,8 +258,20 @@ fn check(admin: &Admin, tenant: &str, body: Vec<u8>) -> Result<Checked, Problem>
     if mistakes.is_empty() {
         Ok(Checked { rows: users, corrections: corrected.len(), skipped, ignored_columns, warning })
     } else {
+        if skipped.is_none() {
+            mistakes.extend(lost);
+        }
         Err(rejected(mistakes.join("\n")))
     }
+}
+
+/// For an import that is repeated, because its response was lost.
+fn lost_passwords(count: usize) -> String {
+    let users = if count == 1 { "user" } else { "users" };
+    format!(
+        "no password was generated for {count} existing {users}, and those of an earlier import cannot be read again; if they \
+         are lost, delete these users with `mast user delete` (API: user-batch) and repeat the import"
+    )
 }
 
 /// A bare digest cannot be refused, because a generated password can look the same.
