@@ -151,6 +151,16 @@ def publish_over_http(world, edge):
     world.api("POST", f"{TENANT}/publish", {"topic": message.topic, "payload": message.payload, "qos": 1}, edge=edge)
 
 
+@step(weight=1, routes=["POST /publish"], edge=[0, 1])
+def publish_batch_over_http(world, edge):
+    """The bad messages among them change nothing."""
+    messages = world.new_messages("http", ["m/3/v", "m/1/v", "m/3/v"], 1)
+    first, *rest = [{"tenant": "acme", "topic": each.topic, "payload": each.payload} for each in messages]
+    bad = [first | {"tenant": "nobody"}, first | {"response_topic": "#"}]
+    response = world.api("POST", "/publish", {"messages": [first, *bad, *rest]}, edge=edge)
+    require([result["status"] for result in response["results"]] == [204, 404, 422, 204, 204], "API", response)
+
+
 @step(weight=1, routes=["POST request"], edge=[0, 1])
 def request_over_http(world, edge):
     """The command also goes to every consumer of its topic."""

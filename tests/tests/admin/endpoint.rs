@@ -45,8 +45,8 @@ fn incomplete_requests_and_idle_connections_time_out() {
 
 #[test]
 fn many_incomplete_requests_do_not_block_a_health_check() {
-    let broker = Broker::with("[limits]\nadmin_timeout = \"5m\"\nmax_admin_connections = 8\n");
-    let mut held: Vec<TcpStream> = (0..40).map(|_| open(&broker)).collect();
+    let broker = Broker::with("[limits]\nadmin_timeout = \"5m\"\nmax_admin_connections = 4\n");
+    let mut held: Vec<TcpStream> = (0..140).map(|_| open(&broker)).collect();
     for stream in &mut held {
         // The broker has already closed some of them.
         stream.write_all(b"GET /livez HTTP/1.1\r\n").unwrap_or_default();
@@ -55,7 +55,7 @@ fn many_incomplete_requests_do_not_block_a_health_check() {
         let (status, _) = broker.http("/livez").expect("an answer");
         assert_eq!(status, 200);
     }
-    assert!(broker.metric("mast_admin_connections_cut_total{reason=\"full\"}") >= 32.0);
+    assert!(broker.metric("mast_admin_connections_cut_total{reason=\"full\"}") >= 136.0);
     // The oldest connections were closed; the newest are still open.
     assert!(!read_until_closed(&mut held[0]).contains("200"));
     let last = held.last_mut().expect("one");

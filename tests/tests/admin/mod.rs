@@ -5,6 +5,7 @@ mod api;
 mod apply;
 mod apply_safety;
 mod authenticators;
+mod backends;
 mod bans;
 mod bounds;
 mod cli;

@@ -11,7 +11,7 @@ use std::io::{Read, Write};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 /// POST routes that create a new object or perform an action, and never change a stored one.
-const NOT_UPDATES: [&str; 36] = [
+const NOT_UPDATES: [&str; 37] = [
     // These seven have their own tests.
     "/tenants/{tenant}/connectors/{name}/lock",
     "/tenants/{tenant}/connectors/{name}/unlock",
@@ -31,6 +31,7 @@ const NOT_UPDATES: [&str; 36] = [
     "/login",
     "/operators",
     "/plans",
+    "/publish",
     "/recordings",
     "/reload",
     "/tenants",

@@ -15,7 +15,8 @@ const FOR_OPERATORS: &str = "/{client} /disconnect /queue /publish /request /rev
 const PUBLIC: [&str; 5] = ["/console", "/login", "/oidc-login", "/oidc-callback", "/token-reset"];
 /// The other paths outside a tenant that its accounts may use.
 const SHARED: &str = "GET/tenants GET/scope GET/audit GET/overview GET/alarms GET/usage GET/usage.csv GET/tokens POST/tokens GET/operators POST/operators GET/bans POST/bans \
-    GET/console-logins GET/alarm-history GET/busiest GET/client-certificates GET/configured-rules GET/devices GET/export POST/apply GET/drift POST/drift";
+    GET/console-logins GET/alarm-history GET/busiest GET/client-certificates GET/configured-rules GET/devices GET/export POST/apply GET/drift POST/drift \
+    POST/publish";
 
 fn query(method: &str, path: &str) -> &'static str {
     match path.rsplit('/').next().unwrap_or_default() {
@@ -36,6 +37,9 @@ fn body(path: &str) -> &'static str {
         "tokens" => r#"{"expires_in": 60}"#,
         "password" => r#"{"current": "password", "password": ""}"#,
         "explain" => r#"{"client_id": "c", "action": "publish", "topic": "t"}"#,
+        "publish" if path == "/publish" => {
+            r#"{"messages": [{"topic": "t"}, {"tenant": "zebra", "topic": "t"}]}"#
+        }
         "publish" | "preview" => r#"{"topic": "t"}"#,
         "request" => r#"{"topic": "t", "retain": true}"#,
         "user-import" => r#"{"csv": ""}"#,
