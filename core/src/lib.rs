@@ -62,6 +62,7 @@ mod pending;
 mod persistence;
 mod rate;
 mod raw;
+mod receipt;
 mod recent_events;
 mod redaction;
 mod released;

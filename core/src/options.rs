@@ -34,6 +34,8 @@ const MATCH_ONE_BY_ONE: usize = 16;
 /// stores QoS 0.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ShardOptions {
+    /// The tenants with receipts. The values are unused.
+    receipts: Added<BTreeMap<TenantId, bool>, 31>,
     cursor_fields: Added<bool, 13>,
     emqx_prefixes: Added<bool, 11>,
     erasure_numbers: Added<BTreeMap<TenantId, u64>, 10>,
@@ -62,7 +64,7 @@ pub struct ShardOptions {
     presence: BTreeMap<TenantId, bool>,
 }
 
-crate::field::fields! { ShardOptions { cursor_fields, emqx_prefixes, erasure_numbers, history_qos0, history_gaps, history_starts, checks_owners, qos0_backlog_bytes, erasures, services, sparkplug, cursor_pages, timeline, identities, adds_origin, hides_usernames, stored_qos0, declared, presence } }
+crate::field::fields! { ShardOptions { receipts, cursor_fields, emqx_prefixes, erasure_numbers, history_qos0, history_gaps, history_starts, checks_owners, qos0_backlog_bytes, erasures, services, sparkplug, cursor_pages, timeline, identities, adds_origin, hides_usernames, stored_qos0, declared, presence } }
 
 impl ShardOptions {
     /// Makes ages follow steady time. Set it before the first record is restored.
@@ -274,6 +276,21 @@ impl ShardOptions {
 
     pub(crate) fn has_same_sparkplug(&self, other: &ShardOptions) -> bool {
         self.sparkplug == other.sparkplug
+    }
+
+    /// Publishes the outcomes of a tenant's commands under `$receipts/`. It needs [origins](ShardOptions::set_origin).
+    #[doc(hidden)]
+    pub fn send_receipts(&mut self, tenant: TenantId) {
+        self.receipts.insert(tenant, true);
+    }
+
+    #[inline]
+    pub(crate) fn sends_receipts(&self, tenant: TenantId) -> bool {
+        self.receipts.contains_key(&tenant)
+    }
+
+    pub(crate) fn has_same_receipts(&self, other: &ShardOptions) -> bool {
+        self.receipts == other.receipts
     }
 
     /// Declares a group of a tenant.

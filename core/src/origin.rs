@@ -25,6 +25,8 @@ const FREE_BYTES: usize = 128;
 const STORED_QOS_0: u8 = 1;
 const HAS_FIELDS: u8 = 2;
 const HISTORY_ONLY: u8 = 4;
+/// See [`is_command`]. [`Origin`] omits it, so blanks and copies do not inherit it.
+const COMMAND: u8 = 8;
 /// The tag of [`Origin::erasure_number`], a u64.
 const ERASURE_NUMBER: u8 = 1;
 /// The tag of [`Origin::hops`], a u8.
@@ -274,6 +276,19 @@ pub(crate) fn is_stored_qos0(stored: &[u8]) -> bool {
 #[must_use]
 pub fn is_history_only(stored: &[u8]) -> bool {
     matches!(stored, [MARKER, flags, ..] if flags & HISTORY_ONLY != 0)
+}
+
+/// Whether the publisher has asked for [receipts](crate::receipt) while its tenant had them turned on.
+#[inline]
+pub(crate) fn is_command(stored: &[u8]) -> bool {
+    matches!(stored, [MARKER, flags, ..] if flags & COMMAND != 0)
+}
+
+/// Makes [`is_command`] true, if the stored properties have an origin.
+pub(crate) fn mark_as_command(stored: &mut [u8]) {
+    if let [MARKER, flags, ..] = stored {
+        *flags |= COMMAND;
+    }
 }
 
 #[cfg(test)]

@@ -26,6 +26,7 @@ mod large_scale;
 mod load_shedding;
 mod match_budget;
 mod offline_refuse_new;
+mod receipts;
 mod reconnect_churn;
 mod repeat_equivalence;
 mod repeated_publishes;

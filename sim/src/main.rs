@@ -68,6 +68,9 @@ struct Options {
     /// Turn presence on in the scenarios.
     #[arg(long, conflicts_with_all = ["quiet", "declared", "replay"])]
     presence: bool,
+    /// Turn receipts on in the scenarios.
+    #[arg(long, conflicts_with_all = ["quiet", "declared", "operated", "background", "presence", "replay"])]
+    receipts: bool,
     /// Inject a cluster bug, which the run is then expected to find. Needs a debug build or the feature `planted`.
     #[arg(long, value_name = "NAME", value_parser = cluster_bug)]
     inject: Option<ClusterBug>,
@@ -245,13 +248,19 @@ fn run_seeds(options: &Options) -> Totals {
 /// All scenarios of a seed, each with the arguments that reproduce it.
 fn scenarios_of(options: &Options, seed: u64) -> Vec<(String, Scenario)> {
     let mut runs = plain_scenarios_of(options, seed);
-    if options.presence {
+    if options.presence || options.receipts {
         runs.retain(|(name, _)| {
             !["--quiet", "--declared", "--operated"].iter().any(|kind| name.contains(kind))
         });
         return runs
             .into_iter()
-            .map(|(name, scenario)| (format!("--presence {name}"), scenario.with_presence()))
+            .map(|(name, scenario)| {
+                if options.receipts {
+                    (format!("--receipts {name}"), scenario.with_receipts())
+                } else {
+                    (format!("--presence {name}"), scenario.with_presence())
+                }
+            })
             .collect();
     }
     runs

@@ -64,6 +64,14 @@ fn presence_stays_correct(part: Part) {
 test_in_parts!(presence_stays_correct);
 
 #[test]
+fn receipts_are_true_and_complete() {
+    for seed in 0..2 {
+        let failure = run(&joint(seed, SHARDS).with_receipts()).failure;
+        assert_eq!(failure.map(|failure| failure.how), None, "seed {seed}");
+    }
+}
+
+#[test]
 fn the_same_seed_twice_gives_the_same_hash() {
     for seed in 1000..1002 {
         let scenario = joint(seed, SHARDS);

@@ -65,6 +65,17 @@ fn recordings_of_all_shards_replay_identically(part: Part) {
 test_in_parts!(recordings_of_all_shards_replay_identically);
 
 #[test]
+fn recordings_with_receipts_replay_identically() {
+    for (seed, nodes) in seeds(3, 1) {
+        let probe = Probe { record: Some(payloads(seed)), ..Probe::NONE };
+        let (_, shard_runs) = run_probed(&generate(seed, nodes, 3).with_receipts(), probe);
+        for recording in shard_runs.iter().flatten() {
+            assert!(play(&format!("seed {seed} of {nodes} nodes"), recording).0 > 10);
+        }
+    }
+}
+
+#[test]
 fn recording_segments_replay_both_separately_and_concatenated() {
     let (mut segments, mut steps) = (0, 0);
     for (seed, nodes) in seeds(12, 6) {

@@ -104,3 +104,14 @@ fn presence_stays_correct(part: Part) {
     }
 }
 test_in_parts!(presence_stays_correct);
+
+fn receipts_are_true_and_complete(part: Part) {
+    let mut marks = Marks::default();
+    for (seed, nodes) in part.of((0..30).map(|seed| (seed, 1)).chain((0..15).map(|seed| (seed, 3)))) {
+        let report = run(&generate(seed, nodes, SHARDS).with_receipts());
+        assert_eq!(report.failure.map(|failure| failure.how), None, "seed {seed} of {nodes} nodes");
+        marks.add(&report.marks);
+    }
+    assert!(marks.count("receipt: delivered") > 0);
+}
+test_in_parts!(receipts_are_true_and_complete);

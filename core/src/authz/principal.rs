@@ -366,9 +366,12 @@ impl Principal {
         *self.mount_point = Some(mount_point.into());
     }
 
+    /// Behind a mount point, any client's message on `PREFIX$receipts/…` would look like a receipt, so that is outside too.
     #[inline]
     pub(super) fn is_outside_mount_point(&self, topic: &str) -> bool {
-        self.mount_point.as_deref().is_some_and(|prefix| !topic.starts_with(prefix))
+        self.mount_point
+            .as_deref()
+            .is_some_and(|prefix| topic.strip_prefix(prefix).is_none_or(crate::receipt::is_reserved))
     }
 
     /// Denies reading the messages that these erasures cover.

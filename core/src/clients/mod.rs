@@ -13,6 +13,7 @@ use crate::invariant::DebugExpect;
 use crate::message::Message;
 use crate::peer::GroupRef;
 use crate::peer::delivery::Delivery;
+use crate::receipt::Receipt;
 use crate::session::Session;
 use crate::settings::Settings;
 use crate::slab::Slab;
@@ -43,6 +44,10 @@ pub(crate) enum Followup {
     Scan(SessionId),
     /// Sessions of the tenant are waiting for delivery tokens.
     Tokens(TenantId),
+    /// A client has acknowledged a command: store this receipt, even if its session has ended since.
+    Receipt(Receipt),
+    /// A session's copy of a command was dropped.
+    CommandDropped { session: SessionId, command: Arc<Message>, reason: Drop },
 }
 
 /// Sessions, connections and their buffers.

@@ -86,6 +86,14 @@ impl Clients {
             let lost = Lost::parts(&item.parts, item.parts.qos.min(grant.qos));
             let counters = (&mut self.counters, self.system_now);
             self.drops.note(counters, Drop::NotAuthorized, &session.receiver(), &lost);
+            if grant.qos > QoS::AtMostOnce && origin::is_command(item.parts.props) {
+                let command = item.message();
+                self.followups.push(Followup::CommandDropped {
+                    session: id,
+                    command,
+                    reason: Drop::NotAuthorized,
+                });
+            }
             if kept && let Some(pos) = item.pos {
                 session.feed_mut().mark_offered(pos);
                 session.note_denied();
@@ -179,6 +187,7 @@ impl Clients {
                     || rates::take(&mut self.rates, conn, &item.parts, self.now.mono, &mut self.followups))
             {
                 let (packet_id, serial) = session.window_mut().next_id();
+                let is_command = origin::is_command(item.parts.props);
                 let head = Head {
                     dup: false,
                     qos,
@@ -189,8 +198,8 @@ impl Clients {
                 };
                 if put_publish(conn, &item.parts, item.as_shared(), &head, self.now) {
                     Clients::mark_sent(&mut self.dirty, &mut self.sent, conn);
-                    // A clean session never resends, so it needs no body.
-                    let message = session.is_persistent().then(|| item.message());
+                    // A clean session never resends, so it needs a body only for a receipt.
+                    let message = (session.is_persistent() || is_command).then(|| item.message());
                     session.window_mut().push(Inflight {
                         packet_id,
                         serial,
@@ -201,6 +210,7 @@ impl Clients {
                         retain: grant.retain,
                         sub_ids: grant.ids(),
                         stage: Stage::Sent,
+                        is_command: is_command.into(),
                         sent: true,
                         needs: 0,
                     });
@@ -209,6 +219,11 @@ impl Clients {
                     let counters = (&mut self.counters, self.system_now);
                     self.drops.note(counters, Drop::TooLargeForClient, &session.receiver(), &lost);
                     session.note_over_limit();
+                    if is_command {
+                        let command = item.message();
+                        let reason = Drop::TooLargeForClient;
+                        self.followups.push(Followup::CommandDropped { session: id, command, reason });
+                    }
                 }
                 return;
             }
@@ -440,8 +455,9 @@ impl Clients {
                 session.replays_mut().message_left(replay, queued.message.topic());
             }
             let needs = session.stored().version() + 1;
+            let is_command = queued.is_command();
             // A clean session never resends, and the body is cheaper to free while it is in the CPU's cache.
-            let needs_body = persistent || queued.source != Source::Live;
+            let needs_body = persistent || is_command || queued.source != Source::Live;
             session.window_mut().push(Inflight {
                 packet_id,
                 serial,
@@ -452,6 +468,7 @@ impl Clients {
                 retain: queued.retain,
                 sub_ids: queued.sub_ids,
                 stage,
+                is_command: is_command.into(),
                 sent: !reserve,
                 needs,
             });
@@ -479,6 +496,10 @@ impl Clients {
         if let Some(reason) = drop {
             let lost = Lost::message(&queued.message, queued.qos);
             self.drops.note((&mut self.counters, self.system_now), reason, &session.receiver(), &lost);
+            if queued.is_command() {
+                let command = Arc::clone(&queued.message);
+                self.followups.push(Followup::CommandDropped { session: id, command, reason });
+            }
             if reason == Drop::NotAuthorized {
                 session.note_denied();
             } else if reason == Drop::TooLargeForClient
@@ -553,6 +574,10 @@ impl Clients {
             let lost = Lost::message(&message, entry.qos);
             let counters = (&mut self.counters, self.system_now);
             self.drops.note(counters, reason, &session.receiver(), &lost);
+            if entry.may_be_command() {
+                let command = Arc::clone(&message);
+                self.followups.push(Followup::CommandDropped { session: id, command, reason });
+            }
             if reason == Drop::TooLargeForClient && entry.source == Source::Log {
                 session.note_over_limit();
             }

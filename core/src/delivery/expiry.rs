@@ -5,11 +5,13 @@
 //! oldest message, and goes on page by page for as long as it finds expired ones. Each timer tick allows a
 //! limited number of reads, so a pass can span several ticks.
 
+use crate::clients::Followup;
 use crate::context::Context;
 use crate::delivery::pages;
 use crate::ids::{SessionId, TenantId};
 use crate::invariant::DebugExpect;
 use crate::message::Message;
+use crate::origin;
 use crate::pending::ops::Op;
 use crate::persistence::Persistence;
 use crate::session::Session;
@@ -22,6 +24,7 @@ use crate::sys::drops::{Lost, Role};
 use crate::time::Wall;
 use crate::topic;
 use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::sync::Arc;
 
 /// Log reads per timer tick on a single node, where they are indexed, and in a cluster, where they scan.
 const READS_PER_TICK: u32 = 1024;
@@ -173,6 +176,14 @@ impl ExpirySweep {
             }) {
                 let lost = Lost::message(&entry.message, entry.message.qos);
                 cx.clients.dropped_of(id, Role::Receiver, Drop::Expired, &lost);
+                if origin::is_command(entry.message.stored_props()) {
+                    let command = Arc::clone(&entry.message);
+                    cx.clients.followups.push(Followup::CommandDropped {
+                        session: id,
+                        command,
+                        reason: Drop::Expired,
+                    });
+                }
             }
         }
         // The first unexpired message becomes the front of the backlog. Its expiry time schedules a later pass.

@@ -20,6 +20,7 @@ use crate::tenant::rules::Rules;
 
 use alloc::boxed::Box;
 use alloc::string::String;
+use alloc::sync::Arc;
 use alloc::vec::Vec;
 
 /// Resolves a client's permissions; `None` if everything is allowed.
@@ -110,6 +111,10 @@ fn withhold(clients: &mut Clients, id: SessionId) -> bool {
     let removed = session.remove_denied(|receiver, queued| {
         if let Source::Group { group, delivery } = queued.source {
             settled.push(Followup::Settled { group, delivery, session: id, done: true });
+        }
+        if queued.is_command() {
+            let command = Arc::clone(&queued.message);
+            settled.push(Followup::CommandDropped { session: id, command, reason: Drop::NotAuthorized });
         }
         let lost = Lost::message(&queued.message, queued.qos);
         clients.drops.note((&mut clients.counters, clients.system_now), Drop::NotAuthorized, receiver, &lost);

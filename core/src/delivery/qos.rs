@@ -4,6 +4,7 @@ use crate::clients::{Clients, Followup};
 use crate::codec::{AckKind, Reason, Violation};
 use crate::conn::protocol_error;
 use crate::context::Context;
+use crate::delivery::receipts;
 use crate::ids::{ConnId, SessionId};
 use crate::invariant::DebugExpect;
 use crate::message::QoS;
@@ -16,6 +17,7 @@ use crate::store::key::Space;
 use crate::store::port::{Expect, Write};
 use crate::sys::Drop;
 use crate::sys::drops::{Lost, Role};
+use alloc::sync::Arc;
 
 /// An acknowledgement does not fit the message with its id. It is ignored if that message was not yet sent on this
 /// connection, because it may belong to an earlier exchange.
@@ -29,16 +31,17 @@ const fn wrong_type(entry: &Inflight) -> Result<(), Violation> {
 
 /// Handles a PUBACK. An unknown packet ID is ignored, because the PUBACK may be a late one after a session
 /// resumed.
-pub(crate) fn puback(cx: &mut Context, id: SessionId, packet_id: u16) -> Result<(), Violation> {
-    pubacks(cx, id, core::iter::once(packet_id))
+pub(crate) fn puback(cx: &mut Context, id: SessionId, packet_id: u16, code: Reason) -> Result<(), Violation> {
+    pubacks(cx, id, core::iter::once(packet_id), code)
 }
 
-/// Handles consecutive PUBACKs up to the first invalid one, and refills the window once for all of them.
+/// Handles consecutive PUBACKs with one reason code up to the first invalid one, and refills the window once for all of them.
 #[inline(always)]
 pub(crate) fn pubacks(
     cx: &mut Context,
     id: SessionId,
     packet_ids: impl Iterator<Item = u16>,
+    code: Reason,
 ) -> Result<(), Violation> {
     let mut has_freed_slots = false;
     for packet_id in packet_ids {
@@ -48,6 +51,9 @@ pub(crate) fn pubacks(
         if entry.qos != QoS::AtLeastOnce {
             wrong_type(entry)?;
         } else if entry.stage == Stage::Sent {
+            if (*entry.is_command || !entry.sent) && receipts::acknowledged(cx, id, index, code) {
+                continue;
+            }
             forget_inflight(&mut cx.clients, id, index);
             has_freed_slots = true;
         }
@@ -56,6 +62,17 @@ pub(crate) fn pubacks(
         refill_window(cx, id);
     }
     Ok(())
+}
+
+/// Removes an acknowledged command from the window once its receipt is stored or given up.
+pub(crate) fn finish_confirmed(cx: &mut Context, id: SessionId, packet_id: u16) {
+    let Some(index) = cx.clients.session(id).and_then(|session| session.window().find(packet_id)) else {
+        return;
+    };
+    forget_inflight(&mut cx.clients, id, index);
+    if cx.clients.is_attached(id) {
+        refill_window(cx, id);
+    }
 }
 
 /// Counts a message in flight that its connector has dropped, because it has no route any more or was erased.
@@ -114,7 +131,7 @@ pub(crate) fn pubrec(
             cx.put_ack(conn, AckKind::PubRel, packet_id, Reason::SUCCESS);
         }
         Stage::Released => cx.put_ack(conn, AckKind::PubRel, packet_id, Reason::SUCCESS),
-        Stage::Releasing | Stage::Reserving => {}
+        Stage::Releasing | Stage::Reserving | Stage::Confirming => {}
     }
     Ok(())
 }
@@ -126,7 +143,7 @@ pub(crate) fn pubcomp(cx: &mut Context, id: SessionId, packet_id: u16) -> Result
     let entry = &session.window().inflight()[index];
     match entry.stage {
         Stage::Released => finish(cx, id, index),
-        Stage::Sent => return wrong_type(entry),
+        Stage::Sent | Stage::Confirming => return wrong_type(entry),
         Stage::Reserving | Stage::Releasing => {}
     }
     Ok(())
@@ -179,6 +196,11 @@ pub(super) fn resend(cx: &mut Context, id: SessionId) {
                 let counters = (&mut cx.clients.counters, cx.clients.system_now);
                 let lost = Lost::message(message, entry.qos);
                 cx.clients.drops.note(counters, Drop::NotAuthorized, &party, &lost);
+                if entry.may_be_command() {
+                    let command = Arc::clone(message);
+                    let reason = Drop::NotAuthorized;
+                    cx.clients.followups.push(Followup::CommandDropped { session: id, command, reason });
+                }
             }
             if entry.qos == QoS::AtLeastOnce {
                 session.note_denied();
@@ -195,6 +217,8 @@ pub(super) fn resend(cx: &mut Context, id: SessionId) {
         }
         match entry.stage {
             Stage::Sent if entry.message.is_some() => {
+                // A restored entry had no body until now.
+                entry.is_command = entry.may_be_command().into();
                 entry.sent = true;
                 sent += 1;
                 let before = session.window().inflight().len();
@@ -234,7 +258,7 @@ pub(super) fn resend(cx: &mut Context, id: SessionId) {
                 let packet_id = entry.packet_id;
                 cx.put_ack(conn, AckKind::PubRel, packet_id, Reason::SUCCESS);
             }
-            Stage::Releasing | Stage::Reserving => {}
+            Stage::Releasing | Stage::Reserving | Stage::Confirming => {}
         }
         index += 1;
     }

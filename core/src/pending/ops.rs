@@ -7,6 +7,7 @@ use crate::ids::{ConnId, NodeId, OpId, SessionId, TenantId};
 use crate::message::Message;
 use crate::peer::GroupName;
 use crate::pending::fallback::Fallback;
+use crate::receipt::Receipt;
 use crate::session::ClientKey;
 use crate::session::will::Will;
 use crate::slab::Slab;
@@ -162,6 +163,8 @@ pub(crate) enum Op {
     Inspect { token: u64, purpose: AdminRead },
     /// The append of a presence message, possibly with a write of the session record.
     Presence { session: SessionId, is_online: bool, has_record: bool },
+    /// The append of a receipt.
+    Receipt(Receipt),
     /// An append that no connection waits for: a client event, or a retained QoS 0 message without a quorum.
     Event { message: Arc<Message> },
     /// Reads the retained messages of a page that are not in memory.

@@ -55,6 +55,8 @@ pub(crate) enum Timer {
     GroupCheck,
     /// Ends more replays of sessions that have ended.
     EndedReplays,
+    /// Repeats the failed commits of receipts.
+    Receipts,
     /// Continues counting discarded backlogs.
     Discards,
     /// Disconnects an MQTT 3.x client whose publish was refused.

@@ -501,7 +501,7 @@ fn cursor_reached(cx: &mut Context, id: SessionId, version: u64) {
                         cx.put_ack(conn, AckKind::PubRel, packet_id, Reason::SUCCESS);
                     }
                 }
-                Stage::Sent | Stage::Released => {}
+                Stage::Sent | Stage::Released | Stage::Confirming => {}
             }
         }
         index += 1;

@@ -52,7 +52,7 @@ fields! {
     SubKey { idx, generation }
 
     Queued { message, pos, source, qos, retain, sub_ids }
-    Inflight { packet_id, serial, message, pos, source, qos, retain, sub_ids, stage, sent, needs }
+    Inflight { packet_id, serial, message, pos, source, qos, retain, sub_ids, stage, is_command, sent, needs }
     Grant { qos, retain, sub_ids }
     Replay { filter, number, fence, after, queued, scanned }
     Will { qos, retain, delay_secs, expiry_secs, topic, props; payload(put_will, take_will) }
@@ -96,7 +96,7 @@ variants! {
 
     RequestKind { 0 Subscribe, 1 Unsubscribe }
     Due { 0 End, 1 Will, 2 Presence }
-    Stage { 0 Reserving, 1 Sent, 2 Releasing, 3 Released }
+    Stage { 0 Reserving, 1 Sent, 2 Releasing, 3 Released, 4 Confirming }
 
     AckKind { 0 PubAck, 1 PubRec, 2 PubRel, 3 PubComp }
     AckState {
@@ -116,7 +116,8 @@ variants! {
     Target { 0 Session(session), 1 Group { idx, generation } }
     Followup {
         0 Read(session), 1 Store(session), 2 Moved(session), 3 Spill { session, message },
-        4 Settled { group, delivery, session, done }, 5 Scan(session), 6 Tokens(tenant)
+        4 Settled { group, delivery, session, done }, 5 Scan(session), 6 Tokens(tenant), 7 Receipt(receipt),
+        8 CommandDropped { session, command, reason }
     }
     Work {
         0 Committed { batch, next }, 1 Offer { message }, 2 Job { message, pos, passed, targets, next }, 3 Resume { conn },
@@ -171,14 +172,15 @@ variants! {
         43 ReplayGap { ack, note },
         44 Discarded,
         45 LowWaterReport,
-        46 Preview { conn, session, from, max_bytes }
+        46 Preview { conn, session, from, max_bytes },
+        47 Receipt(receipt)
     }
     Timer {
         0 Idle(conn), 3 OpTimeouts, 4 Flush, 5 Floor, 6 Sys, 7 Retry(session),
         8 EmptyGroup(group), 9 UsageReport, 10 LoadedSession(session), 11 Joins, 12 RewriteFilters(session), 13 Backlog(session),
         14 OfflineMember { group, member }, 15 Rates(tenant), 16 RetryFailed, 17 Lease, 18 Inherit, 19 Resign, 20 Retransmit, 21 Move,
         22 Claims, 23 GroupCheck, 24 Claim { session, repeats }, 25 EndedReplays, 26 Refused(conn), 27 Discards,
-        28 GroupReservation(group)
+        28 GroupReservation(group), 29 Receipts
     }
 }
 

@@ -51,6 +51,16 @@ pub(crate) struct Queued {
     pub sub_ids: SmallVec<[u32; 1]>,
 }
 
+impl Queued {
+    /// Whether its outcome can have a receipt.
+    #[inline]
+    pub fn is_command(&self) -> bool {
+        crate::origin::is_command(self.message.stored_props())
+            && self.qos == QoS::AtLeastOnce
+            && !matches!(self.source, Source::Group { .. })
+    }
+}
+
 /// A receiver's queue and its read position in the log.
 #[derive(Debug, Default)]
 pub(crate) struct Feed {

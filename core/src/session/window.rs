@@ -1,6 +1,8 @@
 //! The outbound window of a session: its unfinished QoS 1 and 2 deliveries and their packet IDs, in order.
 
+use crate::field::Added;
 use crate::message::{Message, QoS};
+use crate::origin;
 use crate::planted::{Planted, is_planted};
 use crate::session::feed::Source;
 use crate::sparse::Sparse;
@@ -21,6 +23,8 @@ pub(crate) enum Stage {
     Releasing,
     /// PUBREL sent; awaiting PUBCOMP.
     Released,
+    /// PUBACK received for a command, whose receipt is not yet durable. A cursor lists it as `Sent`.
+    Confirming,
 }
 
 /// One message in flight.
@@ -37,6 +41,8 @@ pub(crate) struct Inflight {
     pub retain: bool,
     pub sub_ids: SmallVec<[u32; 1]>,
     pub stage: Stage,
+    /// It was sent as a command. This spares every other PUBACK a look at the body.
+    pub is_command: Added<bool>,
     /// Sent on the current connection.
     pub sent: bool,
     /// In the `Reserving` and `Releasing` stages, the number of the cursor write that must be stored before
@@ -49,6 +55,16 @@ impl Inflight {
     /// group or a retained replay can have the same position, but is a separate delivery.
     pub fn is_copy_of(&self, pos: (Partition, Seq)) -> bool {
         self.source == Source::Log && self.pos == Some(pos)
+    }
+
+    /// Whether its outcome can have a receipt. That is unknown while the body is missing.
+    pub fn may_be_command(&self) -> bool {
+        // A group's delivery is restored as a live one with a position.
+        let is_of_group =
+            matches!(self.source, Source::Group { .. }) || self.source == Source::Live && self.pos.is_some();
+        self.qos == QoS::AtLeastOnce
+            && !is_of_group
+            && self.message.as_ref().is_none_or(|message| origin::is_command(message.stored_props()))
     }
 }
 
@@ -251,6 +267,7 @@ mod tests {
             retain: false,
             sub_ids: SmallVec::new(),
             stage: Stage::Sent,
+            is_command: false.into(),
             sent: true,
             needs: 0,
         }

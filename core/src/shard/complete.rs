@@ -6,7 +6,7 @@ use crate::clients::Followup;
 use crate::codec::Reason;
 use crate::conn::handshake::AuthAnswer;
 use crate::conn::service::Decision;
-use crate::delivery::{offline, pages, previews, sharing};
+use crate::delivery::{offline, pages, previews, receipts, sharing};
 use crate::effect::{Effect, LogEvent};
 use crate::ids::{OpId, SessionId, ShardIx};
 use crate::peer::delivery::{Bounce, Claim, Delivery, Outcome, Recall};
@@ -108,6 +108,7 @@ impl Shard {
             Op::Presence { session, is_online, has_record } => {
                 self.presence_stored(session, is_online, has_record, &result)
             }
+            Op::Receipt(receipt) => self.receipt_stored(receipt, &result),
             Op::End { mut fallback, .. } if fallback.applies_to(&result) => {
                 self.end_without_messages(core::mem::take(&mut *fallback));
             }
@@ -289,6 +290,7 @@ impl Shard {
             | Op::End { .. }
             | Op::Event { .. }
             | Op::Presence { .. }
+            | Op::Receipt(_)
             | Op::Watermark
             | Op::Lease
             | Op::Lead { .. }
@@ -371,6 +373,12 @@ impl Shard {
                 let member = MemberRef { shard: self.cx.me, session, uid };
                 let outcome = if done { Outcome::Done } else { Outcome::Returned };
                 self.cx.send(group.leader, outcome.encode(group, delivery, member));
+            }
+            Followup::Receipt(receipt) => self.store_receipt(receipt),
+            Followup::CommandDropped { session, command, reason } => {
+                if let Some(receipt) = receipts::of_drop(&mut self.cx, session, &command, reason) {
+                    self.store_receipt(receipt);
+                }
             }
             Followup::Scan(session) => self.scans.wake(session),
             Followup::Tokens(tenant) => self.quotas.tokens_missed(&mut self.cx, tenant),
@@ -515,6 +523,7 @@ fn name(op: &Op) -> &'static str {
         Op::End { .. } => "session end",
         Op::Event { .. } => "client event",
         Op::Presence { .. } => "presence",
+        Op::Receipt(_) => "receipt",
         Op::RewriteFilters { .. } => "subscription rewrite",
         Op::Will { .. } => "will",
         Op::GroupCursor { .. } => "group cursor",

@@ -29,6 +29,7 @@ pub mod preflight;
 mod presence;
 mod publish;
 pub(crate) mod publish_checks;
+mod receipts;
 mod receive;
 mod repeats;
 mod replay;
@@ -112,6 +113,7 @@ pub struct Shard {
     pub(crate) expiry: ExpirySweep,
     pub(crate) deadlines: Deadlines,
     pub(crate) redirects: Redirects,
+    receipts: Added<receipts::Receipts, 8>,
     discards: Added<Discards, 7>,
     ended_replays: Added<EndedReplays, 3>,
     owner_checks: Added<owner_checks::OwnerChecks, 6>,
@@ -143,7 +145,7 @@ pub struct Shard {
 
 crate::field::fields! {
     Shard {
-        cx, quotas, groups, scans, persistence, expiry, deadlines, redirects, discards, owner_checks, ended_replays, takeover_turns, claims, cluster, pending_acks, tokens, work, commits,
+        cx, quotas, groups, scans, persistence, expiry, deadlines, redirects, receipts, discards, owner_checks, ended_replays, takeover_turns, claims, cluster, pending_acks, tokens, work, commits,
         restored, parts, schedule, publisher_cache, routes, started;
         fired(put_skipped, take_default), fanout_load(put_skipped, take_default), repeats(put_skipped, take_default)
     }
@@ -162,6 +164,7 @@ impl Shard {
             expiry: ExpirySweep::default(),
             deadlines: Deadlines::default(),
             redirects: Redirects::default(),
+            receipts: Added::default(),
             discards: Added::default(),
             ended_replays: Added::default(),
             owner_checks: Added::default(),
@@ -209,6 +212,7 @@ impl Shard {
                 self.cx.clients.system_now = now;
                 let former = core::mem::replace(&mut *self.cx.options, options);
                 if !self.cx.options.has_same_sparkplug(&former)
+                    || !self.cx.options.has_same_receipts(&former)
                     || self.cx.options.has_emqx_prefixes() != former.has_emqx_prefixes()
                 {
                     self.cx.rules_version += 1;

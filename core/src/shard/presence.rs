@@ -48,12 +48,13 @@ pub(super) fn mark_if_connected(cx: &Context, tenant: TenantId, client_id: &str,
     }
 }
 
-/// Denies a client's publish to a presence topic, a reserved Sparkplug topic or a delayed topic of EMQX.
+/// Denies a client's publish to a presence topic, a receipt topic, a reserved Sparkplug topic or a delayed topic of EMQX.
 pub(super) fn protect(options: &ShardOptions, tenant: TenantId, topic: &str) -> Option<Verdict> {
     let is_presence = topic.starts_with(presence::PREFIX) && options.shows_presence(tenant);
     let is_birth = options.keeps_births(tenant) && topic.starts_with(crate::sparkplug::PREFIX);
     let is_delayed = options.has_emqx_prefixes() && topic.starts_with(crate::topic::emqx::DELAYED);
-    (is_presence || is_birth || is_delayed).then_some(Verdict::RESERVED)
+    let is_receipt = crate::receipt::is_reserved(topic) && options.sends_receipts(tenant);
+    (is_presence || is_receipt || is_birth || is_delayed).then_some(Verdict::RESERVED)
 }
 
 /// The JSON of a presence message, or an empty payload to delete the retained one.

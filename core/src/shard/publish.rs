@@ -266,6 +266,12 @@ impl Shard {
         };
         if !publish.props.is_empty() {
             publish.props.forwardable(props);
+            if publish.qos == QoS::AtLeastOnce
+                && self.cx.options.sends_receipts(mount.tenant())
+                && crate::receipt::requested_id(&publish.props).is_some()
+            {
+                crate::origin::mark_as_command(props);
+            }
         }
         let content = Content {
             qos: publish.qos,

@@ -222,7 +222,8 @@ impl Shard {
             used += frame.total;
             Some(packet_id)
         });
-        let outcome = qos::pubacks(&mut self.cx, session, core::iter::once(first).chain(others));
+        let outcome =
+            qos::pubacks(&mut self.cx, session, core::iter::once(first).chain(others), Reason::SUCCESS);
         for _ in 0..used / SHORT_PUBACK_BYTES as usize {
             self.count_packet(id, None, SHORT_PUBACK_BYTES as usize);
         }
@@ -302,7 +303,7 @@ impl Shard {
                 {
                     qos::count_dropped_by_connector(&mut self.cx, session, ack.packet_id, ack.reason);
                 }
-                qos::puback(&mut self.cx, session, ack.packet_id)
+                qos::puback(&mut self.cx, session, ack.packet_id, ack.reason)
             }
             Packet::PubRec(ack) => qos::pubrec(&mut self.cx, id, session, ack.packet_id, ack.reason),
             Packet::PubRel(ack) => {

@@ -372,6 +372,7 @@ impl Shard {
                 retain: entry.retain,
                 sub_ids: SmallVec::from_slice(&entry.sub_ids),
                 stage: if entry.released { Stage::Released } else { Stage::Sent },
+                is_command: false.into(),
                 sent: false,
                 needs: 0,
             });

@@ -4,6 +4,7 @@ use super::{AuthStart, AuthViolation, Client, Ctx, Exchange, OutPublish, OutStag
 use crate::facts::{Fact, Uid, payload};
 use crate::oracles::foreign::IndependentDecoder;
 use crate::oracles::wire::ProtocolChecker;
+use crate::scenario::receipts::has_receipts;
 use crate::scenario::{FilterSpec, WillSpec};
 use mast_core::codec::{
     Connect, Disconnect, FiltersBuf, NamesBuf, Packet, Property, Props, PropsBuf, Publish, Reason,
@@ -252,7 +253,8 @@ impl Client {
                     wire.aliases_out.insert(topic.to_owned(), next);
                 }
             }
-            broken |= props.push(&Property::UserProperty("uid", &uid.to_string())).is_err();
+            let name = if has_receipts(&ctx.ledger.clients) { "mast-receipt" } else { "uid" };
+            broken |= props.push(&Property::UserProperty(name, &uid.to_string())).is_err();
         }
         if broken {
             ctx.broken = Some("PUBLISH property did not encode".to_owned());

@@ -14,6 +14,7 @@ pub mod operated;
 pub mod pipelined;
 mod presence;
 pub mod quiet;
+pub(crate) mod receipts;
 mod tenant_deletion;
 
 pub use joint::{JointKnobs, LinkFault};

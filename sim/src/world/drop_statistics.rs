@@ -85,6 +85,7 @@ impl World {
         };
         client
             && (entry.topic.is_empty()
+                || *entry.topic == *super::receipts::PREFIX
                 || self.clients.iter().any(is_presence)
                 || published.any(|p| *p.topic == *entry.topic))
     }

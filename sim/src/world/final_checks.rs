@@ -146,6 +146,7 @@ impl World {
         self.check_usage_counters();
         self.check_group_membership();
         self.check_presence(true);
+        self.check_commands_are_confirmed();
         let all =
             FilterSpec { filter: "#".to_owned(), qos: 1, no_local: false, rap: false, retain_handling: 0 };
         for client in 0..self.clients.len() {

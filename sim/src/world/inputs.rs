@@ -20,6 +20,7 @@ impl World {
         options.set_cursor_pages(self.joint.is_some());
         self.scenario.declare(&mut options);
         self.scenario.declare_presence(&mut options);
+        self.scenario.declare_receipts(&mut options);
         self.operator.declare(&mut options);
         options
     }

@@ -22,6 +22,7 @@ mod partitions;
 mod presence;
 mod probe;
 mod raw_clients;
+mod receipts;
 mod stall;
 pub mod state;
 pub mod store;
@@ -121,6 +122,7 @@ struct World {
     clients: Vec<Client>,
     ledger: DeliveryTracker,
     judges: Oracles,
+    confirmed: receipts::Confirmed,
     facts: Vec<(u64, Fact)>,
     /// Trace lines: the number of facts recorded before the line, its time and its text.
     remarks: Vec<(usize, u64, String)>,
@@ -253,6 +255,7 @@ impl World {
             clients: clients.map(|(i, spec)| Client::new(i, spec, scenario.world.foreign)).collect(),
             ledger: DeliveryTracker::new(&scenario.topology.clients),
             judges: Oracles::default(),
+            confirmed: receipts::Confirmed::new(),
             facts: Vec::new(),
             remarks: Vec::new(),
             marks: Marks::default(),

@@ -427,6 +427,7 @@ impl World {
             Effect::Commit { op, writes, .. } => {
                 writes.iter().for_each(|write| self.hash.write(write));
                 self.check_presence_writes(writes);
+                self.check_receipt_writes(writes);
                 if self.verbose {
                     let described: Vec<String> = writes.iter().map(describe_write).collect();
                     self.remark(format!("shard {shard} commits {op:?}: {}", described.join(", ")));

@@ -1,0 +1,91 @@
+//! The receipts oracle. A command is reported as delivered only to a client that has received it. At rest, each command
+//! that a client has acknowledged on its current connection has been reported.
+
+use super::World;
+use crate::facts::{Delivery, Fact, Uid};
+use crate::scenario::receipts::has_receipts;
+use mast_core::message::Message;
+use mast_core::store::port::Write;
+use serde::Deserialize;
+use std::collections::BTreeSet;
+
+pub(super) const PREFIX: &str = "$receipts/";
+
+#[derive(Debug, Deserialize)]
+struct Receipt {
+    status: String,
+    id: String,
+}
+
+/// The clients and commands for which a shard has tried to store `delivered`.
+pub(super) type Confirmed = BTreeSet<(usize, Uid)>;
+
+impl World {
+    /// Checks a commit that a shard requests.
+    pub(super) fn check_receipt_writes(&mut self, writes: &[Write]) {
+        for write in writes {
+            if let Write::Append(append) = write
+                && let Some(name) = append.message.topic().strip_prefix(PREFIX)
+                && has_receipts(&self.ledger.clients)
+                && let Err(problem) = self.check_receipt(name, &append.message)
+            {
+                let payload = String::from_utf8_lossy(append.message.payload());
+                self.fail("receipts", &format!("{problem}: {name} {payload}"));
+            }
+        }
+    }
+
+    fn check_receipt(&mut self, name: &str, message: &Message) -> Result<(), &'static str> {
+        let receipt: Receipt = serde_json::from_slice(message.payload()).or(Err("malformed"))?;
+        let uid: Uid = receipt.id.parse().or(Err("an altered ID"))?;
+        let client = self.ledger.clients.iter().position(|spec| spec.tenant == 0 && spec.name == name);
+        let client = client.ok_or("an unknown client")?;
+        if message.tenant.0 != 0 || !self.is_command(uid) {
+            return Err("not a command");
+        }
+        match receipt.status.as_str() {
+            "delivered" => {
+                if !self.deliveries_at_qos_1().any(|got| got.client == client && got.uid == Some(uid)) {
+                    return Err("never received");
+                }
+                self.confirmed.insert((client, uid));
+                self.marks.hit("receipt: delivered");
+            }
+            "expired" if self.ledger.publications[uid as usize].expiry_secs > 0 => {
+                self.marks.hit("receipt: expired")
+            }
+            "dropped" => self.marks.hit("receipt: dropped"),
+            _ => return Err("a status without a cause"),
+        }
+        Ok(())
+    }
+
+    fn is_command(&self, uid: Uid) -> bool {
+        self.ledger.publications.get(uid as usize).is_some_and(|sent| {
+            sent.tenant == 0 && sent.qos == 1 && !sent.will && self.ledger.clients[sent.client].v5
+        })
+    }
+
+    /// The newest comes first.
+    fn deliveries_at_qos_1(&self) -> impl Iterator<Item = &Delivery> {
+        self.facts.iter().rev().filter_map(|(_, fact)| match fact {
+            Fact::Delivered(delivery) if delivery.qos == 1 => Some(delivery),
+            _ => None,
+        })
+    }
+
+    /// The PUBACKs of an earlier connection may have been lost, and the deliveries of groups have no receipts.
+    pub(super) fn check_commands_are_confirmed(&mut self) {
+        if !has_receipts(&self.ledger.clients) {
+            return;
+        }
+        let unconfirmed = self.deliveries_at_qos_1().find(|got| {
+            got.uid.is_some_and(|uid| self.is_command(uid) && !self.confirmed.contains(&(got.client, uid)))
+                && self.clients[got.client].wire.as_ref().is_some_and(|wire| wire.link == got.link)
+                && self.ledger.worker_filters(got.client).is_empty()
+        });
+        if let Some(how) = unconfirmed.map(|got| format!("no receipt for {got:?}")) {
+            self.fail("receipts", &how);
+        }
+    }
+}
