@@ -58,6 +58,7 @@ pub mod publish;
 mod publish_batch;
 pub mod queue;
 mod ranking;
+pub mod receipts;
 pub mod recordings;
 pub mod released;
 pub mod reload;
@@ -156,6 +157,7 @@ fn routes(handle: &AdminHandle) -> Routes {
         .merge(plans::routes())
         .merge(presence::routes())
         .merge(sparkplug::routes())
+        .merge(receipts::routes())
         .merge(erasures::routes())
         .merge(lockout::routes())
         .merge(locks::routes())

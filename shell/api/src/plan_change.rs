@@ -49,6 +49,7 @@ pub(super) struct PlanChange {
     #[schema(value_type = Option<Vec<RuleSpec>>)]
     pub rules: Option<Option<Vec<RuleSpec>>>,
     pub presence: Option<bool>,
+    pub receipts: Option<bool>,
     /// The settings of each stream, by its name. Null removes one from the plan; the tenants keep theirs.
     #[serde(default)]
     pub streams: BTreeMap<String, Option<BTreeMap<String, Value>>>,
@@ -157,6 +158,7 @@ impl PlanChange {
             plan.rules = rules;
         }
         plan.presence = self.presence.unwrap_or(plan.presence);
+        plan.receipts = self.receipts.unwrap_or(plan.receipts);
         change_declarations::<StreamObject>(&mut plan.streams, self.streams)?;
         change_declarations::<GroupObject>(&mut plan.groups, self.groups)?;
         Ok(plan)
@@ -173,6 +175,7 @@ impl From<PlanObject> for PlanChange {
             limits: plan.limits.into_iter().map(|(name, limit)| (name, Some(whole(limit)))).collect(),
             rules: Some(plan.rules),
             presence: Some(plan.presence),
+            receipts: Some(plan.receipts),
             streams: plan.streams.into_iter().map(|(name, settings)| (name, Some(settings))).collect(),
             groups: plan.groups.into_iter().map(|(name, settings)| (name, Some(settings))).collect(),
         }

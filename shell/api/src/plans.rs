@@ -41,6 +41,7 @@ struct PlanView {
     /// They follow each tenant's own rules. Unlike null, an empty list denies by default.
     rules: Option<Vec<RuleSpec>>,
     presence: bool,
+    receipts: bool,
     /// The settings of each stream, by its name.
     streams: BTreeMap<String, BTreeMap<String, Value>>,
     /// The settings of each group, by its name.
@@ -99,7 +100,7 @@ fn tenants_of(admin: &Admin, plan: &str) -> Vec<String> {
 }
 
 fn view(admin: &Admin, stored: Stored<PlanObject>, warnings: Vec<String>) -> PlanView {
-    let PlanObject { name, description, limits, rules, presence, streams, groups } = stored.value;
+    let PlanObject { name, description, limits, rules, presence, receipts, streams, groups } = stored.value;
     let tenants = tenants_of(admin, &name).len();
     PlanView {
         name,
@@ -107,6 +108,7 @@ fn view(admin: &Admin, stored: Stored<PlanObject>, warnings: Vec<String>) -> Pla
         limits,
         rules,
         presence,
+        receipts,
         streams,
         groups,
         tenants,

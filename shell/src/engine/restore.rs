@@ -10,8 +10,8 @@ use mast_admin::objects::shared_connectors::{MemberObject, SharedConnectorObject
 use mast_admin::objects::tenant_identity::IdentityObject;
 use mast_admin::state::{State, Stored, StoredObject, UNFINISHED_RESTORE};
 use mast_base::model::declared::PresenceObject;
-use mast_base::model::declared::SparkplugObject;
 use mast_base::model::declared::{GroupObject, StreamObject};
+use mast_base::model::declared::{ReceiptsObject, SparkplugObject};
 use mast_base::model::erasure::ErasureObject;
 use mast_base::model::kinds::is_statistics;
 use mast_base::model::records::{
@@ -246,6 +246,9 @@ impl Backup {
         }
         if plan.objects.iter().any(|object| object.value.first() == Some(&LOCKED_FORMAT)) {
             target.check_level(LOCKS)?;
+        }
+        if plan.objects.iter().any(|object| object.kind == ReceiptsObject::KIND) {
+            target.check_level(mast_nats::cluster_record::RECEIPTS)?;
         }
         let of_plans = [PlanObject::KIND, AssignmentObject::KIND, SetupObject::KIND];
         if plan.objects.iter().any(|object| of_plans.contains(&object.kind)) {

@@ -3,8 +3,8 @@
 use crate::Admin;
 use crate::state::Kind;
 use crate::state::State;
-use mast_base::model::declared::SparkplugObject;
 use mast_base::model::declared::StreamObject;
+use mast_base::model::declared::{ReceiptsObject, SparkplugObject};
 use mast_base::model::erasure::ErasureObject;
 use mast_base::model::problem::Problem;
 use mast_base::sync::lock;
@@ -107,6 +107,13 @@ impl Inputs {
         for plan in state.plans().filter(|plan| plan.presence) {
             for tenant in state.tenants_of_plan(&plan.name).iter().filter_map(|tenant| registry.id(tenant)) {
                 options.show_presence(tenant);
+            }
+        }
+        let receipts = ReceiptsObject::table(state).keys().flatten();
+        receipts.filter_map(|tenant| registry.id(tenant)).for_each(|tenant| options.send_receipts(tenant));
+        for plan in state.plans().filter(|plan| plan.receipts) {
+            for tenant in state.tenants_of_plan(&plan.name).iter().filter_map(|tenant| registry.id(tenant)) {
+                options.send_receipts(tenant);
             }
         }
         let sparkplug = SparkplugObject::table(state).keys().flatten();

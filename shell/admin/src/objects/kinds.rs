@@ -11,6 +11,7 @@ pub(crate) use super::rotations::RotationObject;
 pub(crate) use super::rules::RulesObject;
 pub(crate) use super::shared_connectors::{MemberObject, SharedConnectorObject};
 pub(crate) use super::tenant_identity::{ClaimObject, IdentityObject};
+pub(crate) use mast_base::model::declared::ReceiptsObject;
 pub(crate) use mast_base::model::declared::{GroupObject, PresenceObject, SparkplugObject, StreamObject};
 pub(crate) use mast_base::model::erasure::ErasureObject;
 pub(crate) use mast_base::model::operators::{BrandingObject, LoginObject, OperatorObject};

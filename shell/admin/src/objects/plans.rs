@@ -25,6 +25,8 @@ pub struct PlanObject {
     /// Unlike `None`, an empty list denies by default.
     pub rules: Option<Vec<RuleSpec>>,
     pub presence: bool,
+    #[serde(default)]
+    pub receipts: bool,
     /// By name, each with all its keys in normal form.
     pub streams: BTreeMap<String, Settings>,
     pub groups: BTreeMap<String, Settings>,

@@ -6,8 +6,8 @@ use crate::node::internal_client::{ClientError, InternalClient, identity};
 use crate::objects::plans::PlanObject;
 use crate::state::{Kind, State};
 use crate::{Admin, SELF};
-use mast_base::model::declared::SparkplugObject;
 use mast_base::model::declared::{GroupObject, PresenceObject, StreamObject};
+use mast_base::model::declared::{ReceiptsObject, SparkplugObject};
 use mast_base::model::problem::Problem;
 use mast_base::ticks::until_tick;
 use mast_config::Config;
@@ -188,6 +188,12 @@ impl Resource for GroupObject {
 }
 
 impl Resource for PresenceObject {
+    async fn reconcile(admin: &Arc<Admin>, _: Cause<'_>) -> Result<(), Problem> {
+        admin.apply_shard_options().await
+    }
+}
+
+impl Resource for ReceiptsObject {
     async fn reconcile(admin: &Arc<Admin>, _: Cause<'_>) -> Result<(), Problem> {
         admin.apply_shard_options().await
     }

@@ -119,6 +119,7 @@ tables! {
     later {
         rotations: RotationObject,
         sparkplug: SparkplugObject,
+        receipts: ReceiptsObject,
         erasures: ErasureObject,
         recent_drops: RecentDropsObject,
         plans: PlanObject,

@@ -141,16 +141,17 @@ impl Kind {
 }
 
 /// The kinds whose keys a plan's file can have. The tenant's is the description.
-pub const PLAN_PARTS: [Kind; 6] =
-    [Kind::Tenant, Kind::Limit, Kind::Presence, Kind::Rule, Kind::Stream, Kind::Group];
+pub const PLAN_PARTS: [Kind; 7] =
+    [Kind::Tenant, Kind::Limit, Kind::Presence, Kind::Receipts, Kind::Rule, Kind::Stream, Kind::Group];
 
-/// The kind and name of what a key of a plan holds: `description`, `rules`, `presence`, `limits.NAME`, `stream.NAME` or
-/// `group.NAME`. The value of each but the first two is that kind's table.
+/// The kind and name of what a key of a plan holds: `description`, `rules`, `presence`, `receipts`, `limits.NAME`,
+/// `stream.NAME` or `group.NAME`. The value of each but the first two is that kind's table.
 pub fn plan_part(key: &str) -> Option<(Kind, &str)> {
     match key.split_once('.') {
         None if key == "description" => Some((Kind::Tenant, "")),
         None if key == RULES => Some((Kind::Rule, "")),
         None if key == "presence" => Some((Kind::Presence, "")),
+        None if key == "receipts" => Some((Kind::Receipts, "")),
         Some(("limits", name)) => Some((Kind::Limit, name)),
         Some(("stream", name)) => Some((Kind::Stream, name)),
         Some(("group", name)) => Some((Kind::Group, name)),

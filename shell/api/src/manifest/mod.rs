@@ -25,6 +25,7 @@ use mast_admin::objects::plans::{AssignmentObject, PlanObject};
 use mast_admin::objects::rules::RulesObject;
 use mast_admin::objects::tenant_identity::IdentityObject;
 use mast_admin::state::is_named_by_tenant;
+use mast_base::model::declared::ReceiptsObject;
 use mast_base::model::declared::{GroupObject, PresenceObject, SparkplugObject, StreamObject};
 use mast_base::model::operators::Role;
 use mast_base::model::operators::{BrandingObject, OperatorObject};

@@ -7,6 +7,7 @@ use super::schema;
 use crate::limits;
 use crate::plan_change::{self, PlanChange};
 use crate::plans::{self, MAX_PLANS, Mode};
+use crate::receipts::ReceiptsChange;
 use crate::tenants::{self, TenantRequest, TenantUpdate};
 use crate::wire::{Caller, Names, check_description};
 use mast_admin::Admin;
@@ -47,6 +48,9 @@ fn add_table(plan: &mut PlanObject, kind: Kind, name: &str, value: &Value) -> Re
         }
         Kind::Group => {
             plan.groups.insert(name.to_owned(), declaration::<GroupObject>(name, &spec)?);
+        }
+        Kind::Receipts => {
+            plan.receipts = typed::<ReceiptsChange>(&spec, &json!({ "enabled": true }))?.enabled
         }
         _ => plan.presence = typed::<PresenceKeys>(&spec, &json!({}))?.enabled,
     }
@@ -105,6 +109,9 @@ impl Declarable for PlanObject {
         }
         if self.presence {
             spec.insert("presence".to_owned(), json!({ "enabled": true }));
+        }
+        if self.receipts {
+            spec.insert("receipts".to_owned(), json!({ "enabled": true }));
         }
         spec.extend(self.streams.iter().map(|(name, settings)| (format!("stream.{name}"), json!(settings))));
         spec.extend(self.groups.iter().map(|(name, settings)| (format!("group.{name}"), json!(settings))));

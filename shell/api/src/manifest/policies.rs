@@ -2,6 +2,7 @@
 
 use super::declarable::{Change, Declarable, Mistakes, Wanted, commit, spec_of, typed};
 use super::format::{RULES, Resource, Spec, ban_name};
+use crate::receipts::ReceiptsChange;
 use crate::sparkplug::Sparkplug;
 use crate::wire::{Body, Caller, Names, check_description, check_label};
 use crate::{bans, limits, presence, tenants};
@@ -9,7 +10,7 @@ use mast_admin::Admin;
 use mast_admin::objects::bans::BanObject;
 use mast_admin::objects::rules::{self, NODE, RuleSpec, RulesObject};
 use mast_admin::resources::rules::check_replacement;
-use mast_base::model::declared::{PresenceObject, SparkplugObject};
+use mast_base::model::declared::{PresenceObject, ReceiptsObject, SparkplugObject};
 use mast_base::model::problem::Problem;
 use mast_base::model::records::{LimitObject, TenantObject};
 use mast_base::timestamp::rfc3339;
@@ -183,6 +184,23 @@ impl Declarable for SparkplugObject {
         let keys: Sparkplug = typed(&wanted.spec, &json!({ "enabled": true }))?;
         keys.check(&wanted.caller.admin)?;
         Ok(SparkplugObject { tenant: if keys.enabled { wanted.tenant() } else { String::new() } })
+    }
+
+    fn is_void(&self, _: &Admin) -> bool {
+        self.tenant.is_empty()
+    }
+}
+
+/// As for presence, the tenant is empty if they are off.
+impl Declarable for ReceiptsObject {
+    fn spec(&self) -> Spec {
+        spec_of(&ReceiptsChange { enabled: true })
+    }
+
+    async fn build(wanted: &Wanted<'_>, _: Option<&Self>) -> Result<Self, Mistakes> {
+        let keys: ReceiptsChange = typed(&wanted.spec, &json!({ "enabled": true }))?;
+        keys.check(&wanted.caller.admin, &wanted.tenant())?;
+        Ok(ReceiptsObject { tenant: if keys.enabled { wanted.tenant() } else { String::new() } })
     }
 
     fn is_void(&self, _: &Admin) -> bool {

@@ -67,6 +67,7 @@ fn properties(kind: Kind) -> Properties {
         Kind::Assignment => of_type::<AssignmentKeys>(),
         Kind::Limit => of_type::<LimitKeys>(),
         Kind::Presence => of_type::<PresenceKeys>(),
+        Kind::Receipts => of_type::<crate::receipts::ReceiptsChange>(),
         Kind::Sparkplug => of_type::<crate::sparkplug::Sparkplug>(),
         Kind::Branding => of_type::<BrandingObject>(),
         Kind::Rule => {

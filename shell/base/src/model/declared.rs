@@ -147,6 +147,24 @@ impl Object for PresenceObject {
     }
 }
 
+/// Turns receipts on for a tenant.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ReceiptsObject {
+    pub tenant: String,
+}
+
+impl Object for ReceiptsObject {
+    const KIND: &'static str = "receipts";
+
+    fn name(&self) -> Vec<String> {
+        vec![self.tenant.clone()]
+    }
+
+    fn tenant(&self) -> Option<&str> {
+        Some(&self.tenant)
+    }
+}
+
 /// Turns Sparkplug birth certificates on for a tenant.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SparkplugObject {

@@ -90,6 +90,10 @@ macro_rules! with_resource_kinds {
                 stored: ResourceKind::new("sparkplug").named_by_tenant(),
                 apply: Sparkplug { order: 18, layout: Table, owner: Tenant, is_slow: false },
             }
+            ReceiptsObject {
+                stored: ResourceKind::new("receipts").named_by_tenant(),
+                apply: Receipts { order: 19, layout: Table, owner: Tenant, is_slow: false },
+            }
             ErasureObject {
                 stored: ResourceKind::new("erasure").named_by_tenant().restricting(),
             }

@@ -69,9 +69,13 @@ fn shard_samples(setups: &[Arc<ShardSetup>], store: &StoreHandle, max_tenants: u
     let mut usage: BTreeMap<String, TenantUsage> = BTreeMap::new();
     let mut discarded: BTreeMap<String, DiscardTotals> = BTreeMap::new();
     let mut dropped: BTreeMap<String, DropTotals> = BTreeMap::new();
+    let mut receipts: BTreeMap<&str, u64> = BTreeMap::new();
     for setup in setups {
         let published = setup.published.lock().unwrap_or_else(PoisonError::into_inner).clone();
         add(&mut sum, &published.counters);
+        for (status, count) in published.receipts {
+            *receipts.entry(status).or_default() += count;
+        }
         // Tenants are ordered by ID, so a tenant keeps its series when others are added.
         for (n, (name, counters)) in published.tenants.into_iter().enumerate() {
             let name = if n < max_tenants { name } else { OTHER.to_owned() };
@@ -116,6 +120,9 @@ fn shard_samples(setups: &[Arc<ShardSetup>], store: &StoreHandle, max_tenants: u
         ("mast_tenant_canary_total", "Deliveries blocked at a tenant boundary. Must stay 0.", sum.canary),
     ] {
         out.counter(name, help, &[], value);
+    }
+    for (status, count) in receipts {
+        out.counter("mast_receipts_total", "Receipts stored for commands.", &[("status", status)], count);
     }
     for (cut, word) in CUTS {
         let help = "Connections closed by the broker without a protocol error.";

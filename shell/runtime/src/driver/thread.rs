@@ -127,6 +127,8 @@ pub struct ShardSetup {
 pub struct Published {
     /// The shard's totals.
     pub counters: Counters,
+    /// The stored receipts, by status.
+    pub receipts: Vec<(&'static str, u64)>,
     /// The counters of each tenant.
     pub tenants: Vec<(String, TenantCounters)>,
     /// The usage of tenants that have limits, or once had.
@@ -401,8 +403,9 @@ async fn publish_task(driver: Shared, setup: Arc<ShardSetup>) {
                 .map(|(n, d)| (n.to_owned(), *d.totals(), *d.discards().totals()))
                 .collect();
             let counters = driver.shard.counters().clone();
+            let receipts = driver.shard.receipt_counts();
             *setup.published.lock().unwrap_or_else(PoisonError::into_inner) =
-                Published { counters, tenants, usage, dropped };
+                Published { counters, receipts, tenants, usage, dropped };
         }
         tokio::time::sleep(until_tick(Duration::from_secs(1))).await;
     }

@@ -85,6 +85,9 @@ pub enum TenantCommand {
         /// Keep Sparkplug birth certificates under `$sparkplug/certificates/`.
         #[arg(long, group = "change", value_parser = ["on", "off"])]
         sparkplug: Option<String>,
+        /// Publish the outcome of each command on `$receipts/CLIENT`.
+        #[arg(long, group = "change", value_parser = ["on", "off"])]
+        receipts: Option<String>,
     },
     /// Disconnect and refuse a tenant's clients, and make its tokens read-only. Its data stays.
     Suspend {

@@ -59,6 +59,7 @@ use mast_api::nodes::Gathered;
 use mast_api::overview::Overview;
 use mast_api::presence::PresenceChange;
 use mast_api::queue::Purged;
+use mast_api::receipts::ReceiptsChange;
 use mast_api::retained::RetainedMessage;
 use mast_api::sparkplug::Sparkplug;
 use mast_api::tenants::{TenantRequest, TenantUpdate, TenantView};
@@ -351,7 +352,7 @@ pub fn tenant(args: TenantArgs) -> Result<(), Failure> {
             let body = TenantRequest { name: name.clone(), description, plan };
             job.change("POST", "/api/v1/tenants", &body, format!("created the tenant {name}{with_plan}"))
         }
-        TenantCommand::Set { name, description, plan, no_plan, presence, sparkplug } => {
+        TenantCommand::Set { name, description, plan, no_plan, presence, sparkplug, receipts } => {
             let mut parts = Vec::new();
             if description.is_some() {
                 parts.push(format!("changed the description of the tenant {name}"));
@@ -369,6 +370,11 @@ pub fn tenant(args: TenantArgs) -> Result<(), Failure> {
                 let sentence = format!("turned presence {state} for the tenant {name}");
                 let body = PresenceChange { enabled: state == "on" };
                 job.change("PUT", &format!("{}/presence", at(&name)), &body, sentence)?;
+            }
+            if let Some(state) = receipts {
+                let sentence = format!("turned receipts {state} for the tenant {name}");
+                let body = ReceiptsChange { enabled: state == "on" };
+                job.change("PUT", &format!("{}/receipts", at(&name)), &body, sentence)?;
             }
             if let Some(state) = sparkplug {
                 let sentence = format!("turned sparkplug {state} for the tenant {name}");

@@ -46,6 +46,9 @@ enum PlanCommand {
         /// Keep a retained `$presence/CLIENT` message for each client of its tenants.
         #[arg(long, group = "change", value_parser = ["on", "off"])]
         presence: Option<String>,
+        /// Publish the outcome of each command in its tenants on `$receipts/CLIENT`.
+        #[arg(long, group = "change", value_parser = ["on", "off"])]
+        receipts: Option<String>,
     },
     /// Delete a plan that no tenant has.
     Delete {
@@ -170,14 +173,17 @@ pub fn run(args: PlanArgs) -> Result<(), Failure> {
             let body = json!({ "name": name, "description": description });
             job.change("POST", PLANS, &body, format!("created the plan {name}"))
         }
-        PlanCommand::Set { name, description, presence } => {
+        PlanCommand::Set { name, description, presence, receipts } => {
             let mut parts = Vec::new();
             if description.is_some() {
                 parts.push("changed the description".to_owned());
             }
             parts.extend(presence.as_ref().map(|state| format!("turned presence {state}")));
+            parts.extend(receipts.as_ref().map(|state| format!("turned receipts {state}")));
+            let receipts = receipts.map(|state| state == "on");
             let presence = presence.map(|state| state == "on");
-            let body = given(&json!({ "description": description, "presence": presence }));
+            let body =
+                given(&json!({ "description": description, "presence": presence, "receipts": receipts }));
             Plan::read(&job, &name)?.change(&body, &parts.join(" and "))
         }
         PlanCommand::Delete { name } => job.remove(&path_of(&name), format!("deleted the plan {name}")),

@@ -334,7 +334,7 @@ impl Reader<'_, '_> {
                 continue;
             }
             let path = match part.kind {
-                Kind::Presence => part.kind.table(),
+                Kind::Presence | Kind::Receipts => part.kind.table(),
                 _ => format!("{}.{}", part.kind.table(), part.resource.name),
             };
             for (key, line) in part.lines {
