@@ -13,6 +13,7 @@ import history_steps  # noqa: F401 (registers its steps)
 import lock_steps  # noqa: F401 (registers its steps)
 import machine_steps  # noqa: F401 (registers its steps)
 import plan_steps  # noqa: F401 (registers its steps)
+import receipt_steps  # noqa: F401 (registers its steps)
 import republish_steps  # noqa: F401 (registers its steps)
 import role_steps  # noqa: F401 (registers its steps)
 import tombstone_steps  # noqa: F401 (registers its steps)
@@ -57,7 +58,7 @@ FEATURES = {
 # These cost waiting time, and come with erasures. Each has its own draw, so its share affects no other script.
 SLOW_FEATURES = {"wrong_clock": 0.2, "erasure_ends": 0.2}
 # Their steps are inserted into the finished script, so its other steps stay the same.
-INSERTED_FEATURES = {"copies": 0.3, "wrong_roles": 0.2, "locks": 0.3, "plans": 0.3}
+INSERTED_FEATURES = {"copies": 0.3, "wrong_roles": 0.2, "locks": 0.3, "plans": 0.3, "receipts": 0.2}
 INSERTED_STEPS = 2
 # These change how steps behave, and leave the script as it is.
 STEPLESS_FEATURES = {"bursts": 0.4}

@@ -120,6 +120,9 @@ fn case(kind: &str) -> Case {
             "echo old | mast user create rob -t acme; echo new | mast user rotate rob -t acme",
             |node, _| login(node, "rob", "old") == 0,
         ),
+        "receipts" => owned("mast tenant set acme --receipts on", |node, _| {
+            probe(node).publish("$receipts/a", "", 1) == 0x87
+        }),
         "sparkplug" => owned("mast tenant set acme --sparkplug on", |node, _| {
             probe(node).publish("$sparkplug/certificates/a", "", 1) == 0x87
         }),

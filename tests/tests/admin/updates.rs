@@ -280,6 +280,12 @@ fn table() -> Vec<Row> {
             &[change(json!({ "limits": { "connections": { "observe": true } } })), put(), patch()],
         ),
         row(
+            "receipts",
+            ("/tenants/{tenant}/receipts", &["default"]),
+            "",
+            &[Partial("PUT", json!({ "enabled": true }))],
+        ),
+        row(
             "sparkplug",
             ("/tenants/{tenant}/sparkplug", &["default"]),
             "",

@@ -51,7 +51,7 @@ fn body(path: &str) -> &'static str {
         "authenticators" | "connectors" | "groups" | "streams" => r#"{"settings": {}}"#,
         "rotation" => r#"{"expires_in": 60}"#,
         "apply" | "drift" => r#"{"kind": "user", "resources": []}"#,
-        "presence" | "sparkplug" => r#"{"enabled": false}"#,
+        "presence" | "receipts" | "sparkplug" => r#"{"enabled": false}"#,
         "user-batch" => r#"{"action": "delete", "names": ["x"]}"#,
         _ => "{}",
     }

@@ -14,4 +14,5 @@ mod load;
 pub mod origin;
 mod pipelining;
 mod protocol;
+mod receipts;
 mod unfinished_exchanges;
