@@ -85,6 +85,7 @@ const LISTENER: &str = "\0listener";
 const MOUNT_POINT: &str = "\0mount_point";
 const DELETED_USER: &str = "\0deleted_user";
 const UNOWNED: &str = "\0unowned";
+const ENROLLMENT: &str = "\0enrollment";
 const FILE_CONNECTOR: &str = "\0file-connector";
 const TENANT_CONNECTOR: &str = "\0tenant-connector";
 
@@ -229,6 +230,17 @@ impl Claims {
 
     pub(crate) fn is_unowned(&self) -> bool {
         self.attribute(UNOWNED).is_some()
+    }
+
+    /// Marks a login with an enrollment code, whose CONNACK names the device's future login.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_enrollment(self) -> Claims {
+        self.with_attribute(ENROLLMENT, Some(""))
+    }
+
+    pub(crate) fn is_enrollment(&self) -> bool {
+        self.attribute(ENROLLMENT).is_some()
     }
 
     /// Marks the session of a connector with its owner.

@@ -542,6 +542,13 @@ impl Shard {
             let is_connector = admission.client_id.starts_with(CONNECTOR_PREFIX)
                 && !is_returning_messages(&admission.client_id);
             let max_packet = if is_connector { caps.max_packet } else { max_packet };
+            let identity = &admission.identity;
+            let future_login = if identity.claims.is_enrollment() {
+                let tenant = self.cx.tenancy.registry.name(identity.tenant);
+                tenant.zip(identity.principal.as_deref()).map(|(tenant, user)| [tenant, user].join(":"))
+            } else {
+                None
+            };
             let mut list: Vec<Property<'_>> = Vec::new();
             if connect.props.session_expiry().unwrap_or(0) != expiry {
                 list.push(Property::SessionExpiry(expiry));
@@ -579,6 +586,9 @@ impl Shard {
             }
             if let Some(data) = admission.auth_data.as_deref() {
                 list.push(Property::AuthData(data));
+            }
+            if let Some(login) = &future_login {
+                list.push(Property::UserProperty("mast-login", login));
             }
             for property in &list {
                 if props.push(property).is_err() {

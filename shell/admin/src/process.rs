@@ -40,6 +40,7 @@ impl Process {
     pub fn attach(self, admin: &Arc<Admin>, metrics: &Metrics) {
         admin.process.get_or_init(|| self);
         crate::statistics::usage::start(admin);
+        admin.control.auth.enrollments().register(metrics);
         let admin = Arc::downgrade(admin);
         task::spawn(crate::statistics::history::record(admin.clone()));
         task::spawn(crate::statistics::activity::follow(admin.clone()));

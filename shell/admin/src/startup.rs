@@ -5,7 +5,7 @@ use crate::changes::reconcile::Cause;
 use crate::changes::remote_changes;
 use crate::jobs::{erasures, memberships, plans, tenant_changes, tenant_deletion, unloaded_tenants};
 use crate::node::client_binding;
-use crate::resources::{bans, rotations, weak_hashes};
+use crate::resources::{bans, enrollments, rotations, weak_hashes};
 use crate::{Admin, CHANGE_TIMEOUT, SELF};
 use mast_base::model::problem::Problem;
 use mast_base::model::records::{MarkObject, TokenObject};
@@ -23,6 +23,7 @@ impl Admin {
     /// bootstrap token and resumes interrupted tenant deletions.
     pub async fn begin(self: &Arc<Admin>) -> Result<(), Problem> {
         weak_hashes::start(self);
+        enrollments::start(self);
         self.reconcile(Cause::Startup).await?;
         for warning in [client_binding::further_warnings(self), unloaded_tenants::warnings(self)].concat() {
             mast_base::warn!("{warning}");

@@ -26,7 +26,9 @@ pub(super) async fn on_all_edges(
     let Some(admin) = admin.filter(|_| request.extensions().get::<Forwarded>().is_none()) else {
         return next.run(request).await;
     };
-    let has_secret = WITH_SECRET.contains(&request.uri().path());
+    let has_code =
+        request.method() == axum::http::Method::POST && request.uri().path().ends_with("/enrollments");
+    let has_secret = has_code || WITH_SECRET.contains(&request.uri().path());
     let (response, stored) = propagation::track(next.run(request)).await;
     let Some(change) = stored.filter(|_| response.status().as_u16() < 400) else { return response };
     let Confirmation { mut missing, lagging, failed, .. } = propagation::confirm(&admin, change, None).await;

@@ -28,6 +28,7 @@ mod declared;
 pub mod devices;
 mod document_headers;
 pub mod drops;
+pub mod enrollments;
 pub mod erasures;
 pub mod explain;
 pub(crate) mod fair_use;
@@ -129,6 +130,7 @@ fn routes(handle: &AdminHandle) -> Routes {
         .merge(bans::routes())
         .merge(cluster::routes())
         .merge(drops::routes())
+        .merge(enrollments::routes())
         .merge(explain::routes())
         .merge(limits::routes(handle))
         .merge(listeners::routes())

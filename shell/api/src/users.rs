@@ -193,7 +193,7 @@ pub(super) fn owned_by_file(admin: &Admin, tenant: &str, reader: Reader) -> Resu
     Ok(())
 }
 
-fn check_attributes(attributes: &BTreeMap<String, String>) -> Result<(), Problem> {
+pub(super) fn check_attributes(attributes: &BTreeMap<String, String>) -> Result<(), Problem> {
     let good_name = |name: &str| {
         !name.is_empty()
             && name.len() <= 64
@@ -327,7 +327,7 @@ pub(super) async fn scram_verifier(caller: &Caller, password: Zeroizing<String>)
     })
 }
 
-fn check_groups(groups: &[String]) -> Result<(), Problem> {
+pub(super) fn check_groups(groups: &[String]) -> Result<(), Problem> {
     if groups.len() > 32 {
         return Err(Problem::invalid("a user can be in at most 32 groups", "remove some").at("groups"));
     }

@@ -38,6 +38,8 @@ pub(crate) const BURSTS: u64 = 6;
 pub const RECENT_DROPS: u64 = 6;
 /// The format level at which the operator's lock on a connector or an identity part is stored.
 pub const LOCKS: u64 = 7;
+/// The format level with enrollments.
+pub const ENROLLMENTS: u64 = 7;
 /// The format level with plans.
 pub const PLANS: u64 = 7;
 /// The format level with shared connectors.

@@ -26,6 +26,7 @@ const GROUPS: [(&str, &[&str]); 7] = [
             "tenant",
             "plan",
             "user",
+            "enrollment",
             "rule",
             "limit",
             "ban",

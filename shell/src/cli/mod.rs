@@ -127,6 +127,8 @@ enum Command {
     Plan(admin::PlanArgs),
     /// List, create, update and delete a tenant's users.
     User(Box<admin::UserArgs>),
+    /// Create codes with which devices create their own users.
+    Enrollment(admin::EnrollmentArgs),
     /// List, create and revoke API tokens.
     Token(admin::TokenArgs),
     /// List and replace access rules, and show denied attempts.
@@ -389,6 +391,7 @@ fn run(cli: Cli, serve: impl FnOnce(&Sources) -> Result<(), Failure>) -> Result<
         Command::Tenant(args) => admin::tenant(args),
         Command::Plan(args) => admin::plan(args),
         Command::User(args) => admin::user(*args),
+        Command::Enrollment(args) => admin::enrollment(args),
         Command::Token(args) => admin::token(args),
         Command::Rule(args) => admin::rule(args),
         Command::Listener(args) => admin::listener(*args),

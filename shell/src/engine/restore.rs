@@ -4,6 +4,7 @@
 use super::merge;
 use super::offline::Offline;
 use bytes::Bytes;
+use mast_admin::objects::enrollments::{EnrolledObject, EnrollmentObject, SerialObject};
 use mast_admin::objects::plans::{AssignmentObject, PlanObject, SetupObject};
 use mast_admin::objects::rotations::RotationObject;
 use mast_admin::objects::shared_connectors::{MemberObject, SharedConnectorObject};
@@ -243,6 +244,10 @@ impl Backup {
             decode::<ErasureObject>(&object.value).is_ok_and(|erasure| erasure.number.is_some())
         }) {
             target.check_level(ORIGIN_FIELDS)?;
+        }
+        let of_enrollments = [EnrollmentObject::KIND, SerialObject::KIND, EnrolledObject::KIND];
+        if plan.objects.iter().any(|object| of_enrollments.contains(&object.kind)) {
+            target.check_level(mast_nats::cluster_record::ENROLLMENTS)?;
         }
         if plan.objects.iter().any(|object| object.value.first() == Some(&LOCKED_FORMAT)) {
             target.check_level(LOCKS)?;

@@ -105,6 +105,25 @@ impl Batch {
         self.entries.push(BatchEntry { key, write, install, tenant: None, audit: None });
     }
 
+    /// Deletes the record of each deleted user's enrollment, so that a later user with its name does not count as enrolled.
+    fn delete_enrolled_with_users(&mut self, state: &State) {
+        let mut names = Vec::new();
+        for entry in self.entries.iter().filter(|entry| matches!(entry.write, Write::Delete { .. })) {
+            if let Some((kind, name)) = records::parts_of(&entry.key)
+                && kind == UserObject::KIND
+                && EnrolledObject::table(state).contains_key(&name)
+            {
+                names.push(name);
+            }
+        }
+        for name in names {
+            let key = key_of(EnrolledObject::KIND, &name);
+            if self.entries.iter().all(|entry| entry.key != key) {
+                self.delete_unaudited::<EnrolledObject>(name);
+            }
+        }
+    }
+
     /// Adds an audit record for an action that changes no object, such as disconnecting a client.
     pub fn note(&mut self, action: &str, object: String, tenant: Option<&str>) -> Result<(), Problem> {
         self.put_audit(AuditObject {
@@ -224,6 +243,7 @@ impl Admin {
     /// Stores a change and updates the state. The caller must reconcile.
     pub(crate) async fn store(&self, mut batch: Batch) -> Result<u64, Problem> {
         self.check_growth(&batch)?;
+        batch.delete_enrolled_with_users(&self.state());
         batch.add_audit_records(&self.catalog())?;
         let mut writes = batch.guard_owners(&self.state());
         let next = batch.next;

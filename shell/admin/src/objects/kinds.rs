@@ -5,6 +5,7 @@ pub(crate) use super::authenticators::{AuthenticatorObject, ChainObject};
 pub(crate) use super::bans::BanObject;
 pub(crate) use super::connectors::ConnectorObject;
 pub(crate) use super::drops::{DropsObject, RecentDropsObject};
+pub(crate) use super::enrollments::{EnrolledObject, EnrollmentObject, SerialObject};
 pub(crate) use super::listeners::ListenerObject;
 pub(crate) use super::plans::{AssignmentObject, PlanObject, SetupObject};
 pub(crate) use super::rotations::RotationObject;

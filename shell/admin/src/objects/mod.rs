@@ -7,6 +7,7 @@ pub mod connector_name;
 pub mod connectors;
 pub mod drop_count;
 pub mod drops;
+pub mod enrollments;
 pub(crate) mod kinds;
 pub mod listener_tls;
 pub mod listeners;

@@ -5,6 +5,7 @@ pub mod bans;
 pub(crate) mod closed_listeners;
 pub mod connectors;
 pub mod declared;
+pub(crate) mod enrollments;
 pub mod listeners;
 pub mod plans;
 pub mod rotations;

@@ -2,6 +2,7 @@
 
 pub mod audit;
 pub(crate) mod catalog;
+pub(crate) mod enrollments;
 mod plans;
 mod shared_connectors;
 
@@ -118,6 +119,9 @@ tables! {
     }
     later {
         rotations: RotationObject,
+        enrollments: EnrollmentObject,
+        serials: SerialObject,
+        enrolled: EnrolledObject,
         sparkplug: SparkplugObject,
         receipts: ReceiptsObject,
         erasures: ErasureObject,

@@ -6,6 +6,7 @@ use crate::wire::{Caller, check_description};
 use crate::{operators, tokens as routes, users};
 use mast_admin::Admin;
 use mast_admin::access::tokens;
+use mast_admin::objects::enrollments::EnrolledObject;
 use mast_base::model::client_type::ClientType;
 use mast_base::model::operators::{LoginSource, OperatorObject, Role};
 use mast_base::model::problem::Problem;
@@ -115,7 +116,16 @@ impl Declarable for UserObject {
     }
 
     fn is_exported(&self, admin: &Admin) -> bool {
-        admin.control.config().tenant_sections.get(&self.tenant).is_none_or(|own| own.password_file.is_none())
+        // A device has created its user itself, so no file has it, and pruning would lock it out.
+        let is_enrolled =
+            admin.state().get::<EnrolledObject>(&[self.tenant.as_str(), self.name.as_str()]).is_some();
+        !is_enrolled
+            && admin
+                .control
+                .config()
+                .tenant_sections
+                .get(&self.tenant)
+                .is_none_or(|own| own.password_file.is_none())
     }
 }
 

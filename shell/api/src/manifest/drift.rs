@@ -40,7 +40,7 @@ pub(super) fn unvalidated(kind: Kind, spec: &Spec, stored: Option<&Spec>) -> Opt
                 is_tls_key(key) && value.is_string() && stored.get(*key) != Some(value)
             })?;
         }
-        (Kind::Listener | Kind::Token | Kind::User | Kind::Operator, None) => {
+        (Kind::Listener | Kind::Token | Kind::User | Kind::Operator | Kind::Enrollment, None) => {
             keys.retain(|key, _| !CREDENTIALS.contains(&key.as_str()))
         }
         _ => return None,

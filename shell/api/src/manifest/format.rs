@@ -134,7 +134,7 @@ impl Kind {
     pub const fn hash_key(self) -> Option<&'static str> {
         match self {
             Kind::User | Kind::Operator => Some("hash"),
-            Kind::Token => Some("digest"),
+            Kind::Token | Kind::Enrollment => Some("digest"),
             _ => None,
         }
     }

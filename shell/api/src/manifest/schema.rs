@@ -3,6 +3,7 @@
 use super::broker::ChainKeys;
 use super::credentials::{OperatorKeys, TokenKeys, UserKeys};
 use super::declarable::Mistakes;
+use super::enrollments::EnrollmentKeys;
 use super::format::{Kind, Layout, PLAN_PARTS, RULES, plan_part};
 use super::plans::AssignmentKeys;
 use super::policies::{BanKeys, LimitKeys, PresenceKeys, TenantKeys};
@@ -81,6 +82,7 @@ fn properties(kind: Kind) -> Properties {
         }
         Kind::Ban => of_type::<BanKeys>(),
         Kind::User => of_type::<UserKeys>(),
+        Kind::Enrollment => of_type::<EnrollmentKeys>(),
         Kind::Operator => of_type::<OperatorKeys>(),
         Kind::Token => of_type::<TokenKeys>(),
         Kind::Chain => of_type::<ChainKeys>(),

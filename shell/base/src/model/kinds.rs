@@ -44,6 +44,16 @@ macro_rules! with_resource_kinds {
             SetupObject {
                 stored: ResourceKind::new("setup").named_by_tenant(),
             }
+            EnrollmentObject {
+                stored: ResourceKind::new("enrollment").named_by_tenant(),
+                apply: Enrollment { order: 20, layout: Named, owner: Either, is_slow: false },
+            }
+            SerialObject {
+                stored: ResourceKind::new("serial"),
+            }
+            EnrolledObject {
+                stored: ResourceKind::new("enrolled").named_by_tenant(),
+            }
             RulesObject {
                 stored: ResourceKind::new("rules")
                     .named_by_tenant()

@@ -28,8 +28,9 @@ const CERTIFICATE: &str = Authenticator::Certificate.as_str();
 const JWT: &str = Authenticator::Jwt.as_str();
 const HTTP: &str = Authenticator::Http.as_str();
 const PASSWORD: &str = Authenticator::Password.as_str();
-const RATE_LIMITED: &str = "too many attempts from this address or for this user";
-const HASH_QUEUE_FULL: &str = "too many password checks are queued for this tenant (auth.hash_queue)";
+pub(super) const RATE_LIMITED: &str = "too many attempts from this address or for this user";
+pub(super) const HASH_QUEUE_FULL: &str =
+    "too many password checks are queued for this tenant (auth.hash_queue)";
 
 /// The credentials of a CONNECT, its source and the listener's authentication settings.
 #[derive(Debug, Clone, Copy)]

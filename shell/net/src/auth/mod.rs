@@ -9,6 +9,7 @@ pub mod changing_names;
 pub mod claim;
 pub mod client_binding;
 mod credential_acl;
+pub mod enrollment;
 pub mod flapping;
 pub mod foreign_hash;
 pub mod hash;

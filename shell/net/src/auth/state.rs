@@ -21,6 +21,7 @@ use super::acl_file::AclFileError;
 use super::bans::{BanSource, Bans};
 use super::chain::User;
 use super::client_binding::ConfiguredLogins;
+use super::enrollment::Enrollments;
 use super::flapping::FlapDetector;
 use super::hash::StoredHash;
 use super::hash_pool::HashPool;
@@ -104,6 +105,7 @@ pub struct AuthState {
     from_admin: AdminSettings,
     rights: ArcSwap<Rights>,
     configured_logins: ArcSwap<ConfiguredLogins>,
+    enrollments: Enrollments,
     /// The active client bans.
     pub bans: Arc<Bans>,
     /// Recently refused logins and their reasons.
@@ -273,6 +275,7 @@ impl AuthState {
             from_admin: AdminSettings::default(),
             rights: ArcSwap::from_pointee(checked.rights),
             configured_logins: ArcSwap::from_pointee(checked.configured_logins),
+            enrollments: Enrollments::default(),
             bans,
             refused: RefusedLogins::default(),
             activity: ActivityLog::for_budget(checked.memory_budget),
@@ -298,7 +301,7 @@ impl AuthState {
     }
 
     fn offer_passwords(&self, has_files: &MutexGuard<'_, bool>) {
-        let has_users = **has_files || !self.stored.is_empty();
+        let has_users = **has_files || !self.stored.is_empty() || self.enrollments.exist();
         if has_users != self.passwords.load().is_some() {
             self.passwords.store(has_users.then(|| Arc::clone(&self.verifier)));
         }
@@ -383,10 +386,27 @@ impl AuthState {
     /// Whether this is an enabled stored user of a tenant, or is in a password file that may apply to it.
     #[doc(hidden)]
     pub fn has_password_user(&self, tenant: &str, user: &str) -> bool {
+        self.stored.find(tenant, user).is_some_and(|found| found.known) || self.has_file_user(tenant, user)
+    }
+
+    /// Whether this user is in a password file that may apply to the tenant.
+    #[doc(hidden)]
+    pub fn has_file_user(&self, tenant: &str, user: &str) -> bool {
         let has_user = |logins: &Logins| logins.has_file_user(tenant, user);
-        self.stored.find(tenant, user).is_some_and(|found| found.known)
-            || has_user(&self.verifier.logins())
+        has_user(&self.verifier.logins())
             || self.listener_logins.load().values().any(|logins| has_user(logins))
+    }
+
+    #[doc(hidden)]
+    pub const fn enrollments(&self) -> &Enrollments {
+        &self.enrollments
+    }
+
+    /// While there is an enrollment, user names are checked even if no user exists yet.
+    #[doc(hidden)]
+    pub fn set_has_enrollments(&self, exist: bool) {
+        self.enrollments.set_exist(exist);
+        self.offer_passwords(&lock(&self.has_files));
     }
 
     /// The users that can log in at a listener with a password.

@@ -15,6 +15,7 @@ use mast_core::ids::TenantId;
 use mast_core::tenant::registry::Registry;
 use mast_core::time::{Now, Wall};
 use mast_net::auth::certificate::{self, CertificateNames};
+use mast_net::auth::enrollment;
 use mast_net::auth::login_basis::FileLogin;
 use mast_net::auth::refused::RefusalReason;
 use mast_net::auth::scram::{self, Exchange};
@@ -48,6 +49,8 @@ pub(crate) struct LoginState {
     exchange: Option<Box<Exchange>>,
     /// Set if a password file has accepted the client.
     pub file_login: Option<FileLogin>,
+    /// The peer is in `auth.trusted_proxies`.
+    pub is_from_http_proxy: bool,
 }
 
 /// Authenticates clients and assigns their tenant.
@@ -164,8 +167,8 @@ impl Authenticator {
         ip: Option<IpAddr>,
         now: Now,
     ) -> AuthAnswer {
-        let LoginState { exchange, file_login } = state;
-        let origin = Origin { listener, tls };
+        let LoginState { exchange, file_login, is_from_http_proxy } = state;
+        let origin = Origin { listener, tls, is_from_http_proxy: *is_from_http_proxy };
         let (mut trail, chain) = (LoginDiagnostics::default(), self.state.chain(listener));
         let (client_id, user, mut answer) = match question {
             AuthQuestion::Password { client_id, .. } | AuthQuestion::Step { client_id, .. }
@@ -328,6 +331,9 @@ impl Authenticator {
         let claimed = given.user.filter(|_| given.chain.iter().all(own_name));
         if self.is_banned(given.tenant, client_id, claimed, ip, now) {
             return banned(trail);
+        }
+        if let Some(name) = given.user.and_then(|user| user.strip_prefix(enrollment::LOGIN_PREFIX)) {
+            return Box::pin(self.enroll(name, given, origin, now, trail)).await;
         }
         let certified = match certified() {
             Ok(user) => user,

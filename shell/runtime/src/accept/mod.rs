@@ -2,6 +2,7 @@
 //! shard.
 
 pub mod authenticate;
+mod enrollment;
 mod error;
 pub mod failures;
 mod handover;

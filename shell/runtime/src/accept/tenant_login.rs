@@ -20,6 +20,7 @@ pub(super) const UNKNOWN_ISSUER: &str =
 pub(super) struct Origin<'a> {
     pub listener: &'a Listener,
     pub tls: Option<&'a TlsPeer>,
+    pub is_from_http_proxy: bool,
 }
 
 impl<'a> Origin<'a> {

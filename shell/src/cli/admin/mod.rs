@@ -8,6 +8,7 @@ mod cluster;
 mod connectors;
 mod contexts;
 mod devices;
+mod enrollments;
 mod find;
 mod groups;
 mod history;
@@ -45,6 +46,7 @@ pub use contexts::{ContextArgs, run as context};
 pub use devices::{
     AlarmsArgs, BusiestArgs, CertificatesArgs, DeviceArgs, alarms, busiest, certificates, device,
 };
+pub use enrollments::{EnrollmentArgs, run as enrollment};
 pub use groups::{GroupArgs, run as group};
 pub use history::{HistoryArgs, run as history};
 use http::{Client, escape, parse};

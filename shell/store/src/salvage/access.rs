@@ -167,7 +167,11 @@ impl Closing<'_> {
             ("rules" | "assignment", [tenant]) => self.ban(Some(tenant.clone()), &kind),
             ("ban", [id]) => self.ban(self.tenant_of_ban(id), &kind),
             (kind, _) if is_restricting(kind) => self.ban(None, kind),
-            ("connector" | "listener" | "login" | "operator" | "shared_connector" | "token", _) => {
+            (
+                "connector" | "enrollment" | "listener" | "login" | "operator" | "serial"
+                | "shared_connector" | "token",
+                _,
+            ) => {
                 let removed = self.keys.remove(key.as_bytes());
                 let finding =
                     |_| format!("removed the outdated {kind} {:?}; create it again", name.join("/"));

@@ -165,6 +165,7 @@ impl Handshaker {
         let Some(proxy) = pending.ip.filter(|ip| is_trusted(*ip)) else { return Ok(()) };
         let client = forwarded::client_address(request, &is_trusted)
             .map_err(|cause| HandshakeError::Refused(cause.into()))?;
+        pending.login.is_from_http_proxy = true;
         if let Some(client) = client {
             pending.ip = Some(client);
             pending.peer = SocketAddr::new(client, 0).to_string();
