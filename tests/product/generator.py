@@ -7,6 +7,7 @@ import alarm_steps  # noqa: F401 (registers its steps)
 import apply_steps  # noqa: F401 (registers its steps)
 import clock_steps  # noqa: F401 (registers its steps)
 import core_steps  # noqa: F401 (registers its steps)
+import enrollment_steps  # noqa: F401 (registers its steps)
 import erase_steps  # noqa: F401 (registers its steps)
 import fleet_steps  # noqa: F401 (registers its steps)
 import history_steps  # noqa: F401 (registers its steps)
@@ -58,7 +59,7 @@ FEATURES = {
 # These cost waiting time, and come with erasures. Each has its own draw, so its share affects no other script.
 SLOW_FEATURES = {"wrong_clock": 0.2, "erasure_ends": 0.2}
 # Their steps are inserted into the finished script, so its other steps stay the same.
-INSERTED_FEATURES = {"copies": 0.3, "wrong_roles": 0.2, "locks": 0.3, "plans": 0.3, "receipts": 0.2}
+INSERTED_FEATURES = {"copies": 0.3, "wrong_roles": 0.2, "locks": 0.3, "plans": 0.3, "receipts": 0.2, "enrollment": 0.3}
 INSERTED_STEPS = 2
 # These change how steps behave, and leave the script as it is.
 STEPLESS_FEATURES = {"bursts": 0.4}

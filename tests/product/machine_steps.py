@@ -6,6 +6,7 @@ from pathlib import Path
 
 import mqtt
 from deployment import Deployment
+from enrolled import check_enrolled
 from lock_steps import check_locks
 from markers import marker
 from model import CONNECTOR, Message
@@ -47,6 +48,7 @@ def resume(world, has_statistics):
     if stopped < len(world.deployment.edges):
         # A starting edge makes its claim before it is ready, but a surviving one can do so later.
         await_connector_failover(world)
+    check_enrolled(world, edge=0)
     if "locks" in world.features:
         check_locks(world, edge=0)
 

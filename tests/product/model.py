@@ -156,6 +156,8 @@ class Tenant:
         # Those of the shared user, oldest first.
         self.passwords = ["secret"]
         self.former_passwords = []
+        # For each serial number that has tried to enroll, whether it has a user.
+        self.serials: dict[str, bool] = {}
         self.authorization = None
         self.admin_token = None
         # The API paths of the operator's objects that it has unlocked.

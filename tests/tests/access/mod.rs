@@ -5,6 +5,7 @@ mod certificate_expiry;
 mod client_binding;
 mod credentials;
 mod emqx_topics;
+mod enrollment;
 pub mod files;
 mod foreign_hashes;
 mod forwarded;

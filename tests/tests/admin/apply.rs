@@ -6,8 +6,20 @@ use mast_admin::state::KINDS;
 use mast_tests::{Api, Broker};
 
 /// The kinds that record what has happened, or follow from another kind.
-const NOT_SETTINGS: [&str; 10] =
-    ["erasure", "rotation", "login", "mark", "audit", "drops", "recent_drops", "alarms", "claim", "setup"];
+const NOT_SETTINGS: [&str; 12] = [
+    "serial",
+    "enrolled",
+    "erasure",
+    "rotation",
+    "login",
+    "mark",
+    "audit",
+    "drops",
+    "recent_drops",
+    "alarms",
+    "claim",
+    "setup",
+];
 
 const ACME: &str = r#"description = "Acme"
 

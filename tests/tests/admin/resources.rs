@@ -55,6 +55,22 @@ fn case(kind: &str) -> Case {
                 tenant.status == 200 && tenant.json()["state"] == "serving"
             },
         ),
+        "enrollment" => owned("mast enrollment create kit -t acme > kit", |node, first| {
+            api(node, first).get("/api/v1/tenants/acme/enrollments/kit").status == 200
+        }),
+        "serial" => {
+            owned("mast enrollment create line; mast enrollment assign line SN1 -t acme", |node, first| {
+                api(node, first).get("/api/v1/enrollments/line/assignments/SN1").status == 200
+            })
+        }
+        "enrolled" => owned(
+            r#"mast pub -h $HOST -i SN2 -u _enroll:kit -P "$(sed -n 's/^code: //p' kit).pw" -t t -m x"#,
+            |node, first| {
+                let kit = std::fs::read_to_string(first.dir().join("kit")).expect("the file");
+                let code = kit.lines().find_map(|line| line.strip_prefix("code: ")).expect("a code");
+                Connect::v5("SN2").login("_enroll:kit", &format!("{code}.pw")).attempt(node).1.reason() == 0
+            },
+        ),
         "rules" => owned("mast rule set rules -t acme", |node, _| probe(node).subscribe("secret", 0) == 0x87),
         "limit" => owned("mast limit set max_qos 1 -t acme", |node, _| probe(node).subscribe("t", 2) == 1),
         "authenticator" => {

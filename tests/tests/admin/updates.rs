@@ -11,7 +11,7 @@ use std::io::{Read, Write};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 /// POST routes that create a new object or perform an action, and never change a stored one.
-const NOT_UPDATES: [&str; 37] = [
+const NOT_UPDATES: [&str; 39] = [
     // These seven have their own tests.
     "/tenants/{tenant}/connectors/{name}/lock",
     "/tenants/{tenant}/connectors/{name}/unlock",
@@ -26,6 +26,7 @@ const NOT_UPDATES: [&str; 37] = [
     "/cluster/verify",
     "/cluster/upgrade",
     "/drift",
+    "/enrollments",
     "/hosts/{name}/approve",
     "/listeners",
     "/login",
@@ -40,6 +41,7 @@ const NOT_UPDATES: [&str; 37] = [
     "/tenants/{tenant}/connectors/{name}/rewind",
     "/tenants/{tenant}/connectors/{name}/test",
     "/tenants/{tenant}/devices/{client}/revoke",
+    "/tenants/{tenant}/enrollments",
     "/tenants/{tenant}/erasures",
     "/tenants/{tenant}/explain",
     "/tenants/{tenant}/groups/{name}/rewind",
@@ -284,6 +286,12 @@ fn table() -> Vec<Row> {
             ("/tenants/{tenant}/receipts", &["default"]),
             "",
             &[Partial("PUT", json!({ "enabled": true }))],
+        ),
+        row(
+            "serial",
+            ("/enrollments/{name}/assignments/{serial}", &["line", "SN1"]),
+            "mast enrollment create line; mast enrollment assign line SN1 -t default",
+            &[Step::Partial("PUT", json!({ "tenant": "default" }))],
         ),
         row(
             "sparkplug",

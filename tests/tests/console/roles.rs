@@ -34,6 +34,8 @@ fn body(path: &str) -> &'static str {
         "tenants" | "users" | "operators" | "plans" if path.ends_with('}') => "{}",
         "tenants" | "users" | "plans" => r#"{"name": ""}"#,
         "operators" => r#"{"name": "", "role": "viewer", "password": ""}"#,
+        "enrollments" => r#"{"name": ""}"#,
+        "assignments" => r#"{"tenant": "nobody"}"#,
         "tokens" => r#"{"expires_in": 60}"#,
         "password" => r#"{"current": "password", "password": ""}"#,
         "explain" => r#"{"client_id": "c", "action": "publish", "topic": "t"}"#,

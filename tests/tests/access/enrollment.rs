@@ -1,0 +1,278 @@
+//! Devices create their own users with one-time and factory codes.
+
+use crate::support::{assert_contains, edge, login, node_and_cluster, sh, sh_fails};
+use mast_tests::certs::{self, Authority};
+use mast_tests::nats::Servers;
+use mast_tests::{Api, Broker, Connect};
+use serde_json::{Value, json};
+
+const WRONG: u8 = 0x86;
+const NO_USERS: [&str; 0] = [];
+
+/// An enrollment's name and code.
+struct Code {
+    name: String,
+    text: String,
+}
+
+impl Code {
+    fn create(broker: &Broker, arguments: &str) -> Code {
+        let output = sh(broker, &format!("mast enrollment create {arguments} --json"));
+        let created: Value = serde_json::from_str(&output).expect("JSON");
+        let field = |name: &str| created[name].as_str().expect("a text").to_owned();
+        Code { name: field("name"), text: field("code") }
+    }
+
+    fn login(&self, connect: Connect, secret: &str) -> Connect {
+        connect.login(&format!("_enroll:{}", self.name), &format!("{}.{secret}", self.text))
+    }
+
+    /// The reason code of the CONNACK.
+    fn enroll(&self, broker: &Broker, serial: &str, secret: &str) -> u8 {
+        self.login(Connect::v5(serial), secret).attempt(broker).1.reason()
+    }
+}
+
+fn own_login(broker: &Broker, serial: &str, user: &str, secret: &str) -> u8 {
+    Connect::v5(serial).login(user, secret).attempt(broker).1.reason()
+}
+
+fn users(broker: &Broker, tenant: &str) -> Vec<String> {
+    Api::bootstrap(broker).get(&format!("/api/v1/tenants/{tenant}/users")).items("name")
+}
+
+#[test]
+fn a_one_time_code_gives_one_device_its_own_login() {
+    for mut broker in node_and_cluster("") {
+        sh(&broker, "mast tenant create acme; mast tenant create globex");
+        let kit = Code::create(&broker, "-t acme kit --uses 1 --expires-in 7d --groups sensors");
+        let namesake = Code::create(&broker, "-t globex kit");
+        assert_eq!(login(&broker, "nobody", "pw"), WRONG, "an enrollment counts as an authenticator");
+
+        let (_device, connack) = kit.login(Connect::v5("SN1"), "own.secret").attempt(&broker);
+        assert_eq!(connack.reason(), 0);
+        assert_eq!(Vec::from_iter(connack.props().user_properties()), [("mast-login", "acme:SN1")]);
+        assert_eq!(kit.enroll(&broker, "SN1", "own.secret"), 0);
+        assert_eq!(kit.enroll(&broker, "SN1", "another"), WRONG);
+        assert_eq!(kit.enroll(&broker, "SN2", "own.secret"), WRONG);
+        assert_eq!(namesake.enroll(&broker, "SN2", "secret"), 0);
+        for (result, count) in [("enrolled", 2.0), ("repeated", 1.0), ("refused", 2.0)] {
+            assert_eq!(broker.metric(&format!("mast_enrollments_total{{result=\"{result}\"}}")), count);
+        }
+
+        broker.restart();
+        assert_eq!(own_login(&broker, "SN1", "acme:SN1", "own.secret"), 0);
+        assert_eq!(own_login(&broker, "SN2", "acme:SN1", "own.secret"), 0x85);
+        assert_eq!(kit.enroll(&broker, "SN3", "secret"), WRONG);
+        assert_eq!(users(&broker, "acme"), ["SN1"]);
+        assert_eq!(users(&broker, "globex"), ["SN2"]);
+        let shown = sh(&broker, "mast enrollment show kit -t acme; mast user show SN1 -t acme");
+        assert_contains(&shown, &["state: used", "used: 1", "groups: sensors"]);
+
+        sh(&broker, "mast enrollment delete kit -t acme");
+        kit.login(Connect::v311("SN1"), "own.secret").open(&broker).ping();
+        let audit = Api::bootstrap(&broker).get("/api/v1/audit").text;
+        assert_contains(&audit, &["enrollment/acme/kit", "user/acme/SN1", "_enroll:kit"]);
+        assert!(!audit.contains("digest") && !audit.contains(&kit.text) && !broker.log().contains(&kit.text));
+        sh(&broker, &format!("! grep -rqa -e {} -e own.secret {}", kit.text, broker.data_dir().display()));
+        sh(&broker, "mast user disable SN1 -t acme");
+        assert_eq!(kit.enroll(&broker, "SN1", "own.secret"), WRONG);
+    }
+}
+
+#[test]
+fn a_factory_code_enrolls_each_assigned_serial_number_once() {
+    for broker in node_and_cluster("") {
+        sh(&broker, "mast tenant create acme; mast tenant create globex");
+        let factory = Code::create(&broker, "factory");
+        assert_eq!(factory.enroll(&broker, "SN1", "secret"), WRONG);
+        sh(
+            &broker,
+            "mast enrollment assign factory SN1 -t acme; mast enrollment assign factory SN2 -t globex",
+        );
+        assert_contains(&sh(&broker, "mast enrollment assign factory SN1 -t acme"), &["nothing changed"]);
+        assert_contains(&sh_fails(&broker, "mast enrollment assign factory SN1 -t globex"), &["tenant acme"]);
+        for _ in 0..2 {
+            assert_eq!(factory.enroll(&broker, "SN1", "secret"), 0);
+        }
+        assert_eq!(own_login(&broker, "SN1", "acme:SN1", "secret"), 0);
+
+        sh(&broker, "mast user delete SN1 -t acme");
+        assert_eq!(factory.enroll(&broker, "SN1", "new"), WRONG);
+        sh(&broker, "mast enrollment assign factory SN1 -t acme");
+        assert_eq!(factory.enroll(&broker, "SN1", "new"), 0);
+
+        sh(&broker, "mast tenant delete globex --wait; mast tenant create globex");
+        assert_eq!(factory.enroll(&broker, "SN2", "secret"), WRONG);
+        assert_eq!(
+            Api::bootstrap(&broker).get("/api/v1/enrollments/factory/assignments").items("serial"),
+            ["SN1"]
+        );
+        assert_eq!(users(&broker, "globex"), NO_USERS);
+    }
+}
+
+#[test]
+fn a_refused_device_creates_nothing() {
+    let broker = Broker::with(
+        "[listener.main]\nbind = ['{ip}']\n\
+         [listener.side]\nbind = ['{ip}']\nport = 1884\ntenant = 'default'",
+    );
+    sh(&broker, "mast tenant create acme");
+    let expired = Code::create(&broker, "-t acme brief --expires-in 1");
+    let kit = Code::create(&broker, "-t acme kit");
+    sh(&broker, "echo pw | mast user create ann -t acme; mast ban add --user lost -t acme");
+    broker.until("the expiry", || sh(&broker, "mast enrollment show brief -t acme").contains("expired"));
+    let wrong = Code { name: kit.name.clone(), text: expired.text.clone() };
+    let unknown = Code { name: "unknown".to_owned(), text: kit.text.clone() };
+    for (code, serial, secret) in [
+        (&expired, "SN1", "pw"),
+        (&wrong, "SN1", "pw"),
+        (&unknown, "SN1", "pw"),
+        (&kit, "SN1", ""),
+        (&kit, "ann", "pw"),
+    ] {
+        let (_, connack) = code.login(Connect::v5(serial), secret).attempt(&broker);
+        assert_eq!(connack.reason(), WRONG, "{} {serial}", code.name);
+        assert!(connack.props().raw().is_empty(), "{connack:?}");
+    }
+    for serial in ["", "SN*", "a/b", "console:ann"] {
+        assert_eq!(kit.enroll(&broker, serial, "pw"), 0x85, "{serial}");
+    }
+    assert_eq!(kit.enroll(&broker, "lost", "pw"), 0x8A);
+    let side = std::net::TcpStream::connect(broker.at(1884)).expect("the listener");
+    assert_eq!(kit.login(Connect::v5("SN1"), "pw").attempt_on(side).1.reason(), 0x87);
+    sh(&broker, "mast tenant suspend acme");
+    assert_eq!(kit.enroll(&broker, "SN1", "pw"), 0x8A);
+    sh(&broker, "mast tenant resume acme");
+    assert_eq!(users(&broker, "acme"), ["ann"]);
+    assert_eq!(login(&broker, "acme:ann", "pw"), 0);
+    assert_contains(&sh(&broker, "mast enrollment show kit -t acme"), &["used: 0"]);
+
+    for arguments in ["kit", "a/b", "new --uses 0", "new --expires-in 0", "new --attribute site=a/b"] {
+        sh_fails(&broker, &format!("mast enrollment create -t acme {arguments}"));
+    }
+    assert_eq!(
+        Api::bootstrap(&broker).get("/api/v1/tenants/acme/enrollments").items("name"),
+        ["brief", "kit"]
+    );
+    assert_eq!(kit.enroll(&broker, "SN1", "pw"), 0);
+}
+
+#[test]
+fn guesses_are_limited_like_failed_logins() {
+    let broker = Broker::with("[limits]\nlogin_rate_per_source = 1");
+    let kit = Code::create(&broker, "-t default kit");
+    assert_eq!(kit.enroll(&broker, "SN1", "secret"), 0);
+    let guess = Code { name: kit.name.clone(), text: "default-guess".to_owned() };
+    let mut reasons = (0..1000).map(|number| guess.enroll(&broker, &format!("guess{number}"), "secret"));
+    assert_eq!(reasons.find(|reason| *reason != WRONG), Some(0x9F));
+}
+
+#[test]
+fn a_device_enrolls_over_tls() {
+    let broker = Broker::start();
+    let authority = Authority::new("ca");
+    let ip = broker.address().ip();
+    let pair = authority.server(ip);
+    let tls = json!({ "cert_pem": pair.cert, "key_pem": pair.key });
+    let listener = json!({ "name": "tls", "kind": "mqtt", "bind": [ip], "port": 8883, "tls": tls });
+    Api::bootstrap(&broker).post("/api/v1/listeners", &listener).ok();
+    let kit = Code::create(&broker, "-t default kit");
+    let tcp = std::net::TcpStream::connect(broker.at(8883)).expect("the listener");
+    let stream = certs::connect(&certs::client_config(&authority.pem, None), tcp);
+    kit.login(Connect::v5("SN1"), "secret").open_on(stream).ping();
+    assert_eq!(users(&broker, "default"), ["SN1"]);
+}
+
+#[test]
+fn racing_edges_enroll_exactly_as_many_devices_as_the_code_has_uses() {
+    let servers = Servers::start(1);
+    let edges = ["a", "b"].map(|name| edge(&servers, name, 2, ""));
+    let mut enrolled = Vec::new();
+    for (round, uses) in [1, 1, 3].into_iter().enumerate() {
+        let kit = Code::create(&edges[0], &format!("-t default kit{round} --uses {uses}"));
+        let serials = Vec::from_iter((0..6).map(|number| format!("SN{round}-{number}")));
+        let clients = Vec::from_iter(
+            serials
+                .iter()
+                .zip(edges.iter().cycle())
+                .map(|(serial, node)| kit.login(Connect::v5(serial), "secret").start_on(node.tcp())),
+        );
+        let mut accepted = 0;
+        for (number, mut client) in clients.into_iter().enumerate() {
+            let reason = client.recv().reason();
+            assert!([0, WRONG].contains(&reason), "{reason:#x}");
+            if reason == 0 {
+                let serial = &serials[number];
+                assert_eq!(
+                    own_login(&edges[(number + 1) % 2], serial, &format!("default:{serial}"), "secret"),
+                    0
+                );
+                enrolled.push(serial.clone());
+                accepted += 1;
+            }
+        }
+        assert_eq!(accepted, uses);
+    }
+    assert_eq!(users(&edges[0], "default"), enrolled);
+
+    // An edge that cannot reach the store may have missed the code.
+    servers.freeze(0);
+    let unknown = Code { name: "unknown".to_owned(), text: "default-code".to_owned() };
+    assert_eq!(unknown.enroll(&edges[1], "SN1", "secret"), 0x88);
+    servers.thaw(0);
+}
+
+#[test]
+fn apply_keeps_enrolled_users_and_use_counts() {
+    let broker = Broker::start();
+    let kit = Code { name: "kit".to_owned(), text: format!("acme-{}", "7".repeat(32)) };
+    sh(&broker, "mkdir -p git/tenants");
+    let apply = |code: &str, uses: u32| {
+        broker.write(
+            "git/tenants/acme.toml",
+            &format!("[enrollment.kit]\nsecret = {{ env = 'CODE' }}\nuses = {uses}\n"),
+        );
+        format!("CODE={code} mast apply -f git --prune")
+    };
+    assert_contains(&sh_fails(&broker, &apply(&kit.text.replace("acme", "globex"), 1)), &["a code is acme-"]);
+    assert!(!sh(&broker, &apply(&kit.text, 1)).contains(&kit.text));
+    assert_eq!(kit.enroll(&broker, "SN1", "secret"), 0);
+    assert_eq!(sh(&broker, &apply(&kit.text, 1)), "No changes.\n");
+    let exported = sh(&broker, "mast export out; cat out/tenants/acme.toml");
+    assert!(!exported.contains("SN1") && !exported.contains("enrollment"), "{exported}");
+
+    sh(&broker, &apply(&kit.text, 2));
+    assert_eq!(["SN2", "SN3"].map(|serial| kit.enroll(&broker, serial, "secret")), [0, WRONG]);
+    sh(&broker, "mast user delete SN2 -t acme; echo secret | mast user create SN2 -t acme");
+    assert_eq!(kit.enroll(&broker, "SN2", "secret"), WRONG);
+    sh(&broker, &apply(&kit.text, 2));
+    assert_eq!(users(&broker, "acme"), ["SN1"]);
+}
+
+#[test]
+fn a_backup_keeps_codes_use_counts_and_assignments() {
+    let mut broker = Broker::start();
+    sh(&broker, "mast tenant create acme");
+    let kit = Code::create(&broker, "-t acme kit --uses 1");
+    let factory = Code::create(&broker, "factory");
+    sh(&broker, "mast enrollment assign factory SN2 -t acme");
+    assert_eq!(kit.enroll(&broker, "SN1", "secret"), 0);
+    sh(&broker, "mast backup acme.backup --tenant acme; mast tenant delete acme --wait");
+    assert_eq!(kit.enroll(&broker, "SN1", "secret"), WRONG);
+    assert!(broker.terminate().success());
+    sh(&broker, &format!("mast restore acme.backup --data-dir {} --force", broker.data_dir().display()));
+    broker.launch();
+    assert_eq!(["SN1", "SN3"].map(|serial| kit.enroll(&broker, serial, "secret")), [0, WRONG]);
+    assert_eq!(factory.enroll(&broker, "SN2", "secret"), 0);
+}
+
+#[test]
+fn enrollments_need_format_level_7() {
+    let servers = Servers::start(1);
+    let old = edge(&servers, "edge", 2, "max_format_level = 6");
+    for path in ["/api/v1/enrollments", "/api/v1/tenants/default/enrollments"] {
+        Api::bootstrap(&old).post(path, &json!({ "name": "kit" })).is(409, "format_level");
+    }
+}
