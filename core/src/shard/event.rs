@@ -15,6 +15,7 @@ use crate::tenant::memory::Restrictions;
 /// The argument of [`Shard::apply`](super::Shard::apply).
 #[derive(Debug)]
 #[non_exhaustive]
+#[expect(clippy::large_enum_variant, reason = "boxing the options would change a released variant")]
 pub enum Event<'a> {
     /// One of the released inputs.
     Input(Input<'a>),
