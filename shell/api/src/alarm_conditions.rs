@@ -9,6 +9,7 @@ use mast_admin::objects::alarms::Alarm;
 use mast_base::shares::RecentRefusals;
 use mast_cluster::certificates::{is_about_certificates, reports_expiry};
 use mast_config::connector::Connector;
+use mast_config::connector::shared::unmarked_name;
 use mast_config::limit_table::LimitId;
 use mast_core::identity::ALARM_TOPIC;
 use mast_core::tenant::limits::Row;
@@ -143,7 +144,10 @@ fn has_lost_node_alarms(admin: &Admin, connector: &Connector) -> bool {
 }
 
 fn connector_alarms(admin: &Admin, only: Option<&str>) -> Vec<Alarm> {
-    let connectors = admin.connectors.list(|connector| only.is_none_or(|only| only == connector.tenant));
+    // A shared connector has one alarm for all its tenants.
+    let connectors = admin.connectors.list(|connector| {
+        only.is_none_or(|only| only == connector.tenant) && unmarked_name(&connector.name).is_none()
+    });
     let alarms = connectors.into_iter().filter_map(|(target, status)| {
         let subject = format!("{}/{}", target.connector.tenant, target.connector.name);
         let stalled_since = status.alarming_stall(&target, admin.now());

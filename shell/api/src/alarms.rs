@@ -1,6 +1,7 @@
 //! The routes that list current and past alarms.
 
 use super::alarm_conditions::{cluster_alarms, limit_alarms, node_alarms, of_tenant, tenant_alarms};
+use super::connectors::shared_alarms;
 use super::overview::TenantQuery;
 use super::wire::{AdminHandle, Caller, Page, Params, TenantPart, answer, page_of};
 use super::{Routes, nodes};
@@ -10,6 +11,7 @@ use axum::response::Response;
 use mast_admin::Admin;
 use mast_admin::objects::alarms::{Alarm, PastAlarm};
 use mast_admin::statistics::history;
+use mast_base::masking::mask_text;
 use mast_base::model::problem::Problem;
 use serde::Serialize;
 use serde_json::Value;
@@ -20,6 +22,32 @@ use utoipa_axum::routes;
 
 /// If no tenant is selected, the limits of this many of the largest tenants are checked.
 const CHECKED_TENANTS: usize = 50;
+
+#[derive(Serialize, utoipa::ToSchema)]
+struct AlarmView {
+    #[serde(flatten)]
+    alarm: Alarm,
+    /// Alarms with the same `kind` and `cause` belong together. It is a failing server's address, an error or a limit's name.
+    /// Null if there is none, or the caller may not see it.
+    cause: Option<String>,
+}
+
+/// It is taken from the message, so it reveals nothing that redaction has removed.
+fn cause_of(alarm: &Alarm) -> Option<String> {
+    let error = alarm.message.split_once(": ").map(|(_, error)| error);
+    let is_address = |text: &&str| {
+        !text.contains(' ') && text.rsplit_once(':').is_some_and(|(_, port)| port.parse::<u16>().is_ok())
+    };
+    let cause = match alarm.kind.as_str() {
+        // One server's errors differ from connection to connection.
+        "connector" => error?.split(": ").next().filter(is_address).or(error),
+        "authorization" => error,
+        "limit" => alarm.subject.split_once('/').map(|(_, limit)| limit),
+        "storage" => Some("the store has no room"),
+        _ => None,
+    };
+    cause.map(mask_text)
+}
 
 #[derive(Serialize, utoipa::ToSchema)]
 struct PastAlarmView {
@@ -45,15 +73,23 @@ pub(super) async fn of_all_edges(
 
 /// Adds another edge's page. Several edges raise the same alarm for a tenant, which is listed once.
 fn add_new_alarms(all: &mut Page<Value>, part: Page<Value>) {
-    let known = HashSet::<Value>::from_iter(all.items.iter().cloned());
-    all.items.extend(part.items.into_iter().filter(|alarm| !known.contains(alarm)));
+    // An edge of an earlier release sends no cause.
+    let identity = |alarm: &Value| {
+        let mut alarm = alarm.clone();
+        if let Some(fields) = alarm.as_object_mut() {
+            fields.remove("cause");
+        }
+        alarm
+    };
+    let known = HashSet::<Value>::from_iter(all.items.iter().map(identity));
+    all.items.extend(part.items.into_iter().filter(|alarm| !known.contains(&identity(alarm))));
     all.total = Some(all.items.len());
 }
 
 /// Lists what needs attention. A tenant's caller sees only its own alarms.
 #[utoipa::path(get, path = "/api/v1/alarms", tag = "node",
     params(TenantQuery),
-    responses((status = 200, body = Page<Alarm>), (status = "4XX", body = Problem)))]
+    responses((status = 200, body = Page<AlarmView>), (status = "4XX", body = Problem)))]
 async fn alarms(
     caller: Caller,
     Params(query): Params<TenantQuery>,
@@ -78,19 +114,27 @@ async fn alarms(
             Some(name) => vec![name],
             None => history::busiest(admin, CHECKED_TENANTS).await?,
         };
-        alarms.extend(cluster_alarms(&caller).await);
+        if caller.tenant.is_none() {
+            let (of_cluster, of_shared) = tokio::join!(cluster_alarms(&caller), shared_alarms::find(admin));
+            alarms.extend(of_cluster);
+            alarms.extend(of_shared);
+        }
         alarms.extend(limit_alarms(&caller, tenants).await);
     }
-    Ok(answer(200, &Page::whole(alarms)))
+    let views = alarms.into_iter().map(|alarm| AlarmView { cause: cause_of(&alarm), alarm });
+    Ok(answer(200, &Page::whole(Vec::from_iter(views))))
 }
 
-/// The alarms that this node has to record. The responsible edge records those of the cluster.
+/// The alarms that this node has to record. The responsible edge records those of the cluster and of shared connectors.
 async fn to_record(admin: Arc<Admin>) -> Result<Vec<Alarm>, Problem> {
     let caller = Caller::of_broker(Arc::clone(&admin));
     let mut alarms = node_alarms(&admin);
     alarms.extend(tenant_alarms(&admin, None));
-    if admin.is_shared() && admin.is_responsible().await != Ok(false) {
-        alarms.extend(cluster_alarms(&caller).await);
+    if admin.is_responsible().await != Ok(false) {
+        if admin.is_shared() {
+            alarms.extend(cluster_alarms(&caller).await);
+        }
+        alarms.extend(shared_alarms::find(&admin).await);
     }
     alarms.extend(limit_alarms(&caller, history::busiest(&admin, CHECKED_TENANTS).await?).await);
     Ok(alarms)
@@ -125,6 +169,21 @@ async fn alarm_history(caller: Caller, Params(query): Params<TenantPart>) -> Res
 mod tests {
     use super::*;
     use serde_json::json;
+
+    #[test]
+    fn alarms_about_one_server_have_one_cause() {
+        let cause = |message: &str| {
+            cause_of(&of_tenant("connector", false, ("a", "a/c".to_owned()), message.to_owned()))
+        };
+        for message in [
+            "connector a/c cannot reach its target: db.example:5432: connection refused",
+            "connector a/c has delivered none of its backlog for 31 seconds: db.example:5432: timed out",
+        ] {
+            assert_eq!(cause(message).as_deref(), Some("db.example:5432"));
+        }
+        assert_eq!(cause("connector a/c delivers nothing: status: 400").as_deref(), Some("status: 400"));
+        assert_eq!(cause("connector a/c cannot reach its target"), None);
+    }
 
     #[test]
     fn an_alarm_that_two_edges_raise_is_listed_once() {

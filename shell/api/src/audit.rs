@@ -1,7 +1,7 @@
 //! The route that lists the audit log.
 
 use super::Routes;
-use super::ownership::redact_audit_record;
+use super::ownership::{is_of_shared_connector, redact_audit_record};
 use super::wire::TenantPart;
 use super::wire::{Caller, Page, Params, Part, answer, bad_cursor, page_size};
 use axum::response::Response;
@@ -40,7 +40,8 @@ fn page(caller: &Caller, reader: Reader, part: &Part) -> Result<Response, Proble
     let own = caller.tenant.as_deref().and_then(|tenant| state.get::<TenantObject>(&[tenant]));
     let since = own.map_or(0, |stored| stored.value.created);
     let seen = |audit: &&AuditObject| {
-        caller.tenant.is_none() || (audit.tenant == caller.tenant && audit.at >= since)
+        let is_hidden = || matches!(reader, Reader::Tenant) && is_of_shared_connector(audit);
+        caller.tenant.is_none() || (audit.tenant == caller.tenant && audit.at >= since && !is_hidden())
     };
     let all = state.audit.values().rev().map(|stored| &stored.value).filter(|audit| audit.number < before);
     let mut rest = all.filter(seen).peekable();

@@ -1,7 +1,8 @@
 //! Finds mistakes in a connector's settings before they cost messages.
 
 use super::Routes;
-use super::connector_preview::SAMPLE_ID;
+use super::connector_preview::{SAMPLE_ID, SampleTenant};
+use super::fair_use::GLOBAL_ACCOUNT;
 use super::message_access::MessageAccess;
 use super::nodes;
 use super::ownership::check_connector;
@@ -40,6 +41,18 @@ struct Sample {
     payload: Option<String>,
 }
 
+#[derive(Deserialize, utoipa::IntoParams)]
+#[serde(deny_unknown_fields)]
+#[into_params(parameter_in = Query)]
+struct SharedSample {
+    /// The tenant from which the message comes. Default: the name `sample`.
+    tenant: Option<String>,
+    /// The topic of a message to try. Default: the oldest message of that tenant's backlog, if this node delivers it.
+    topic: Option<String>,
+    /// Its payload.
+    payload: Option<String>,
+}
+
 #[derive(Serialize, ToSchema)]
 struct ConnectorTest {
     /// Every address accepted a connection.
@@ -56,7 +69,7 @@ struct AddressTest {
 }
 
 pub(super) fn routes() -> Routes {
-    Routes::new().routes(routes!(test_connector))
+    Routes::new().routes(routes!(test_connector)).routes(routes!(test_shared_connector))
 }
 
 /// Whether both connectors can send one message to the same server.
@@ -259,6 +272,35 @@ async fn test_connector(
     check_connector(&caller, &tenant, &name)?;
     let found = caller.admin.connectors.list(|connector| connector.is(&tenant, &name)).pop();
     let (target, _) = found.ok_or_else(|| Problem::missing("connector on this edge"))?;
+    let is_logged_in = target.connector.kind.definition().is_bridge && state == State::Connected;
+    test(&caller, target, sample, is_logged_in).await
+}
+
+/// Tests a shared connector's target from this node, in the same way as that of a tenant's connector.
+#[utoipa::path(post, path = "/api/v1/connectors/{name}/test", tag = "connectors",
+    params(("name" = String, Path, description = "The shared connector, without @"), SharedSample),
+    responses((status = 200, body = ConnectorTest), (status = "4XX", body = Problem)))]
+async fn test_shared_connector(
+    caller: Caller,
+    Names(name): Names<String>,
+    Params(query): Params<SharedSample>,
+) -> Result<Response, Problem> {
+    let definition = super::connectors::shared::definition(&caller, &name)?;
+    let SharedSample { tenant, topic, payload } = query;
+    let tenant = SampleTenant { tenant }.resolve(&caller)?;
+    let target = Arc::new(definition.pool().target_of(&tenant, 0, None));
+    test(&caller, target, Sample { topic, payload }, false).await
+}
+
+/// With `is_logged_in`, it does not contact the target.
+async fn test(
+    caller: &Caller,
+    target: Arc<Target>,
+    sample: Sample,
+    is_logged_in: bool,
+) -> Result<Response, Problem> {
+    let tenant = target.connector.tenant.clone();
+    let name = target.connector.name.clone();
     if sample.topic.as_ref().is_some_and(|topic| target.connector.routes.to_remote(topic).is_none()) {
         return Err(Problem::invalid(
             "no outbound route matches this topic",
@@ -267,8 +309,9 @@ async fn test_connector(
         .at("topic"));
     }
     let is_database = target.connector.kind.has_key("columns");
-    let stored = if is_database && sample.topic.is_none() {
-        oldest_message(&caller, &tenant, &name).await?
+    // The tenant of a shared connector's sample need not exist.
+    let stored = if is_database && sample.topic.is_none() && caller.tenant(&tenant).is_ok() {
+        oldest_message(caller, &tenant, &name).await?
     } else {
         None
     };
@@ -285,12 +328,12 @@ async fn test_connector(
     };
     let sent_message = target.sends_test_message()
         && message.as_ref().is_some_and(|input| preview(&target.connector, input).is_ok());
-    let outcomes = if target.connector.kind.definition().is_bridge && state == State::Connected {
+    let outcomes = if is_logged_in {
         Vec::new()
     } else {
-        target
-            .test(caller.admin.connectors.account(&caller.admin, &tenant, Arc::default()), message.as_ref())
-            .await
+        let payer = if target.connector.is_shared { GLOBAL_ACCOUNT } else { tenant.as_str() };
+        let account = caller.admin.connectors.account(&caller.admin, payer, Arc::default());
+        target.test(account, message.as_ref()).await
     };
     let addresses = outcomes.into_iter().map(|(address, outcome)| AddressTest {
         address,

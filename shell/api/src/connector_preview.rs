@@ -1,14 +1,16 @@
-//! The route that shows what a connector would send for a sample message.
+//! The routes that show what a connector would send for a sample message.
 
 use super::Routes;
-use super::connectors::{changed, invalid_settings};
-use super::wire::{Body, Caller, Names, answer};
+use super::connectors::{changed, invalid_settings, shared};
+use super::wire::{Body, Caller, Names, Params, answer};
 use axum::response::Response;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use mast_admin::objects::connectors::ConnectorObject;
+use mast_admin::objects::shared_connectors::SharedConnectorObject;
 use mast_base::model::problem::Problem;
 use mast_config::connector::Connector;
+use mast_config::connector::shared::{marked_name, unmarked_name};
 use mast_config::given::{self, Settings};
 use mast_core::codec::{Property, PropsBuf, Publish};
 use mast_core::connector::dispatch::Outcome;
@@ -24,6 +26,22 @@ use utoipa::ToSchema;
 use utoipa_axum::routes;
 
 pub(super) const SAMPLE_ID: &str = "00000000000000000000000000000001";
+/// The tenant of a shared connector's sample, unless the request names one.
+const SAMPLE_TENANT: &str = "sample";
+
+#[derive(Deserialize, utoipa::IntoParams)]
+#[serde(deny_unknown_fields)]
+#[into_params(parameter_in = Query)]
+pub(super) struct SampleTenant {
+    /// The tenant from which the sample comes. Default: the name `sample`.
+    pub tenant: Option<String>,
+}
+
+impl SampleTenant {
+    pub fn resolve(self, caller: &Caller) -> Result<String, Problem> {
+        Ok(caller.selected_tenant(self.tenant)?.unwrap_or_else(|| SAMPLE_TENANT.to_owned()))
+    }
+}
 
 #[derive(Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
@@ -70,10 +88,38 @@ struct ConnectorPreview {
 }
 
 pub(super) fn routes() -> Routes {
-    Routes::new().routes(routes!(preview_connector))
+    Routes::new().routes(routes!(preview_connector)).routes(routes!(preview_shared_connector))
 }
 
-fn connector(caller: &Caller, (tenant, name): (&str, &str), change: Settings) -> Result<Connector, Problem> {
+/// `name` has no mark.
+fn shared_connector(
+    caller: &Caller,
+    tenant: &str,
+    name: &str,
+    change: Settings,
+) -> Result<Connector, Problem> {
+    if change.is_empty() {
+        return Ok(shared::definition(caller, name)?.pool().target().connector.for_tenant(tenant));
+    }
+    let stored = caller
+        .admin
+        .state()
+        .get::<SharedConnectorObject>(&[name])
+        .map(|stored| stored.value.settings().expose().clone());
+    let mut settings = changed(&stored.unwrap_or_default(), change, true)?;
+    // The selector does not affect a preview, so a draft needs none.
+    settings.insert("tenants".to_owned(), Value::from("*"));
+    let parsed =
+        given::shared_connector(name, &settings).map_err(|errors| invalid_settings(&errors, None, name))?;
+    let mut connector = parsed.connector.for_tenant(tenant);
+    connector.unify_numbers();
+    Ok(connector)
+}
+
+fn connector(caller: &Caller, tenant: &str, name: &str, change: Settings) -> Result<Connector, Problem> {
+    if let Some(name) = unmarked_name(name) {
+        return shared_connector(caller, tenant, name, change);
+    }
     if change.is_empty() {
         let found = caller.admin.connectors.list(|connector| connector.is(tenant, name)).pop();
         return found
@@ -87,7 +133,7 @@ fn connector(caller: &Caller, (tenant, name): (&str, &str), change: Settings) ->
         .map(|stored| stored.value.settings.expose().clone());
     let settings = changed(&stored.unwrap_or_default(), change, true)?;
     let mut connector = given::connector(tenant, name, &settings)
-        .map_err(|errors| invalid_settings(&errors, tenant, name))?;
+        .map_err(|errors| invalid_settings(&errors, Some(tenant), name))?;
     connector.unify_numbers();
     Ok(connector)
 }
@@ -104,15 +150,26 @@ async fn preview_connector(
 ) -> Result<Response, Problem> {
     caller.tenant(&tenant)?;
     super::ownership::check_connector(&caller, &tenant, &name)?;
-    caller.requester().compute(move || preview(&caller, (&tenant, &name), sample)).await
+    caller.requester().compute(move || preview(&caller, &tenant, &name, sample)).await
 }
 
-fn preview(
-    caller: &Caller,
-    (tenant, name): (&str, &str),
-    sample: ConnectorSample,
+/// Shows what a shared connector would send for a sample message of one tenant, or why it would not send it.
+#[utoipa::path(post, path = "/api/v1/connectors/{name}/preview", tag = "connectors", request_body = ConnectorSample,
+    params(("name" = String, Path, description = "The shared connector, without @"), SampleTenant),
+    responses((status = 200, body = ConnectorPreview), (status = "4XX", body = Problem)))]
+async fn preview_shared_connector(
+    caller: Caller,
+    Names(name): Names<String>,
+    Params(query): Params<SampleTenant>,
+    Body(sample): Body<ConnectorSample>,
 ) -> Result<Response, Problem> {
-    let connector = connector(caller, (tenant, name), sample.settings)?;
+    caller.is_global()?;
+    let tenant = query.resolve(&caller)?;
+    caller.requester().compute(move || preview(&caller, &tenant, &marked_name(&name), sample)).await
+}
+
+fn preview(caller: &Caller, tenant: &str, name: &str, sample: ConnectorSample) -> Result<Response, Problem> {
+    let connector = connector(caller, tenant, name, sample.settings)?;
     topic::check_name(&sample.topic, &topic::Limits::default()).map_err(|error| {
         Problem::invalid(error.why(), "use an MQTT topic name, as in PUBLISH").at("topic")
     })?;

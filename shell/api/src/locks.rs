@@ -1,6 +1,7 @@
 //! Routes with which the global operator locks and unlocks a tenant's connectors and identity parts.
 
 use super::Routes;
+use super::connectors::refuse_shared;
 use super::ownership::decide_lock;
 use super::wire::{Caller, Names, done};
 use axum::response::Response;
@@ -46,6 +47,7 @@ async fn lock_connector(
     caller: Caller,
     Names((tenant, name)): Names<(String, String)>,
 ) -> Result<Response, Problem> {
+    refuse_shared(&caller, &tenant, &name)?;
     store_lock::<ConnectorObject>(caller, tenant, name, true).await
 }
 
@@ -57,6 +59,7 @@ async fn unlock_connector(
     caller: Caller,
     Names((tenant, name)): Names<(String, String)>,
 ) -> Result<Response, Problem> {
+    refuse_shared(&caller, &tenant, &name)?;
     store_lock::<ConnectorObject>(caller, tenant, name, false).await
 }
 

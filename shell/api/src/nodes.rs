@@ -1,6 +1,7 @@
 //! Extends API requests to all edges of a cluster: forwards a request to the other edges and combines their responses.
 //! A forwarded request carries the caller's credential, whose permissions the receiving edge looks up itself.
 
+use super::connectors::report;
 use super::tenants::Usage;
 use super::wire::{AdminHandle, Caller, Page, answer, caller, escape, page_size};
 use axum::Router;
@@ -347,6 +348,10 @@ pub async fn reply(edge: &Edge, router: Router, admin: &Weak<Admin>, question: Q
         },
         Question::Api(forwarded) if forwarded.uri == propagation::URI => match admin.upgrade() {
             Some(admin) => propagation::reply(&admin, forwarded.body).await,
+            None => reply_of(&Problem::slow()),
+        },
+        Question::Api(forwarded) if forwarded.uri == report::URI => match admin.upgrade() {
+            Some(admin) => report::reply(&admin, forwarded.body).await,
             None => reply_of(&Problem::slow()),
         },
         Question::Api(forwarded) => serve(router, forwarded).await,

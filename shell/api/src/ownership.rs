@@ -11,6 +11,7 @@ use mast_base::model::excerpt::Excerpt;
 use mast_base::model::problem::Problem;
 use mast_base::model::records::{AuditObject, Object};
 use mast_config::connector::is_valid_name;
+use mast_config::connector::shared::unmarked_name;
 use mast_config::tenant_identity::Part;
 use mast_core::identity::CONNECTOR_PREFIX;
 use mast_nats::cluster_record::LOCKS;
@@ -36,9 +37,10 @@ pub(super) fn check<T: Lockable>(caller: &Caller, object: &T) -> Result<(), Prob
     if object.owner().admits(caller.scope()) { Ok(()) } else { Err(owned_by_operator::<T>()) }
 }
 
-/// Whether a connector is the operator's. One of the configuration file always is.
+/// Whether a connector is the operator's. A shared one, and one of the configuration file, always is.
 pub(super) fn is_connector_locked(admin: &Admin, tenant: &str, name: &str) -> bool {
-    super::connectors::is_of_file(admin, tenant, name)
+    unmarked_name(name).is_some()
+        || super::connectors::is_of_file(admin, tenant, name)
         || admin.state().is_locked::<ConnectorObject>(tenant, name)
 }
 
@@ -98,6 +100,17 @@ fn shows_lock(excerpt: &Excerpt) -> bool {
     let shown = json!(excerpt);
     shown["locked"] == true
         || shown["beginning"].as_str().is_some_and(|text| text.contains(r#""locked":true"#))
+}
+
+/// Whether an audit record concerns a shared connector within a tenant, such as a rewind or a purge of its dead letters.
+pub(super) fn is_of_shared_connector(record: &AuditObject) -> bool {
+    let mut parts = record.object.splitn(3, '/');
+    let name = match (parts.next(), parts.nth(1)) {
+        (Some(kind), name) if kind == ConnectorObject::KIND => name,
+        (Some("session"), Some(client)) => client.strip_prefix(CONNECTOR_PREFIX),
+        _ => None,
+    };
+    name.and_then(unmarked_name).is_some()
 }
 
 /// Removes the settings from the audit record of an object that is locked, or was at the time.

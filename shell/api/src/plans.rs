@@ -278,6 +278,14 @@ async fn patch_plan(
     write(caller, name, change, Mode::Merge).await
 }
 
+/// A shared connector whose selector names the plan.
+fn connector_selecting(admin: &Admin, plan: &str) -> Option<String> {
+    let config = admin.control.config();
+    let state = admin.state();
+    let mut selectors = state.connector_selectors(&config);
+    selectors.find(|(_, selector)| selector.names_plan(plan)).map(|(name, _)| name.to_owned())
+}
+
 async fn remove(caller: Caller, name: String) -> Result<(), Problem> {
     let admin = &caller.admin;
     let stored = admin.state().get::<PlanObject>(&[name.as_str()]).cloned();
@@ -290,6 +298,10 @@ async fn remove(caller: Caller, name: String) -> Result<(), Problem> {
             format!("the plan {name} is in use by {} of the tenants, including {named}", tenants.len());
         return Err(Problem::new(409, "in_use", what, "give them another plan with `mast tenant set`"));
     }
+    if let Some(connector) = connector_selecting(admin, &name) {
+        let what = format!("the plan {name} is in use by the shared connector {connector}");
+        return Err(Problem::new(409, "in_use", what, "remove it from that connector's plans first"));
+    }
     let mut batch = admin.batch(&caller.who);
     // Tenants that have left the configuration file keep their assignments until now.
     let mut orphans = admin.state().tenants_of_plan(&name);
@@ -301,7 +313,7 @@ async fn remove(caller: Caller, name: String) -> Result<(), Problem> {
     admin.commit(batch).await.map(|_| ())
 }
 
-/// Deletes a plan that no tenant has.
+/// Deletes a plan that no tenant has and no shared connector selects.
 #[utoipa::path(delete, path = "/api/v1/plans/{name}", tag = "plans", params(("name" = String, Path, description = "The plan")),
     responses((status = 204), (status = "4XX", body = Problem)))]
 pub(super) async fn delete_plan(caller: Caller, Names(name): Names<String>) -> Result<Response, Problem> {

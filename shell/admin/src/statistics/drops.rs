@@ -5,7 +5,7 @@
 mod recent;
 mod schedule;
 
-use crate::objects::drops::{DropEntry, DropsObject};
+use crate::objects::drops::{DropEntry, DropsObject, RecentDropsObject};
 use crate::state::{Kind, State};
 use crate::{Admin, SELF};
 use mast_base::model::problem::Problem;
@@ -14,7 +14,7 @@ use mast_core::ask::{Answer, Ask};
 use mast_core::ids::TenantId;
 use mast_core::sys::DROPS;
 use mast_core::sys::drops::TenantDrops;
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::sync::Notify;
@@ -165,6 +165,25 @@ pub async fn of(admin: &Admin, name: &str, tenant: TenantId) -> Result<DropsObje
     }
     all.merge();
     Ok(all)
+}
+
+/// The tenants for which [`of`] may have entries. It costs as much as one call of that.
+#[doc(hidden)]
+pub async fn affected_tenants(admin: &Admin) -> Result<BTreeSet<String>, Problem> {
+    let mut ids = Vec::from_iter(lock(&admin.drops.noted).keys().copied());
+    for answer in admin.shard_rpc().ask_all(&Ask::DropSums).await.map_err(|_| Problem::slow())? {
+        if let Answer::DropSums(sums) = answer {
+            ids.extend(sums.into_iter().filter(|(_, count)| *count > 0).map(|(tenant, _)| tenant));
+        }
+    }
+    let registry = admin.control.registry();
+    let mut names =
+        BTreeSet::from_iter(ids.into_iter().filter_map(|id| registry.name(id)).map(str::to_owned));
+    names.extend(lock(&admin.drops.before).keys().cloned());
+    let state = admin.state();
+    names.extend(DropsObject::table(&state).values().map(|stored| stored.value.tenant.clone()));
+    names.extend(RecentDropsObject::table(&state).values().map(|stored| stored.value.0.tenant.clone()));
+    Ok(names)
 }
 
 async fn of_node(admin: &Admin, name: &str, tenant: TenantId) -> Result<DropsObject, Problem> {

@@ -124,7 +124,7 @@ macro_rules! with_resource_kinds {
                 apply: Connector { order: 17, layout: Named, owner: Tenant, is_slow: true },
             }
             SharedConnectorObject {
-                stored: ResourceKind::new("shared_connector"),
+                stored: ResourceKind::new("shared_connector").routes(&["/api/v1/connectors/{name}"]),
             }
             MemberObject {
                 stored: ResourceKind::new("connector_member").named_by_tenant(),
