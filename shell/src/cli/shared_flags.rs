@@ -10,7 +10,7 @@ const WITH_VALUE: [&str; 4] = ["--tenant", "--context", "--address", "--token-fi
 const WITHOUT_VALUE: [&str; 2] = ["--json", "--watch"];
 
 /// The commands and subcommands that change nothing.
-const WATCHABLE: [&str; 18] = [
+const WATCHABLE: [&str; 19] = [
     "list",
     "show",
     "status",
@@ -25,6 +25,7 @@ const WATCHABLE: [&str; 18] = [
     "refused",
     "denied",
     "groups",
+    "tenants",
     "subscribers",
     "subscriptions",
     "get",

@@ -180,7 +180,7 @@ pub(crate) fn prepare(
     Ok(object)
 }
 
-fn selector_warnings(admin: &Admin, name: &str, selector: &Selector) -> Vec<String> {
+pub(crate) fn selector_warnings(admin: &Admin, name: &str, selector: &Selector) -> Vec<String> {
     let mut warnings = Vec::new();
     if !members(admin, name).iter().any(|member| matches!(member.phase, Phase::Joining | Phase::Active)) {
         warnings.push("it selects no tenant yet, so it delivers nothing; check tenants and plans".to_owned());

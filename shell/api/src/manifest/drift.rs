@@ -34,6 +34,7 @@ pub(super) fn unvalidated(kind: Kind, spec: &Spec, stored: Option<&Spec>) -> Opt
                 keys.entry(LOCKED.to_owned()).or_insert_with(|| lock.clone());
             }
         }
+        (Kind::SharedConnector, _) => {}
         (Kind::Authenticator, _) => keys.retain(|key, value| key != "enabled" || *value != true),
         (Kind::Listener, Some(stored)) => {
             keys.iter().find(|(key, value)| {

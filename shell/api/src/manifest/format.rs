@@ -2,7 +2,7 @@
 
 use mast_config::secret;
 use serde::{Deserialize, Serialize};
-use serde_json::Value;
+use serde_json::{Value, json};
 use std::borrow::Cow;
 use std::collections::BTreeMap;
 use utoipa::openapi::{ObjectBuilder, RefOr, Schema, Type};
@@ -21,7 +21,7 @@ macro_rules! kinds {
     })*) => {
         /// The kinds of resource.
         #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-        #[serde(rename_all = "lowercase")]
+        #[serde(rename_all = "snake_case")]
         pub enum Kind {
             $($($kind = $order,)?)*
         }
@@ -108,12 +108,16 @@ pub const RULES: &str = "rules";
 
 impl Kind {
     pub fn name(self) -> String {
-        format!("{self:?}").to_lowercase()
+        json!(self).as_str().unwrap_or_default().to_owned()
     }
 
     /// The name of its table in a file.
     pub fn table(self) -> String {
-        if self == Kind::Limit { "limits".to_owned() } else { self.name() }
+        match self {
+            Kind::Limit => "limits".to_owned(),
+            Kind::SharedConnector => Kind::Connector.name(),
+            _ => self.name(),
+        }
     }
 
     /// Whether it can belong to a tenant, or else to the broker.

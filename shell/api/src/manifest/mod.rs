@@ -10,6 +10,7 @@ mod plans;
 mod policies;
 pub mod schema;
 mod services;
+mod shared_connectors;
 
 use super::Routes;
 use super::wire::{Body, Caller, PAGE_MAX, Page, Params, answer, bad_cursor};
@@ -25,6 +26,7 @@ use mast_admin::objects::enrollments::EnrollmentObject;
 use mast_admin::objects::listeners::ListenerObject;
 use mast_admin::objects::plans::{AssignmentObject, PlanObject};
 use mast_admin::objects::rules::RulesObject;
+use mast_admin::objects::shared_connectors::SharedConnectorObject;
 use mast_admin::objects::tenant_identity::IdentityObject;
 use mast_admin::state::is_named_by_tenant;
 use mast_base::model::declared::ReceiptsObject;
@@ -157,6 +159,8 @@ async fn apply(caller: Caller, Body(request): Body<ApplyRequest>) -> Result<Resp
             super::limits::ceiling_warning(&caller.admin, tenant, &limit.name)
         });
         warnings.extend(BTreeSet::from_iter(limits));
+    } else if is_stored && request.kind == Kind::SharedConnector {
+        warnings = shared_connectors::warnings(&caller.admin, &request.resources);
     } else if is_stored && matches!(request.kind, Kind::Rule | Kind::User) {
         let requester = caller.requester();
         // The change is stored, so a failure of this check must not fail the request.

@@ -16,6 +16,7 @@ use mast_config::connector::ConnectorKeys;
 use mast_config::declared::{GroupKeys, StreamKeys};
 use mast_config::kind::Kind as Accepts;
 use mast_config::nearest::nearest;
+use mast_config::selector::Selector;
 use mast_config::table::Key;
 use mast_config::tenant_identity::Part;
 use mast_config::tenant_limits::own_keys;
@@ -89,6 +90,7 @@ fn properties(kind: Kind) -> Properties {
         Kind::Stream => StreamKeys::KEYS.iter().map(of_key).collect(),
         Kind::Group => GroupKeys::KEYS.iter().map(of_key).collect(),
         Kind::Connector => ConnectorKeys::KEYS.iter().map(of_key).chain([approved, locked]).collect(),
+        Kind::SharedConnector => ConnectorKeys::KEYS.iter().chain(Selector::KEYS).map(of_key).collect(),
         Kind::Authenticator => {
             let enabled = flag("enabled", "A disabled authenticator is skipped, but keeps its settings.");
             Jwt::KEYS
@@ -172,8 +174,13 @@ fn with_references(kind: Kind) -> Properties {
 pub fn document() -> String {
     let mut tables = with_references(Kind::Tenant);
     tables.extend(with_references(Kind::Assignment));
-    for kind in Kind::ALL {
-        let one = table(with_references(kind));
+    // One table stands for a tenant's connector and for a shared one.
+    for kind in Kind::ALL.into_iter().filter(|kind| *kind != Kind::SharedConnector) {
+        let mut keys = with_references(kind);
+        if kind == Kind::Connector {
+            keys.extend(with_references(Kind::SharedConnector));
+        }
+        let one = table(keys);
         let mut schema = match kind.layout() {
             Layout::Root | Layout::File => continue,
             Layout::Table => one,
@@ -184,6 +191,9 @@ pub fn document() -> String {
             Layout::Rules | Layout::Ban => json!({ "type": "array", "items": one }),
         };
         schema["description"] = json!(match (kind.exists_in(true), kind.exists_in(false)) {
+            _ if kind == Kind::Connector => {
+                "In a tenant's file. In broker.toml, it is a shared connector, which needs tenants or plans."
+            }
             (true, true) if PLAN_PARTS.contains(&kind) => "In any file.",
             (true, false) if PLAN_PARTS.contains(&kind) => "In the file of a tenant or a plan.",
             (true, true) => "In broker.toml or a tenant's file.",

@@ -18,6 +18,7 @@ use mast_base::model::problem::Problem;
 use mast_base::model::records::Object;
 use mast_config::connector::HIDDEN;
 use mast_config::given;
+use mast_config::secret::SecretSettings;
 use mast_config::tenant_identity::Part;
 use serde_json::{Value, json};
 
@@ -48,9 +49,17 @@ fn with_decisions(object: &impl Lockable, approved: bool) -> Spec {
     spec
 }
 
-/// The settings of a PUT, in which kept secrets are masked, and the approval and lock. Only a global caller decides on those.
-fn request_of(wanted: &Wanted<'_>) -> Result<(Spec, Decisions), Mistakes> {
+/// The settings of a PUT, in which kept secrets are masked.
+pub(super) fn masked_where_kept(wanted: &Wanted<'_>) -> Spec {
     let mut settings = normal(&wanted.spec);
+    let kept = settings.iter_mut().filter(|(key, _)| wanted.resource.keep.contains(key));
+    kept.for_each(|(_, value)| *value = json!(HIDDEN));
+    settings
+}
+
+/// The same without the approval and lock, which are returned too. Only a global caller decides on those.
+fn request_of(wanted: &Wanted<'_>) -> Result<(Spec, Decisions), Mistakes> {
+    let mut settings = masked_where_kept(wanted);
     let approved = settings.remove(APPROVED).map_or(Some(true), |value| value.as_bool());
     let approved = approved.ok_or_else(|| Mistakes::at(APPROVED, "approved takes true or false"))?;
     let locked = match settings.remove(LOCKED) {
@@ -58,8 +67,6 @@ fn request_of(wanted: &Wanted<'_>) -> Result<(Spec, Decisions), Mistakes> {
         Some(_) => return Err(Mistakes::at(LOCKED, "locked takes true or false")),
         None => None,
     };
-    let kept = settings.iter_mut().filter(|(key, _)| wanted.resource.keep.contains(key));
-    kept.for_each(|(_, value)| *value = json!(HIDDEN));
     Ok((settings, Decisions { approved: wanted.caller.tenant.is_none().then_some(approved), locked }))
 }
 
@@ -72,8 +79,8 @@ fn decisions_of(caller: &Caller, object: &impl Lockable) -> Decisions {
 }
 
 /// A connector's PUT keeps the secrets that it omits, so they are removed by name.
-fn replacing(mut settings: Spec, former: Option<&ConnectorObject>) -> Spec {
-    for key in former.iter().flat_map(|former| former.settings.keys()) {
+pub(super) fn replacing(mut settings: Spec, former: Option<&SecretSettings>) -> Spec {
+    for key in former.into_iter().flat_map(|former| former.keys()) {
         settings.entry(key.clone()).or_insert(Value::Null);
     }
     settings
@@ -96,7 +103,7 @@ impl Declarable for ConnectorObject {
         let object = connectors::prepare(
             caller,
             ConnectorName { tenant, name },
-            replacing(settings, former),
+            replacing(settings, former.map(|former| &former.settings)),
             false,
             decisions,
         )?;
@@ -138,7 +145,7 @@ impl Declarable for ConnectorObject {
             connectors::write(
                 caller.duplicate(),
                 ConnectorName { tenant, name },
-                replacing(settings.expose().clone(), former.as_ref()),
+                replacing(settings.expose().clone(), former.as_ref().map(|former| &former.settings)),
                 false,
                 decisions,
             )

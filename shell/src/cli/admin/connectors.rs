@@ -12,7 +12,54 @@ use mast_api::dead_letters::DeadLettersTaken;
 use mast_api::wire::Page;
 use mast_config::connector::ConnectorKeys;
 use mast_config::kind::Kind;
+use mast_config::selector::Selector;
+use mast_core::identity::SHARED_MARK;
 use serde_json::{Map, Value, json};
+
+const COLUMNS: [&str; 15] = [
+    "name",
+    "type",
+    "state",
+    "node",
+    "backlog",
+    "waiting",
+    "dead_letters",
+    "oldest",
+    "stalled_since",
+    "delivered",
+    "received",
+    "filtered",
+    "dead_lettered",
+    "dropped",
+    "last_error",
+];
+/// For a list that spans tenants.
+const ALL_COLUMNS: [&str; 11] = [
+    "tenant",
+    "name",
+    "type",
+    "state",
+    "tenants",
+    "failing_tenants",
+    "backlog",
+    "dead_letters",
+    "delivered",
+    "dropped",
+    "last_error",
+];
+/// For the tenants of a shared connector.
+const TENANT_COLUMNS: [&str; 10] = [
+    "tenant",
+    "phase",
+    "state",
+    "node",
+    "backlog",
+    "dead_letters",
+    "stalled_since",
+    "delivered",
+    "dropped",
+    "last_error",
+];
 
 #[derive(Debug, Args)]
 pub struct ConnectorArgs {
@@ -20,6 +67,9 @@ pub struct ConnectorArgs {
     access: Access,
     #[command(flatten)]
     scope: TenantArg,
+    /// Act on a shared connector, which serves many tenants. Needs a global token.
+    #[arg(long, global = true)]
+    shared: bool,
     #[command(subcommand)]
     command: ConnectorCommand,
 }
@@ -36,8 +86,50 @@ struct WithSettings {
     name: String,
     /// Keys of [tenant.<name>.connector.<name>]. Repeat a key for a list. KEY=@FILE reads the value from a file,
     /// KEY=@@TEXT is a value that starts with @, and KEY= removes the key.
-    #[arg(required = true, value_name = "KEY=VALUE")]
+    #[arg(required_unless_present_any = ["tenants", "plans"], value_name = "KEY=VALUE")]
     settings: Vec<String>,
+    /// With --shared: the tenants to serve, separated by commas; * stands for any text. The same as tenants=.
+    #[arg(long, value_name = "PATTERNS")]
+    tenants: Option<String>,
+    /// With --shared: the plans whose tenants are served too, separated by commas. The same as plans=.
+    #[arg(long, value_name = "NAMES")]
+    plans: Option<String>,
+}
+
+impl WithSettings {
+    fn body(&self) -> Result<Value, Failure> {
+        let mut arguments = self.settings.clone();
+        arguments.extend(self.tenants.iter().map(|list| format!("tenants={list}")));
+        arguments.extend(self.plans.iter().map(|list| format!("plans={list}")));
+        body(&arguments)
+    }
+
+    fn has_selector(&self) -> bool {
+        let is_selector = |setting: &String| setting.starts_with("tenants=") || setting.starts_with("plans=");
+        self.tenants.is_some() || self.plans.is_some() || self.settings.iter().any(is_selector)
+    }
+}
+
+#[derive(Debug, Args)]
+struct Filters {
+    /// Only those that cannot start, cannot reach their target, have stalled or are rejected.
+    #[arg(long)]
+    failing: bool,
+    /// Only those in this state.
+    #[arg(long, value_parser = ["connected", "connecting", "retrying", "disabled", "standby"])]
+    state: Option<String>,
+    /// Only those with this text in a name.
+    #[arg(long, value_name = "TEXT")]
+    search: Option<String>,
+}
+
+impl Filters {
+    fn query(&self) -> Vec<String> {
+        let mut query = Vec::from_iter(self.failing.then(|| "failing=true".to_owned()));
+        query.extend(self.state.iter().map(|state| format!("state={state}")));
+        query.extend(self.search.iter().map(|text| format!("search={}", escape(text))));
+        query
+    }
 }
 
 #[derive(Debug, Args)]
@@ -82,7 +174,20 @@ struct Sample {
 #[derive(Debug, Subcommand)]
 enum ConnectorCommand {
     /// List a tenant's connectors with their state and backlog.
-    List,
+    List {
+        /// List the shared connectors and those of all tenants. Needs a global token. The filters need this or --shared.
+        #[arg(long)]
+        all: bool,
+        #[command(flatten)]
+        filters: Filters,
+    },
+    /// List the tenants of a shared connector with their state and backlog. Needs a global token.
+    Tenants {
+        /// Shared connector name.
+        name: String,
+        #[command(flatten)]
+        filters: Filters,
+    },
     /// Show a connector.
     Show(Named),
     /// Create a connector, such as: create hook url=https://example.com/mqtt 'topics=sensors/#'
@@ -128,6 +233,51 @@ enum ConnectorCommand {
     Delete(Named),
 }
 
+impl ConnectorArgs {
+    /// Whether the command uses the routes outside a tenant. Refuses the flags that it would ignore.
+    fn is_global(&self) -> Result<bool, Failure> {
+        use ConnectorCommand::*;
+        match &self.command {
+            List { all: false, filters } if !self.shared && !filters.query().is_empty() => {
+                Err(Failure::usage("these filters need --all or --shared"))
+            }
+            List { all, .. } => Ok(*all || self.shared),
+            Tenants { .. } => Ok(true),
+            Create(change) | Set(change) if !self.shared && change.has_selector() => {
+                Err(Failure::usage("only a shared connector has tenants and plans; add --shared"))
+            }
+            _ if !self.shared => Ok(false),
+            DeadLetters(_) | Resend(_) | Purge(_) | Rewind { .. } => Err(Failure::usage(
+                "each tenant has its own backlog and dead letters; instead of --shared, give -t TENANT and the name @NAME",
+            )),
+            Lock(_) | Unlock(_) => Err(Failure::usage("a shared connector is always locked")),
+            Test { .. } | Preview(_) => Ok(true),
+            Show(_) | Create(_) | Set(_) | Enable(_) | Disable(_) | Delete(_)
+                if self.scope.tenant.is_some() =>
+            {
+                Err(Failure::usage(
+                    "with --shared, this command concerns all the connector's tenants; remove -t",
+                ))
+            }
+            Show(_) | Create(_) | Set(_) | Enable(_) | Disable(_) | Delete(_) => Ok(true),
+        }
+    }
+}
+
+fn with_query(path: &str, parameters: &[String]) -> String {
+    if parameters.is_empty() { path.to_owned() } else { format!("{path}?{}", parameters.join("&")) }
+}
+
+fn list(job: &super::Job, path: &str, columns: &[&str]) -> Result<(), Failure> {
+    let mut rows: Vec<Value> = job.all(path, u64::MAX)?;
+    for row in &mut rows {
+        if !job.json && row["rejecting"] == true {
+            row["state"] = json!("rejecting");
+        }
+    }
+    job.table(rows, columns)
+}
+
 fn body(arguments: &[String]) -> Result<Value, Failure> {
     let mut settings = Map::new();
     for argument in arguments {
@@ -148,9 +298,12 @@ fn body(arguments: &[String]) -> Result<Value, Failure> {
         }
         // Commas can be part of a topic or header, but not of a keyword.
         let items = text
-            .split(|c| c == '\n' || c == ',' && ["events", "tls_allow"].contains(&key))
+            .split(|c| c == '\n' || c == ',' && ["events", "tls_allow", "tenants", "plans"].contains(&key))
             .map(|item| json!(item.trim()));
-        let is_list = ConnectorKeys::KEYS.iter().any(|known| known.name == key && known.kind == Kind::List);
+        let is_list = ConnectorKeys::KEYS
+            .iter()
+            .chain(Selector::KEYS)
+            .any(|known| known.name == key && known.kind == Kind::List);
         match settings.entry(key).or_insert(Value::Null) {
             value if text.is_empty() => *value = Value::Null,
             Value::Array(earlier) => earlier.extend(items),
@@ -233,18 +386,30 @@ fn rewind(job: &super::Job, path: &str) -> Result<(), Failure> {
 }
 
 pub fn run(args: ConnectorArgs) -> Result<(), Failure> {
+    let is_global = args.is_global()?;
+    let shared = args.shared;
+    let noun = if shared { "shared connector" } else { "connector" };
+    let flag = if shared { " --shared" } else { "" };
     let job = args.access.job()?;
-    let base = format!("{}/connectors", args.scope.base(&job)?);
-    let at = |name: &str| format!("{base}/{}", escape(name));
+    let owner = if is_global { "/api/v1".to_owned() } else { args.scope.base(&job)? };
+    let base = format!("{owner}/connectors");
+    // Alarms and tenants' lists show a shared connector's name with its mark.
+    let at = |name: &str| {
+        format!("{base}/{}", escape(if is_global { name.trim_start_matches(SHARED_MARK) } else { name }))
+    };
+    let mut sample_query = Vec::new();
+    if shared && let Some(tenant) = &args.scope.tenant {
+        sample_query.push(format!("tenant={}", escape(tenant)));
+    }
     let enable = |name: &str, on: bool| {
         job.change(
             "PATCH",
             &at(name),
             &json!({ "settings": { "enabled": on } }),
             if on {
-                format!("enabled the connector {name}")
+                format!("enabled the {noun} {name}")
             } else {
-                format!("disabled the connector {name}; its backlog keeps growing")
+                format!("disabled the {noun} {name}; its backlog keeps growing")
             },
         )
     };
@@ -266,48 +431,43 @@ pub fn run(args: ConnectorArgs) -> Result<(), Failure> {
         job.show(&json!({ label: total }))
     };
     match args.command {
-        ConnectorCommand::List => {
-            let columns = [
-                "name",
-                "type",
-                "state",
-                "node",
-                "backlog",
-                "waiting",
-                "dead_letters",
-                "oldest",
-                "stalled_since",
-                "delivered",
-                "received",
-                "filtered",
-                "dead_lettered",
-                "dropped",
-                "last_error",
-            ];
-            let mut connectors: Vec<Value> = job.all(&base, u64::MAX)?;
-            for connector in &mut connectors {
-                if !job.json && connector["rejecting"] == true {
-                    connector["state"] = json!("rejecting");
-                }
-            }
-            job.table(connectors, &columns)
+        ConnectorCommand::List { all, filters } if all || shared => {
+            let mut query = filters.query();
+            query.extend(shared.then(|| "shared=true".to_owned()));
+            query.extend(args.scope.tenant.as_deref().map(|tenant| format!("tenant={}", escape(tenant))));
+            list(&job, &with_query(&base, &query), &ALL_COLUMNS)
+        }
+        ConnectorCommand::List { .. } => list(&job, &base, &COLUMNS),
+        ConnectorCommand::Tenants { name, filters } => {
+            list(&job, &with_query(&format!("{}/tenants", at(&name)), &filters.query()), &TENANT_COLUMNS)
         }
         ConnectorCommand::Show(Named { name }) => job.get(&at(&name)),
-        ConnectorCommand::Create(WithSettings { name, settings }) => {
-            if job.client.exists(&at(&name))? {
+        ConnectorCommand::Create(new) => {
+            let name = &new.name;
+            if job.client.exists(&at(name))? {
                 return Err(Failure::new(format!(
-                    "the connector {name} already exists; change it with `mast connector set`"
+                    "the {noun} {name} already exists; change it with `mast connector set{flag}`"
                 )));
             }
-            job.change_with("PUT", &at(&name), &body(&settings)?, |_: Value| format!("created the connector {name} for messages from now on; check it with `mast connector test`"))
+            job.change_with("PUT", &at(name), &new.body()?, |created: Value| {
+                let tenants = created["tenants"].as_u64().map(|count| format!(" of {}", counted(count, "tenant")));
+                format!(
+                    "created the {noun} {name} for messages{} from now on; check it with `mast connector test{flag}`",
+                    tenants.unwrap_or_default()
+                )
+            })
         }
-        ConnectorCommand::Set(WithSettings { name, settings }) => {
-            job.change("PATCH", &at(&name), &body(&settings)?, format!("updated the connector {name}"))
-        }
+        ConnectorCommand::Set(change) => job.change(
+            "PATCH",
+            &at(&change.name),
+            &change.body()?,
+            format!("updated the {noun} {}", change.name),
+        ),
         ConnectorCommand::Test { name, topic, payload } => {
-            let query = topic.map(|topic| format!("?topic={}&payload={}", escape(&topic), escape(&payload)));
+            let mut query = sample_query;
+            query.extend(topic.map(|topic| format!("topic={}&payload={}", escape(&topic), escape(&payload))));
             let outcome =
-                job.client.send("POST", &format!("{}/test{}", at(&name), query.unwrap_or_default()), &())?;
+                job.client.send("POST", &with_query(&format!("{}/test", at(&name)), &query), &())?;
             let failed = outcome["addresses"]
                 .as_array()
                 .into_iter()
@@ -325,7 +485,9 @@ pub fn run(args: ConnectorArgs) -> Result<(), Failure> {
             }
             if errors.is_empty() { Ok(()) } else { Err(Failure::new(errors)) }
         }
-        ConnectorCommand::Preview(sample) => preview(&job, &format!("{}/preview", at(&sample.name)), &sample),
+        ConnectorCommand::Preview(sample) => {
+            preview(&job, &with_query(&format!("{}/preview", at(&sample.name)), &sample_query), &sample)
+        }
         ConnectorCommand::Enable(Named { name }) => enable(&name, true),
         ConnectorCommand::Disable(Named { name }) => enable(&name, false),
         ConnectorCommand::DeadLetters(Named { name }) => {
@@ -355,7 +517,7 @@ pub fn run(args: ConnectorArgs) -> Result<(), Failure> {
         ),
         ConnectorCommand::Delete(Named { name }) => job.delete(&at(&name), |last| {
             format!(
-                "deleted the connector {name} with {} and {}",
+                "deleted the {noun} {name} with {} and {}",
                 its(&last["backlog"], "waiting message"),
                 its(&last["dead_letters"], "dead letter")
             )

@@ -16,7 +16,7 @@ use mast_api::manifest::format::{
 };
 use mast_base::model::operators::Role;
 use mast_net::auth::client_binding::MAX_WARNINGS;
-use serde_json::json;
+use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 
@@ -234,26 +234,32 @@ impl<'a> Planner<'a> {
         self.check_listener_tenants(prune)
     }
 
-    /// Checks that each tenant's plan has a file, or exists and stays.
+    /// Checks that the plans of each tenant and shared connector have a file, or exist and stay.
     fn check_plans(&mut self, prune: bool) {
         let mut stays = BTreeMap::new();
-        for assignment in self.declared.values().filter(|one| one.kind == Kind::Assignment) {
-            let Some(name) = assignment.resource.spec.as_ref().and_then(|spec| spec.get("plan")?.as_str())
-            else {
+        for declared in self.declared.values() {
+            let key = match declared.kind {
+                Kind::Assignment => "plan",
+                Kind::SharedConnector => "plans",
+                _ => continue,
+            };
+            let Some(value) = declared.resource.spec.as_ref().and_then(|spec| spec.get(key)) else {
                 continue;
             };
-            let plan = (Kind::Plan, None, name.to_owned());
-            let is_known = *stays.entry(name).or_insert_with(|| {
-                // A tenant's token cannot read plans, and the broker refuses to change its plan.
-                let exists = || self.job.client.exists(&plans::path_of(name)).unwrap_or(true);
-                self.declared.contains_key(&plan) || !(prune && self.extra.contains_key(&plan)) && exists()
-            });
-            if !is_known {
-                self.report.add(
-                    assignment,
-                    "plan",
-                    &format!("the plan {name:?} has no file, and the broker has none that stays"),
-                );
+            let entries = value.as_array().map_or(std::slice::from_ref(value), Vec::as_slice);
+            for name in entries.iter().filter_map(Value::as_str) {
+                let plan = (Kind::Plan, None, name.to_owned());
+                let is_known = *stays.entry(name).or_insert_with(|| {
+                    // A tenant's token cannot read plans, and the broker refuses to change its plan.
+                    let exists = || self.job.client.exists(&plans::path_of(name)).unwrap_or(true);
+                    self.declared.contains_key(&plan)
+                        || !(prune && self.extra.contains_key(&plan)) && exists()
+                });
+                if !is_known {
+                    let message =
+                        format!("the plan {name:?} has no file, and the broker has none that stays");
+                    self.report.add(declared, key, &message);
+                }
             }
         }
     }

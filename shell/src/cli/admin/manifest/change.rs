@@ -39,10 +39,15 @@ impl Change {
 
     /// Asks the broker what a deletion would take with it.
     pub fn describe_data(&mut self, job: &Job) {
-        let tenant = escape(self.resource.tenant.as_deref().unwrap_or_default());
+        let owner = self
+            .resource
+            .tenant
+            .as_deref()
+            .map(|name| format!("/tenants/{}", escape(name)))
+            .unwrap_or_default();
         let name = escape(&self.resource.name);
         let counts = |path: &str, fields: &[(&str, &str)]| {
-            let found = job.client.get(&format!("/api/v1/tenants/{tenant}/{path}")).unwrap_or_default();
+            let found = job.client.get(&format!("/api/v1{owner}/{path}")).unwrap_or_default();
             let count = |(field, unit): &(&str, &str)| {
                 found[field]
                     .as_u64()
@@ -71,6 +76,10 @@ impl Change {
                     counts(&format!("connectors/{name}/dead-letters"), &[("total", "dead letters")])
                 )
             }
+            Kind::SharedConnector => counts(
+                &format!("connectors/{name}"),
+                &[("backlog", "waiting messages"), ("dead_letters", "dead letters")],
+            ),
             _ => return,
         });
     }
@@ -80,7 +89,12 @@ impl Change {
         match (self.action, self.kind) {
             (
                 Action::Delete,
-                Kind::Listener | Kind::Stream | Kind::Group | Kind::Identity | Kind::Connector,
+                Kind::Listener
+                | Kind::Stream
+                | Kind::Group
+                | Kind::Identity
+                | Kind::Connector
+                | Kind::SharedConnector,
             ) => (0, self.kind),
             (Action::Delete, Kind::Tenant) => (3, self.kind),
             (Action::Delete, Kind::Plan) => (4, self.kind),

@@ -284,7 +284,9 @@ impl Reader<'_, '_> {
                 .map(|kind| (kind.table(), kind)),
         );
         for (key, node) in document {
-            match tables.iter().find(|(name, _)| name == key.get_ref()) {
+            // Two kinds can have the same table, if their owners differ.
+            let candidates = tables.iter().filter(|(name, _)| name == key.get_ref());
+            match candidates.max_by_key(|(_, kind)| kind.exists_in(of_tenant)) {
                 Some((_, kind)) if kind.exists_in(of_tenant) => self.section(*kind, node),
                 Some((name, _)) => {
                     let file = if of_tenant { super::BROKER_FILE } else { "tenants/NAME.toml" };

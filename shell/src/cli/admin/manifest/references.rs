@@ -145,8 +145,7 @@ impl<'a> Resolver<'a> {
                 self.read_files.extend(path.canonicalize());
                 let source = path.display().to_string();
                 // A connector's settings are trimmed wherever they come from.
-                if field.kind != Kind::Connector
-                    && field.kind != Kind::Token
+                if !matches!(field.kind, Kind::Connector | Kind::SharedConnector | Kind::Token)
                     && matches!(field.key, "password" | "secret")
                 {
                     check_blanks(&text)
