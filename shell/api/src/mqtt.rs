@@ -96,7 +96,9 @@ fn required_role(packet: &[u8]) -> Role {
 
 fn connect_as(caller: &Caller, tenant: TenantId, keep_alive: u16) -> io::Result<LocalClient> {
     if caller.admin.control.registry().name(tenant).is_some_and(|name| caller.admin.is_starting(name)) {
-        return Err(io::Error::other("the tenant is starting: its plan is not in place yet"));
+        return Err(io::Error::other(
+            "the tenant is starting: its plan or a shared connector is not in place yet",
+        ));
     }
     LocalClient::connect(caller.admin.control.acceptor(), super::sender::identity(caller, tenant), keep_alive)
 }

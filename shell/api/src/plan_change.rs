@@ -23,7 +23,7 @@ const ANY_TENANT: &str = "plan";
 
 /// A change of a plan's limit. With PATCH, omitted fields stay.
 #[derive(Deserialize, ToSchema)]
-#[serde(deny_unknown_fields)]
+#[serde(deny_unknown_fields, expecting = "an object with value and observe")]
 pub(super) struct PlanLimitChange {
     pub value: Option<u64>,
     /// Count violations without enforcing the limit.

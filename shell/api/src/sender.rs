@@ -45,7 +45,7 @@ fn authorize(caller: &Caller, tenant: &str) -> Result<Identity, Problem> {
     }
     crate::lockout::check_not_suspended(caller)?;
     if caller.admin.is_starting(tenant) {
-        let what = "the tenant is starting: its plan is not in place yet";
+        let what = "the tenant is starting: its plan or a shared connector is not in place yet";
         return Err(Problem::new(503, "not_published", what, "try again"));
     }
     Ok(identity(caller, id))

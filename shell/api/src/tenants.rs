@@ -33,8 +33,8 @@ use utoipa_axum::routes;
 pub struct TenantView {
     pub name: String,
     pub description: String,
-    /// `serving`, `starting` until its plan is in place, `suspended`, `ending` while it is being deleted, or `unloaded` if it has stored data but was missing
-    /// from the configuration at startup.
+    /// `serving`, `starting` until its plan and its shared connectors are in place, `suspended`, `ending` while it is being
+    /// deleted, or `unloaded` if it has stored data but was missing from the configuration at startup.
     #[serde(deserialize_with = "intern")]
     #[schema(value_type = String)]
     pub state: Keyword,
@@ -79,12 +79,16 @@ struct TenantDetails {
     /// Absent if it has no plan.
     #[serde(skip_serializing_if = "Option::is_none")]
     plan: Option<String>,
+    /// In the response to a change of the plan: the streams whose history it shortens.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    #[schema(required = false)]
+    warnings: Vec<String>,
 }
 
 impl TenantDetails {
     fn of(admin: &Admin, tenant: TenantView) -> TenantDetails {
         let plan = admin.state().plan_name_of(&tenant.name).map(str::to_owned);
-        TenantDetails { tenant, plan }
+        TenantDetails { tenant, plan, warnings: Vec::new() }
     }
 }
 
@@ -237,7 +241,12 @@ pub async fn create(caller: Caller, Body(new): Body<NewTenant>) -> Result<Respon
 }
 
 /// Starts the groups that a tenant has got from its plan and its shared connectors, and returns the tenant.
-async fn finish(admin: &Arc<Admin>, name: String, status: u16) -> Result<Response, Problem> {
+async fn finish(
+    admin: &Arc<Admin>,
+    name: String,
+    status: u16,
+    warnings: Vec<String>,
+) -> Result<Response, Problem> {
     let (of_plan, of_connectors) = tokio::join!(
         roll_out(admin, std::slice::from_ref(&name)),
         membership::settle(admin, membership::Scope::Tenant(&name))
@@ -248,7 +257,7 @@ async fn finish(admin: &Arc<Admin>, name: String, status: u16) -> Result<Respons
         return Err(Problem::new(problem.status, "not_started", what, hint));
     }
     let view = find_tenant(admin, &name).ok_or_else(|| Problem::missing("tenant"))?;
-    Ok(respond(admin, status, view))
+    Ok(answer_of(status, view.revision, &TenantDetails { warnings, ..TenantDetails::of(admin, view) }))
 }
 
 pub(super) async fn add(caller: Caller, new: TenantRequest) -> Result<Response, Problem> {
@@ -285,7 +294,7 @@ pub(super) async fn add(caller: Caller, new: TenantRequest) -> Result<Response, 
             admin.settle().await
         })
         .await?;
-    finish(&caller.admin, name, 201).await
+    finish(&caller.admin, name, 201, Vec::new()).await
 }
 
 /// Returns a tenant.
@@ -344,8 +353,12 @@ pub(super) async fn update(caller: Caller, name: String, change: TenantUpdate) -
     }
     let admin = Arc::clone(&caller.admin);
     let tenant = name.clone();
+    let warnings = match &change.plan {
+        Some(Some(plan)) => super::plans::shortened_streams(&admin, &name, plan),
+        Some(None) | None => Vec::new(),
+    };
     caller.requester().change(move |_| commit_update(caller, tenant, change)).await?;
-    finish(&admin, name, 200).await
+    finish(&admin, name, 200, warnings).await
 }
 
 async fn commit_update(caller: Caller, name: String, change: TenantUpdate) -> Result<(), Problem> {

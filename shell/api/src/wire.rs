@@ -298,6 +298,19 @@ impl<T: DeserializeOwned + Send + 'static> FromRequest<AdminHandle> for Body<T> 
     }
 }
 
+/// Serde describes an object by the name of its Rust type, which means nothing to the caller.
+fn without_type_name(error: &str) -> String {
+    match error.rsplit_once(", expected struct ") {
+        Some((start, rest)) => {
+            format!(
+                "{start}, expected an object{}",
+                rest.trim_start_matches(|c: char| c.is_ascii_alphanumeric())
+            )
+        }
+        None => error.to_owned(),
+    }
+}
+
 impl<T: DeserializeOwned> Body<T> {
     fn parse(bytes: &[u8], write_back: Option<WriteBack>) -> Result<Body<T>, Problem> {
         let text: &[u8] = if bytes.is_empty() { b"null" } else { bytes };
@@ -308,7 +321,7 @@ impl<T: DeserializeOwned> Body<T> {
                 Problem::new(
                     400,
                     "body",
-                    format!("invalid request body: {error}"),
+                    format!("invalid request body: {}", without_type_name(&error.to_string())),
                     "send JSON as /api/v1/openapi.json describes it",
                 )
             },

@@ -459,6 +459,10 @@ tests:
         values: 0+60x60
       - series: 'mast_connector_stalled_seconds{job="mast", instance="a", tenant="t", connector="brief"}'
         values: 0+60x4 0x55
+      - series: 'mast_connector_stalled_seconds{job="mast", instance="a", tenant="t", connector="@db"}'
+        values: 0+60x60
+      - series: 'mast_connector_stalled_seconds{job="mast", instance="b", tenant="u", connector="@db"}'
+        values: 0+60x60
     promql_expr_test:
       - expr: count without (alertname, alertstate, severity) (ALERTS{alertname="MastConnectorStalled", alertstate="firing"})
         eval_time: 4m
@@ -467,6 +471,7 @@ tests:
         eval_time: 6m
         exp_samples:
           - {labels: '{job="mast", tenant="t", connector="stuck"}', value: 1}
+          - {labels: '{job="mast", connector="@db"}', value: 1}
 
   - name: MastConnectorDisconnected follows a connector to another edge and ignores a reconnect
     interval: 1m
@@ -477,6 +482,10 @@ tests:
         values: _x3 0x57
       - series: 'mast_connector_connected{job="mast", instance="a", tenant="t", connector="brief"}'
         values: 1x4 0 0 1x50
+      - series: 'mast_connector_connected{job="mast", instance="a", tenant="t", connector="@db"}'
+        values: 0x60
+      - series: 'mast_connector_connected{job="mast", instance="b", tenant="u", connector="@db"}'
+        values: 0x60
     promql_expr_test:
       - expr: count without (alertname, alertstate, severity) (ALERTS{alertname="MastConnectorDisconnected", alertstate="firing"})
         eval_time: 4m
@@ -485,6 +494,7 @@ tests:
         eval_time: 6m
         exp_samples:
           - {labels: '{job="mast", tenant="t", connector="down"}', value: 1}
+          - {labels: '{job="mast", connector="@db"}', value: 1}
 
   - name: MastConnectorTopicsWaiting ignores a topic that recovers
     interval: 1m

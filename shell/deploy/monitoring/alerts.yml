@@ -149,23 +149,28 @@ groups:
           summary: A delivery was blocked at a tenant boundary
           description: "{{ $labels.instance }} routed a message to the wrong tenant and blocked it. Report this bug; see SECURITY.md."
 
-  # A connector can move between edges, so these alerts name no instance.
+  # A connector can move between edges, so these alerts name no instance. The outage of a shared connector, whose name
+  # starts with @, is one alert for all its tenants.
   - name: mast-connectors
     rules:
       - alert: MastConnectorStalled
-        expr: max without (instance, pod) (mast_connector_stalled_seconds) > 300
+        expr: |
+          max without (instance, pod) (mast_connector_stalled_seconds{connector!~"@.*"}) > 300
+          or max without (instance, pod, tenant) (mast_connector_stalled_seconds{connector=~"@.*"}) > 300
         labels: {severity: critical}
         annotations:
           summary: A connector is not delivering its backlog
-          description: "Connector {{ $labels.connector }} of tenant {{ $labels.tenant }} has delivered nothing for {{ $value | humanizeDuration }}. Check its last error."
+          description: "Connector {{ $labels.connector }}{{ with $labels.tenant }} of tenant {{ . }}{{ end }} has delivered nothing for {{ $value | humanizeDuration }}. Check its last error."
 
       - alert: MastConnectorDisconnected
-        expr: max without (instance, pod) (mast_connector_connected) == 0
+        expr: |
+          max without (instance, pod) (mast_connector_connected{connector!~"@.*"}) == 0
+          or min without (tenant) (max without (instance, pod) (mast_connector_connected{connector=~"@.*"})) == 0
         for: 5m
         labels: {severity: warning}
         annotations:
           summary: A connector is disconnected from its target
-          description: "Connector {{ $labels.connector }} of tenant {{ $labels.tenant }} cannot connect, or its target keeps failing. Run `mast connector test`."
+          description: "Connector {{ $labels.connector }}{{ with $labels.tenant }} of tenant {{ . }}{{ end }} cannot connect, or its target keeps failing. Run `mast connector test`."
 
       - alert: MastConnectorTopicsWaiting
         expr: max without (instance, pod) (mast_connector_waiting_topics) > 0

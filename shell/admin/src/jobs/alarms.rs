@@ -198,16 +198,21 @@ pub(super) async fn clear_tenant(admin: &Admin, tenant: &str) {
 pub(super) async fn erase_stored_errors(admin: &Arc<Admin>, tenant: &str) -> Result<(), Problem> {
     // A round that was under way when the erasure began may have added an entry.
     admin.past_alarms.erase_errors(tenant);
-    let names =
-        Vec::from_iter(admin.state().of_tenant::<AlarmsObject>(tenant).map(|stored| stored.value.name()));
+    let names = {
+        let state = admin.state();
+        let records = state.alarms.values().map(|stored| &stored.value);
+        // The alarms of shared connectors are in the nodes' records.
+        let affected = records.filter(|record| record.tenant().is_none_or(|own| own == tenant));
+        Vec::from_iter(affected.map(|record| record.name()))
+    };
     for name in names {
         let erased = admin.change(|admin| async move {
             let record = admin.state().alarms.get(&name).map(|stored| stored.value.clone());
             let Some(mut record) = record else { return Ok(()) };
-            let has_tenant = record.tenant().is_some_and(|tenant| admin.control.id_of(tenant).is_some());
+            let has_owner = record.tenant().is_none_or(|tenant| admin.control.id_of(tenant).is_some());
             let erased =
                 record.alarms.iter_mut().map(PastAlarm::erase_error).filter(|has_error| *has_error).count();
-            if !has_tenant || erased == 0 {
+            if !has_owner || erased == 0 {
                 return Ok(());
             }
             let mut batch = admin.batch(SELF);

@@ -125,7 +125,7 @@ macro_rules! with_resource_kinds {
             }
             SharedConnectorObject {
                 stored: ResourceKind::new("shared_connector").routes(&["/api/v1/connectors/{name}"]),
-                apply: SharedConnector { order: 19, layout: Named, owner: Broker, is_slow: true },
+                apply: SharedConnector { order: 21, layout: Named, owner: Broker, is_slow: true },
             }
             MemberObject {
                 stored: ResourceKind::new("connector_member").named_by_tenant(),

@@ -1,5 +1,6 @@
 //! An alarm, as the API shows it and the store keeps it.
 
+use mast_core::identity::SHARED_MARK;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
@@ -11,20 +12,21 @@ pub struct Alarm {
     pub kind: String,
     /// Clients are or may be affected now. Otherwise it is a warning.
     pub critical: bool,
-    /// The node, or the tenant's limit or connector, that it concerns.
+    /// The node, the shared connector, or the tenant's limit or connector that it concerns.
     pub subject: String,
     pub message: String,
-    /// Null for an alarm of a node or the cluster.
+    /// Null for an alarm of a node, the cluster or a shared connector.
     pub tenant: Option<String>,
 }
 
 impl Alarm {
-    /// Whether both describe one condition. The figures in a message change while it lasts.
+    /// Whether both describe one condition. The figures in a message change while it lasts, and so do the tenants that
+    /// the alarm of a shared connector names.
     pub(super) fn is(&self, other: &Alarm) -> bool {
         let words =
             |alarm: &Alarm| String::from_iter(alarm.message.chars().filter(|c| c.is_alphabetic()).take(80));
         (&self.kind, &self.subject, self.critical) == (&other.kind, &other.subject, other.critical)
-            && (self.tenant.is_some() || words(self) == words(other))
+            && (self.tenant.is_some() || self.subject.starts_with(SHARED_MARK) || words(self) == words(other))
     }
 
     /// Replaces a connector's error, which follows the first colon and can quote a message. Returns true if there was one.

@@ -124,11 +124,12 @@ impl Alarms {
         std::mem::take(&mut self.dropped)
     }
 
-    /// Removes the connectors' errors from a tenant's entries.
+    /// Removes the connectors' errors from a tenant's entries, and from those of shared connectors, which are the node's.
     pub fn erase_errors(&mut self, tenant: &str) {
-        let owner = Some(tenant.to_owned());
-        if self.records.get_mut(&owner).is_some_and(History::erase_errors) {
-            self.unsaved.insert(owner);
+        for owner in [Some(tenant.to_owned()), None] {
+            if self.records.get_mut(&owner).is_some_and(History::erase_errors) {
+                self.unsaved.insert(owner);
+            }
         }
     }
 
@@ -284,7 +285,8 @@ impl Alarms {
             history.hold(change.number);
         }
         // An erasure does not select events, which can also be stored in the operator's tenant.
-        past.alarm.replace_error("`mast connector show` prints the error");
+        let flag = if past.alarm.tenant.is_some() { "" } else { " --shared" };
+        past.alarm.replace_error(&format!("`mast connector show{flag}` prints the error"));
         self.waiting.entry(tenant).or_default().push_back(Notification {
             past,
             is_superseded,

@@ -538,7 +538,7 @@ impl Authenticator {
         }
         // A tenant is held before it is registered, so this check must follow the lookup.
         if name.is_some_and(|name| self.is_held(name)) {
-            trail.say("tenant", "it is starting: its plan is not in place yet");
+            trail.say("tenant", "it is starting: its plan or a shared connector is not in place yet");
             return refuse(reason(Denial::Unavailable));
         }
         let mut identity = Identity::new(tenant, None);

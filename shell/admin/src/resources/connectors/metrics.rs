@@ -1,12 +1,41 @@
 //! The metrics of the connectors on this node.
 
 use crate::Admin;
-use mast_connector::State;
+use mast_connector::{Snapshot, State, Target};
 use mast_obs::metrics::Samples;
+use std::sync::Arc;
 
 impl Admin {
+    fn write_pool_metrics(&self, all: &[(Arc<Target>, Snapshot)], out: &mut Samples) {
+        for definition in self.shared_connectors().into_values() {
+            let pool = definition.pool();
+            let name = pool.target().connector.name.as_str();
+            let labels = [("connector", name)];
+            let running = all
+                .iter()
+                .filter(|(target, status)| target.connector.name == name && status.state != State::Standby);
+            out.gauge(
+                "mast_shared_connector_tenants",
+                "Tenants for which this node runs a shared connector.",
+                &labels,
+                running.count() as u64,
+            );
+            let state = pool.state();
+            if !matches!(state, State::Standby | State::Disabled) {
+                out.gauge(
+                    "mast_shared_connector_connected",
+                    "1 if a shared connector's connections on this node work.",
+                    &labels,
+                    u64::from(state == State::Connected),
+                );
+            }
+        }
+    }
+
     pub(crate) fn write_connector_metrics(&self, out: &mut Samples) {
-        for (target, status) in self.connectors.list(|_| true) {
+        let all = self.connectors.list(|_| true);
+        self.write_pool_metrics(&all, out);
+        for (target, status) in all {
             let labels = [("tenant", &*target.connector.tenant), ("connector", &*target.connector.name)];
             let counts = status.counts;
             for (outcome, count) in [
