@@ -57,7 +57,11 @@ def publish_unrouted(broker: LocalPod) -> None:
 def start_connector(stack: ExitStack, broker: LocalPod) -> None:
     """The connector metrics have no series until a connector runs. This one is idle, so its target only listens."""
     host, port = stack.enter_context(socket.create_server((f"{NETWORK}.2", 0))).getsockname()
-    broker.exec("connector", "create", "idle", f"url=http://{host}:{port}/", "topics=idle", token=create_token(broker))
+    token = create_token(broker)
+    settings = [f"url=http://{host}:{port}/", "topics=idle"]
+    broker.exec("connector", "create", "idle", *settings, token=token)
+    broker.exec("connector", "create", "--shared", "idle", "tenants=*", *settings, token=token)
+    wait_for("the pool to connect", lambda: re.search(r"mast_shared_connector_connected\{.*\} 1", scrape(broker)))
     wait_for("the connector to connect", lambda: re.search(r"mast_connector_connected\{.*\} 1", scrape(broker)))
 
 

@@ -6,7 +6,7 @@ use mast_admin::state::KINDS;
 use mast_tests::{Api, Broker};
 
 /// The kinds that record what has happened, or follow from another kind.
-const NOT_SETTINGS: [&str; 12] = [
+const NOT_SETTINGS: [&str; 13] = [
     "serial",
     "enrolled",
     "erasure",
@@ -19,6 +19,7 @@ const NOT_SETTINGS: [&str; 12] = [
     "alarms",
     "claim",
     "setup",
+    "connector_member",
 ];
 
 const ACME: &str = r#"description = "Acme"
@@ -104,6 +105,7 @@ fn every_kind_is_exported_and_applied_to_an_empty_broker() {
     for kind in KINDS.iter().filter(|kind| !NOT_SETTINGS.contains(kind)) {
         let text = match *kind {
             "tenant" => "tenant = ",
+            "shared_connector" => "[connector.s]",
             "assignment" => "plan = ",
             kind => kind.trim_end_matches('s'),
         };

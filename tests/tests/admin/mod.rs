@@ -2,7 +2,7 @@
 
 mod ambiguous_input;
 mod api;
-mod apply;
+pub mod apply;
 mod apply_safety;
 mod authenticators;
 mod backends;

@@ -223,3 +223,30 @@ fn plans_need_format_level_7() {
     api.post("/api/v1/plans", &json!({ "name": "pro" })).is(409, "format_level");
     api.post("/api/v1/tenants", &json!({ "name": "acme", "plan": "pro" })).is(409, "format_level");
 }
+
+#[test]
+fn moving_a_tenant_warns_if_the_plan_shortens_a_stream() {
+    let broker = Broker::start();
+    let setup = "mast plan create short; mast stream create s 's/#' --keep 1h --plan short
+        mast plan create long; mast stream create s 's/#' --keep 30d --plan long; mast tenant create acme --plan long";
+    sh(&broker, setup);
+    assert_contains(
+        &sh(&broker, "mast tenant set acme --plan short"),
+        &["shortens keep of the stream s from 30d to 1h"],
+    );
+    assert!(!sh(&broker, "mast tenant set acme --plan long").contains("shortens"));
+}
+
+#[test]
+fn an_error_in_a_body_names_no_rust_type() {
+    let broker = Broker::start();
+    let api = Api::bootstrap(&broker);
+    for (body, expected) in [
+        (json!({ "limits": { "connections": 5 } }), "expected an object with value"),
+        (json!({ "rules": [5] }), "expected an object"),
+    ] {
+        let refusal = api.put("/api/v1/plans/pro", &body);
+        refusal.is(400, "body");
+        assert_contains(&refusal.text, &[expected]);
+    }
+}

@@ -120,6 +120,14 @@ fn case(kind: &str) -> Case {
         "connector" => owned("mast connector create c url=mqtt://$HOST:1 topics=t -t acme", |node, first| {
             api(node, first).get("/api/v1/tenants/acme/connectors/c").status == 200
         }),
+        "shared_connector" => global(
+            "mast connector create --shared s url=http://$HOST:1 topics=shared plans=pro enabled=false",
+            |node, first| api(node, first).get("/api/v1/connectors/s").status == 200,
+        ),
+        // It has the plan that the connector above selects.
+        "connector_member" => owned("true", |node, first| {
+            api(node, first).get("/api/v1/tenants/acme/connectors/@s").status == 200
+        }),
         "stream" => owned("mast stream create s 'kept/#' -t acme", |node, _| {
             probe(node).subscribe("$since/1h/other", 1) == 0x83
         }),

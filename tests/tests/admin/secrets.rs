@@ -14,6 +14,7 @@ const SCRIPT: &str = r#"export MAST_TENANT=a; cat cert key > both
         oauth_client_secret=MARKER
     mast connector create ca url=nats://$HOST:1 topics=t token=MARKER
     mast connector create host url=nats://$HOST:1 topics=t credentials=MARKER || true
+    mast connector create --shared ca "url=http://$HOST:1/?p=MARKER" topics=t tenants=a token=MARKER
     mast identity set jwt issuer=i algorithms=HS256 secret=MARKER-MARKER-MARKER-MARKER-MARKER "jwks_url=$SERVER?key=MARKER"
     mast identity set http "url=$SERVER?token=MARKER" 'headers=X: MARKER' body=apikey=MARKER
     mast authenticator set http "url=http://$HOST:1/?token=MARKER" 'headers=X: MARKER' body=apikey=MARKER

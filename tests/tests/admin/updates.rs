@@ -11,7 +11,7 @@ use std::io::{Read, Write};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 /// POST routes that create a new object or perform an action, and never change a stored one.
-const NOT_UPDATES: [&str; 39] = [
+const NOT_UPDATES: [&str; 41] = [
     // These seven have their own tests.
     "/tenants/{tenant}/connectors/{name}/lock",
     "/tenants/{tenant}/connectors/{name}/unlock",
@@ -25,6 +25,8 @@ const NOT_UPDATES: [&str; 39] = [
     "/cluster/rebalance",
     "/cluster/verify",
     "/cluster/upgrade",
+    "/connectors/{name}/preview",
+    "/connectors/{name}/test",
     "/drift",
     "/enrollments",
     "/hosts/{name}/approve",
@@ -114,6 +116,14 @@ fn webhook_gets_its_secrets(fixture: &Fixture) -> bool {
     requests()
         .iter()
         .all(|request| request.head.contains("bearer hunter2") && request.head.contains("x-key: hunter3"))
+}
+
+fn shared_webhook_gets_its_secret(fixture: &Fixture) -> bool {
+    let marker = format!("shared-{}-end", fixture.server.seen().len());
+    let request = || fixture.server.seen().into_iter().find(|request| request.body.contains(&marker));
+    fixture.broker.client("").publish("shared/a", &marker, 1);
+    fixture.broker.until("a request", || request().is_some());
+    request().is_some_and(|request| request.head.contains("bearer hunter5"))
 }
 
 fn requires_a_certificate(fixture: &Fixture) -> bool {
@@ -249,6 +259,15 @@ fn table() -> Vec<Row> {
                 ("/tenants/{tenant}/connectors/{name}", &["default", "c"]),
                 "mast connector create c url=$URL/hook 'topics=hook/#' token=hunter2 'headers=x-key: hunter3' \
                  timeout=90s max_message_size=1000",
+                &[change(json!({ "settings": { "batch": 7 } })), put(), patch()],
+            )
+        },
+        Row {
+            works: shared_webhook_gets_its_secret,
+            ..row(
+                "shared connector",
+                ("/connectors/{name}", &["s"]),
+                "mast connector create --shared s url=$URL/shared 'topics=shared/#' tenants=default token=hunter5",
                 &[change(json!({ "settings": { "batch": 7 } })), put(), patch()],
             )
         },

@@ -16,6 +16,7 @@ mod recipes;
 mod rejections;
 mod route_changes;
 mod runs;
+mod shared_admin;
 mod shared_targets;
 mod shares;
 mod side_queue;
