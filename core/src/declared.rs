@@ -18,6 +18,7 @@ use core::hash::BuildHasher;
 use core::str::FromStr;
 
 const ANCHOR_PREFIX: &str = "$group/";
+const SERVICE_GROUP_PREFIX: &str = "$service:";
 
 /// The client ID of a declared group's anchor.
 #[must_use]
@@ -29,6 +30,19 @@ pub fn anchor_id(group: &str) -> String {
 #[must_use]
 pub fn is_anchor(client_id: &str) -> bool {
     client_id.strip_prefix(CONNECTOR_PREFIX).is_some_and(|rest| rest.starts_with(ANCHOR_PREFIX))
+}
+
+/// The name of the group that holds the messages of one of a service's filters.
+#[must_use]
+pub fn service_group(service: &str, filter: &str) -> String {
+    let escaped = filter.replace('%', "%25").replace('/', "%2F").replace('+', "%2B").replace('#', "%23");
+    alloc::format!("{SERVICE_GROUP_PREFIX}{service}:{escaped}")
+}
+
+/// Whether a name is reserved for [`service_group`]. Such a group counts against none of its tenant's limits on groups.
+#[must_use]
+pub fn is_service_group(group: &str) -> bool {
+    group.starts_with(SERVICE_GROUP_PREFIX)
 }
 
 /// Selects the messages that stay in order. All unacknowledged messages with one key are with one member.

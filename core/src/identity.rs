@@ -13,6 +13,14 @@ pub const CONNECTOR_PREFIX: &str = "$connector/";
 /// Begins the name that a shared connector has in each of its tenants.
 #[doc(hidden)]
 pub const SHARED_MARK: char = '@';
+/// Begins the client IDs of a service's links. It starts like those of shared connectors, and no connector's name has a `$`.
+#[doc(hidden)]
+pub const SERVICE_CLIENT_PREFIX: &str = "$connector/@$service/";
+/// Followed by a service's name, this is its user in rules and origins.
+#[doc(hidden)]
+pub const SERVICE_USER_PREFIX: &str = "service:";
+/// Begins the client IDs of the anchors of a service's groups.
+const SERVICE_ANCHOR_PREFIX: &str = "$connector/$group/$service:";
 /// Only connectors can publish or subscribe under this prefix.
 pub(crate) const RESERVED_PREFIX: &str = "$SYS-connector/";
 /// The topic on which the broker publishes raised and cleared alarms.
@@ -38,6 +46,14 @@ fn is_retry_queue(path: &str) -> bool {
 /// not apply to it, or a full tenant could keep it out.
 pub(crate) fn is_shared_session(client_id: &str) -> bool {
     client_id.strip_prefix(CONNECTOR_PREFIX).is_some_and(|name| name.starts_with(SHARED_MARK))
+        || client_id.starts_with(SERVICE_ANCHOR_PREFIX)
+}
+
+/// Whether a session is a service's link, or the anchor of one of its groups. No other may join those groups.
+#[doc(hidden)]
+#[must_use]
+pub fn is_service_session(client_id: &str) -> bool {
+    client_id.starts_with(SERVICE_CLIENT_PREFIX) || client_id.starts_with(SERVICE_ANCHOR_PREFIX)
 }
 
 /// Whether a session uses none of its tenant's sessions or delivery rates: a shared one, or one that holds a connector's

@@ -101,6 +101,12 @@ impl Clients {
         self.sessions.get_mut(id.idx, id.generation)
     }
 
+    /// Whether a session is a service's link, or the anchor of one of its groups.
+    pub fn is_service(&self, id: SessionId) -> bool {
+        let session = self.sessions.get(id.idx, id.generation);
+        session.is_some_and(|session| crate::identity::is_service_session(session.client_id()))
+    }
+
     /// A connection that must exist: it was found earlier in this step, or a session is attached to it.
     #[cfg_attr(debug_assertions, track_caller)]
     pub fn live_conn(&mut self, id: ConnId) -> Option<&mut Conn> {

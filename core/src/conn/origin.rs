@@ -7,7 +7,7 @@ use crate::topic::escape::escape;
 use alloc::string::ToString;
 
 /// The User Property of a CONNECT that asks for origins, and the start of the names under which they arrive.
-const PROPERTY: &str = "mast-origin";
+pub(crate) const PROPERTY: &str = "mast-origin";
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct ConnOrigin {

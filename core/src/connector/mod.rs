@@ -3,10 +3,11 @@
 //! A connector is an MQTT 5 client of its own broker, with a persistent session. [`Session`] is that client: it
 //! acknowledges a message only after the target has, so the session's cursor is the connector's progress. [`Bridge`]
 //! is the client of a remote MQTT broker. For every type of target, the session's [`dispatch::Dispatcher`] decides what
-//! to send. None of them performs I/O.
+//! to send. A [`relay::Relay`] connects a service to its tenants. None of them performs I/O.
 
 mod bridge;
 pub mod dispatch;
+pub mod relay;
 mod route;
 mod session;
 

@@ -128,12 +128,11 @@ fn refusal(cx: &mut Context, id: SessionId, group: GroupRef, message: &Message) 
     if let Some(subscription) = session.member_mut(group) {
         subscription.interrupt_order();
     }
+    // All members of a service's group have the same user.
+    let is_service = crate::identity::is_service_session(session.client_id());
+    let policy = cx.tenancy.rules.of(message.tenant);
     let is_denied_to_all = !verdict.allowed
-        && cx
-            .tenancy
-            .rules
-            .of(message.tenant)
-            .is_some_and(|policy| policy.denies_everyone(verdict, message.topic()));
+        && (is_service || policy.is_some_and(|policy| policy.denies_everyone(verdict, message.topic())));
     Some(Outcome::Refused { is_denied_to_all })
 }
 

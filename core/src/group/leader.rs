@@ -8,6 +8,7 @@
 use super::refusals::{self, Obstacle};
 use crate::codec::SubOptions;
 use crate::context::Context;
+use crate::declared::is_service_group;
 use crate::group::cursor::Cursor;
 use crate::group::deliveries::Deliveries;
 use crate::group::first_cursor::HeldJoin;
@@ -64,7 +65,10 @@ impl Groups {
         from: ShardIx,
         join: GroupJoin,
     ) {
-        if self.is_new(&join) && quotas.limit(join.tenant, Row::SharedGroups).is_some() {
+        if self.is_new(&join)
+            && !is_service_group(&join.group)
+            && quotas.limit(join.tenant, Row::SharedGroups).is_some()
+        {
             if cx.is_spread(join.tenant) {
                 quotas.request_group(cx, from, join);
                 return;
@@ -178,8 +182,9 @@ impl Groups {
         };
         let (has, stored) = (group.members.len(), join.start.is_some());
         // A member from before a restart is readmitted regardless of the limits.
+        let is_exempt = is_member || is_service_group(&join.group);
         let room = stored
-            || has < max && (is_member || !quotas.over(join.tenant, Row::GroupMembers, has as u64 + 1));
+            || has < max && (is_exempt || !quotas.over(join.tenant, Row::GroupMembers, has as u64 + 1));
         let Some(group) = self.live(id) else { return };
         let ok = match group.members.iter_mut().find(|m| m.at.uid == join.member.uid) {
             // This join is from the session's previous location, so it is ignored.
@@ -297,6 +302,9 @@ impl Groups {
         }
         let id = self.slab.insert(group);
         self.leadership.begin_leading(key, id);
+        if is_service_group(&join.group) {
+            return id;
+        }
         if let Some(tenant) = cx.tenants.state_mut(join.tenant) {
             tenant.usage.shared_groups += 1;
         }
@@ -399,9 +407,10 @@ impl Groups {
         let Group { tenant, name, filter, .. } = group;
         let full_name = (tenant, name, filter);
         self.leadership.end_leading(&full_name);
-        quotas.release(cx, tenant, Row::SharedGroups, 1);
+        let counted = u64::from(!is_service_group(&full_name.1));
+        quotas.release(cx, tenant, Row::SharedGroups, counted);
         if let Some(state) = cx.tenants.state_mut(tenant) {
-            state.usage.shared_groups = state.usage.shared_groups.saturating_sub(1);
+            state.usage.shared_groups = state.usage.shared_groups.saturating_sub(counted);
         }
         if let Some(mut entry) = cx.tenants.filter(Mount::new(tenant).mount(&full_name.2)) {
             entry.remove(SubKey::group(id.0, id.1));

@@ -74,8 +74,9 @@ impl Quotas {
             {
                 return false;
             }
+            // A service's PUBACKs are ordered, so a pause in one tenant would stall all others.
             return self.awaits_retained_quota(cx, id, frame)
-                || self.throttled(cx, id, tenant, frame.total as u64);
+                || !cx.clients.is_service(session) && self.throttled(cx, id, tenant, frame.total as u64);
         }
         kind == PacketType::Subscribe as u8 && self.awaits_filter_quota(cx, id, session, tenant, frame)
     }

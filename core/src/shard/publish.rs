@@ -147,10 +147,12 @@ impl Shard {
         let rules = self.cx.rules_version;
         let known_topic = self.publisher_cache.as_ref().is_some_and(|c| c.has_topic(topic, rules));
         check_publish(&self.cx.clients.settings, publish, topic, known_topic)?;
-        if let Some(conn) = self.cx.clients.conn(id)
-            && conn.quota().limits_packets()
+        let limited =
+            self.cx.clients.conn(id).filter(|conn| conn.quota().limits_packets()).map(|conn| conn.tenant());
+        // These limits end the connection, and with it a service's other publishes.
+        if let Some(tenant) = limited
+            && !self.cx.clients.is_service(session_id)
         {
-            let tenant = conn.tenant();
             self.quotas.check_limited(&mut self.cx.clients, id, tenant, publish, topic)?;
         }
         let wall = self.cx.clients.system_now.wall;

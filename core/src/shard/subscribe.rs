@@ -5,6 +5,7 @@ use crate::authz::{Access, Request, Verdict};
 use crate::codec::{Reason, SubOptions, Subscribe, Unsubscribe, Version, Violation};
 use crate::conn::protocol_error;
 use crate::context::meter::FILTER_WORK;
+use crate::declared::is_service_group;
 use crate::delivery::discards::Subscriptions;
 use crate::delivery::offline;
 use crate::delivery::permissions::{self, Requester};
@@ -94,6 +95,8 @@ impl Shard {
         let bridge = conn.is_bridge();
         let limited = conn.quota().limits_packets();
         let tenant = conn.tenant();
+        // A service's link passes on the options of its backend.
+        let bridge = bridge && !self.cx.clients.is_service(session);
         let ack = PendingSubAck {
             kind: RequestKind::Subscribe,
             conn: id,
@@ -206,6 +209,7 @@ impl Shard {
         sub_id: u32,
         batch: &mut SubscribeBatch,
     ) -> Reason {
+        let is_service = self.cx.clients.is_service(id);
         let settings = &self.cx.clients.settings;
         let shared = match topic::split_share(raw) {
             Ok(shared) => shared,
@@ -216,10 +220,10 @@ impl Shard {
             return Reason::TOPIC_FILTER_INVALID;
         }
         let is_shared = shared.is_some_and(|shared| Replay::of_group(shared.group).is_none());
-        if is_shared && !settings.shared_available {
+        if is_shared && !settings.shared_available && !is_service {
             return Reason::SHARED_SUBSCRIPTIONS_NOT_SUPPORTED;
         }
-        if !settings.wildcard_available && topic::filter::has_wildcard(filter) {
+        if !settings.wildcard_available && topic::filter::has_wildcard(filter) && !is_service {
             return Reason::WILDCARD_SUBSCRIPTIONS_NOT_SUPPORTED;
         }
         let max_filters = settings.max_filters_per_session;
@@ -236,7 +240,8 @@ impl Shard {
         self.cx.meter.charge(session.rule_work());
         let is_exclusive = self.cx.options.has_emqx_prefixes() && raw.starts_with(topic::emqx::EXCLUSIVE);
         // Dead letters hold messages of topics that the rules may deny this client.
-        let is_reserved = filter.starts_with(RESERVED_PREFIX) && !session.is_privileged();
+        let is_reserved = filter.starts_with(RESERVED_PREFIX) && !session.is_privileged()
+            || !is_service && shared.is_some_and(|shared| is_service_group(shared.group));
         let verdict = if is_exclusive || is_reserved {
             Verdict::RESERVED
         } else {

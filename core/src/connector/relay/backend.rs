@@ -1,0 +1,213 @@
+//! The server's side of a backend's connection: its terms, output, delivery window and deadlines.
+
+use super::links::LinkId;
+use super::publishes::MAX_UNACKNOWLEDGED;
+use crate::codec::{
+    self, ConnAck, Connect, Disconnect, Packet, Property, PropsBuf, PublishHead, Reason, Version, Violation,
+};
+use crate::conn::handshake::put_refusal;
+use crate::connector::next_id;
+use crate::message::QoS;
+use crate::settings::Settings;
+use crate::time::Mono;
+use alloc::collections::BTreeMap;
+use alloc::vec;
+use alloc::vec::Vec;
+
+/// The most unacknowledged messages of all tenants. A quiet tenant's message waits for at most this many.
+const MAX_WINDOW: u16 = 128;
+/// Deliveries pause at this many unwritten bytes.
+const MAX_OUTPUT_BYTES: usize = 64 << 10;
+/// Input pauses at this many bytes of unwritten responses.
+const MAX_RESPONSE_BYTES: usize = 256 << 10;
+
+/// Where the backend's PUBACK goes.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Source {
+    pub link: LinkId,
+    pub packet_id: u16,
+}
+
+#[derive(Debug)]
+pub(super) struct Backend {
+    version: Version,
+    max_packet: u32,
+    window: usize,
+    /// 0 means none.
+    keep_alive: u16,
+    output: Vec<u8>,
+    response_bytes: usize,
+    in_flight: BTreeMap<u16, Source>,
+    last_id: u16,
+    heard_at: Mono,
+    /// When it last acknowledged a message, or had none to acknowledge.
+    progress_at: Mono,
+}
+
+impl Backend {
+    pub fn new(connect: &Connect<'_>, settings: &Settings, now: Mono) -> Backend {
+        let is_capped = connect.keep_alive == 0 || connect.keep_alive > settings.keep_alive_max;
+        // Only MQTT 5 can tell a client of another keep alive.
+        let is_replaced = is_capped && connect.version.is_v5() && settings.keep_alive_max > 0;
+        Backend {
+            version: connect.version,
+            max_packet: connect.props.maximum_packet_size().unwrap_or(u32::MAX),
+            window: connect.props.receive_maximum().unwrap_or(u16::MAX).min(MAX_WINDOW).into(),
+            keep_alive: if is_replaced { settings.keep_alive_max } else { connect.keep_alive },
+            output: Vec::new(),
+            response_bytes: 0,
+            in_flight: BTreeMap::new(),
+            last_id: 0,
+            heard_at: now,
+            progress_at: now,
+        }
+    }
+
+    pub const fn version(&self) -> Version {
+        self.version
+    }
+
+    /// Sends CONNACK, which accepts the client unless the result is an error.
+    pub fn accept(
+        &mut self,
+        connect: &Connect<'_>,
+        assigned_id: Option<&str>,
+        settings: &Settings,
+    ) -> Result<(), Violation> {
+        let mut props = PropsBuf::new();
+        if connect.will.is_some() {
+            let refusal = Violation::new(Reason::NOT_AUTHORIZED, "a service cannot have a will", "");
+            props.push(&Property::ReasonString(refusal.why)).unwrap_or_default();
+            put_refusal(refusal.reason, props.as_props(), self.version, self.max_packet, &mut self.output);
+            return Err(refusal);
+        }
+        let mut list = vec![
+            Property::ReceiveMaximum(MAX_UNACKNOWLEDGED),
+            Property::MaximumQos(settings.max_qos.min(QoS::AtLeastOnce) as u8),
+            Property::MaximumPacketSize(settings.max_packet.min(codec::MAX_REMAINING as u32)),
+            Property::TopicAliasMaximum(settings.topic_alias_max),
+            Property::SharedAvailable(false),
+        ];
+        list.extend(assigned_id.map(Property::AssignedClientId));
+        list.extend(connect.props.session_expiry().map(|_| Property::SessionExpiry(0)));
+        list.extend(
+            (self.keep_alive != connect.keep_alive).then_some(Property::ServerKeepAlive(self.keep_alive)),
+        );
+        list.extend((!settings.retain_available).then_some(Property::RetainAvailable(false)));
+        for property in &list {
+            props.push(property).unwrap_or_default();
+        }
+        self.respond(&Packet::ConnAck(ConnAck {
+            session_present: false,
+            code: Reason::SUCCESS,
+            props: props.as_props(),
+        }))
+    }
+
+    /// Sends a packet that cannot be left out.
+    pub fn respond(&mut self, packet: &Packet<'_>) -> Result<(), Violation> {
+        let size = packet.encoded_len(self.version);
+        if size > self.max_packet as usize {
+            let why = "a response exceeds the client's Maximum Packet Size";
+            return Err(Violation::new(Reason::PACKET_TOO_LARGE, why, "MQTT-3.1.2-24"));
+        }
+        packet.encode(self.version, &mut self.output).unwrap_or_default();
+        self.response_bytes += size;
+        Ok(())
+    }
+
+    /// Sends DISCONNECT, if the version has it.
+    pub fn disconnect(&mut self, cause: Violation) {
+        if !self.version.is_v5() {
+            return;
+        }
+        let mut props = PropsBuf::new();
+        props.push(&Property::ReasonString(cause.why)).unwrap_or_default();
+        let packet = |props| Packet::Disconnect(Disconnect { reason: cause.reason, props });
+        if self.respond(&packet(props.as_props())).is_err() {
+            self.respond(&packet(codec::Props::EMPTY)).unwrap_or_default();
+        }
+    }
+
+    /// Whether it leaves too many responses unread to be sent more.
+    pub const fn is_congested(&self) -> bool {
+        self.response_bytes >= MAX_RESPONSE_BYTES
+    }
+
+    pub fn has_room(&self) -> bool {
+        self.in_flight.len() < self.window && self.output.len() < MAX_OUTPUT_BYTES
+    }
+
+    /// Sends a message, with a new packet ID at QoS 1. Returns false if it is too large for the backend.
+    pub fn deliver(&mut self, now: Mono, mut head: PublishHead<'_>, payload: &[u8], source: Source) -> bool {
+        if head.qos != QoS::AtMostOnce {
+            // The window is smaller than the number of IDs.
+            self.last_id = next_id(self.last_id);
+            while self.in_flight.contains_key(&self.last_id) {
+                self.last_id = next_id(self.last_id);
+            }
+            head.packet_id = self.last_id;
+        }
+        let was_idle = self.is_idle();
+        if codec::publish_len(&head, self.version) > self.max_packet as usize
+            || codec::put_publish_head(&head, self.version, &mut self.output).is_err()
+        {
+            return false;
+        }
+        self.output.extend_from_slice(payload);
+        if was_idle {
+            self.progress_at = now;
+        }
+        if head.qos != QoS::AtMostOnce {
+            self.in_flight.insert(head.packet_id, source);
+        }
+        true
+    }
+
+    /// Handles a PUBACK. `None` if no message has this ID.
+    pub fn acknowledged(&mut self, now: Mono, packet_id: u16) -> Option<Source> {
+        let source = self.in_flight.remove(&packet_id)?;
+        self.progress_at = now;
+        Some(source)
+    }
+
+    pub fn take_output(&mut self, now: Mono) -> Vec<u8> {
+        if self.in_flight.is_empty() {
+            self.progress_at = now;
+        }
+        self.response_bytes = 0;
+        core::mem::take(&mut self.output)
+    }
+
+    pub const fn heard(&mut self, now: Mono) {
+        self.heard_at = now;
+    }
+
+    /// Restarts the deadlines, because the relay itself is not reading the backend's packets.
+    pub const fn excuse(&mut self, now: Mono) {
+        self.heard_at = now;
+        self.progress_at = now;
+    }
+
+    fn is_idle(&self) -> bool {
+        self.in_flight.is_empty() && self.output.is_empty()
+    }
+
+    pub fn check(&mut self, now: Mono, ack_timeout_ms: u64) -> Result<(), Violation> {
+        if self.keep_alive > 0 && now > self.heard_at.after_millis(u64::from(self.keep_alive) * 1500) {
+            return Err(Violation::new(
+                Reason::KEEP_ALIVE_TIMEOUT,
+                "the keep alive has passed",
+                "MQTT-3.1.2-22",
+            ));
+        }
+        if self.is_idle() {
+            self.progress_at = now;
+        }
+        if now > self.progress_at.after_millis(ack_timeout_ms) {
+            let why = "no message was acknowledged within the service's ack_timeout";
+            return Err(Violation::new(Reason::ADMINISTRATIVE_ACTION, why, ""));
+        }
+        Ok(())
+    }
+}
