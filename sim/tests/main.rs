@@ -7,4 +7,8 @@ mod pressure;
 mod recordings;
 mod regressions;
 mod seeds;
+mod services;
+#[expect(dead_code, reason = "the tests of mast-core use the rest")]
+#[path = "../../core/tests/shard_support/mod.rs"]
+mod shard_support;
 mod smoke;
