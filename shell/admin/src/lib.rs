@@ -89,6 +89,8 @@ pub struct Admin {
     #[doc(hidden)]
     pub erasures: erasures::Progress,
     plan_failure: jobs::plans::Failure,
+    #[doc(hidden)]
+    pub services: resources::services::Services,
     login_throttle: identity::Throttle,
     ended_logins: ended_logins::EndedLogins,
     #[doc(hidden)]
@@ -163,6 +165,7 @@ impl Admin {
             backups: backup_schedule::BackupSchedule::default(),
             erasures: erasures::Progress::default(),
             plan_failure: jobs::plans::Failure::default(),
+            services: resources::services::Services::default(),
             login_throttle: identity::Throttle::new(),
             ended_logins: ended_logins::EndedLogins::default(),
             traces: traces::Traces::default(),

@@ -71,6 +71,8 @@ impl Process {
                 out.counter("mast_unrouted_total", help, &[("tenant", &tenant)], count);
             }
             admin.http_clients.write_metrics(out);
+            let services = Vec::from_iter(admin.state().services().map(|service| service.name.clone()));
+            admin.services.write_metrics(&services, out);
             admin.past_alarms.write_metrics(out);
             admin.history.write_metrics(label_of, out);
             admin.write_connector_metrics(out);

@@ -4,7 +4,7 @@ use super::nodes::Forwarded;
 use super::wire::{AdminHandle, answer};
 use axum::body::to_bytes;
 use axum::extract::{Request, State};
-use axum::http::{HeaderValue, header};
+use axum::http::{HeaderValue, Method, header};
 use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
 use mast_admin::changes::propagation::{self, Confirmation};
@@ -26,9 +26,10 @@ pub(super) async fn on_all_edges(
     let Some(admin) = admin.filter(|_| request.extensions().get::<Forwarded>().is_none()) else {
         return next.run(request).await;
     };
-    let has_code =
-        request.method() == axum::http::Method::POST && request.uri().path().ends_with("/enrollments");
+    let has_code = request.method() == Method::POST && request.uri().path().ends_with("/enrollments");
     let has_secret = has_code || WITH_SECRET.contains(&request.uri().path());
+    let may_have_secret = request.uri().path().starts_with("/api/v1/services/")
+        && matches!(*request.method(), Method::PUT | Method::POST);
     let (response, stored) = propagation::track(next.run(request)).await;
     let Some(change) = stored.filter(|_| response.status().as_u16() < 400) else { return response };
     let Confirmation { mut missing, lagging, failed, .. } = propagation::confirm(&admin, change, None).await;
@@ -37,7 +38,7 @@ pub(super) async fn on_all_edges(
         return Problem::new(409, "not_applied", what, "correct this on that edge, and repeat the request")
             .into_response();
     }
-    if !lagging.is_empty() && !has_secret {
+    if !lagging.is_empty() && !has_secret && !may_have_secret {
         let what = format!("the change is stored, but not yet active on {}", lagging.join(", "));
         return Problem::new(503, "slow", what, "check `mast cluster status` and the log of that edge")
             .into_response();

@@ -158,6 +158,14 @@ impl Group {
         verb: &'static str,
         action: GroupAction,
     ) -> Result<Response, Problem> {
+        if caller.tenant.is_some() && mast_core::declared::is_service_group(&self.name) {
+            return Err(Problem::new(
+                403,
+                "owned_by_operator",
+                "this group belongs to a service",
+                "ask the operator",
+            ));
+        }
         self.ask(&caller.admin, GroupAction::Show).await?.ok_or_else(|| Problem::missing("group"))?;
         caller.note_in(verb, "group", (tenant, &self.name)).await?;
         self.respond(caller, action).await

@@ -68,6 +68,7 @@ pub mod retained;
 pub mod rotations;
 pub mod rules;
 mod sender;
+mod services;
 mod session_requests;
 pub mod sessions;
 pub mod sparkplug;
@@ -138,6 +139,7 @@ fn routes(handle: &AdminHandle) -> Routes {
         .merge(recordings::routes())
         .merge(retained::routes())
         .merge(rules::routes(handle))
+        .merge(services::routes())
         .merge(sessions::routes(handle))
         .merge(tenants::routes(handle))
         .merge(tokens::routes())

@@ -81,6 +81,14 @@ impl MessageAccess {
 /// A connector's sessions hold its backlog and its dead letters, which only an admin may delete.
 pub(super) fn check_queue_delete(caller: &Caller, client: &str) -> Result<(), Problem> {
     crate::ownership::check_session(caller, client)?;
+    if mast_core::identity::is_service_session(client) {
+        return Err(Problem::new(
+            409,
+            "service",
+            "this session belongs to a service",
+            "the operator can purge its group, or change the service",
+        ));
+    }
     if let Some(tenant) = &caller.tenant {
         let state = caller.admin.state();
         if state

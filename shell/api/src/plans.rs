@@ -328,6 +328,7 @@ async fn remove(caller: Caller, name: String) -> Result<(), Problem> {
         let what = format!("the plan {name} is in use by the shared connector {connector}");
         return Err(Problem::new(409, "in_use", what, "remove it from that connector's plans first"));
     }
+    super::services::check_plan_unused(admin, &name)?;
     let mut batch = admin.batch(&caller.who);
     // Tenants that have left the configuration file keep their assignments until now.
     let mut orphans = admin.state().tenants_of_plan(&name);

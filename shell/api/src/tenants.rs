@@ -251,7 +251,8 @@ async fn finish(
         roll_out(admin, std::slice::from_ref(&name)),
         membership::settle(admin, membership::Scope::Tenant(&name))
     );
-    if let Err(problem) = of_plan.and(of_connectors) {
+    let of_services = mast_admin::resources::services::groups::settle(admin, Some(&name)).await;
+    if let Err(problem) = of_plan.and(of_connectors).and(of_services) {
         let what = format!("the tenant is stored, but not set up yet: {}", problem.what);
         let hint = format!("the broker keeps trying; {}", problem.way_out);
         return Err(Problem::new(problem.status, "not_started", what, hint));

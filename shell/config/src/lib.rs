@@ -38,6 +38,7 @@ pub mod rule_forms;
 pub mod rules;
 pub mod secret;
 pub mod selector;
+pub mod service;
 pub mod settings;
 pub mod table;
 pub mod tenant_identity;
@@ -259,6 +260,7 @@ impl Sources {
         let bans = bans::bans(layers);
         let connectors = connector::all(layers, &names, &settings.connectors);
         settings.shared_connectors = connector::shared::all(layers);
+        settings.services = service::all(layers);
         check_memory(layers, &limits);
         check_store(layers, &store);
         if !mqtt.accept_v3 && !mqtt.accept_v5 {
@@ -275,6 +277,7 @@ impl Sources {
             jwt: &jwt,
             http: &http_auth,
             sections: &tenant_sections,
+            settings: &settings,
         };
         let mut remarks: Vec<String> =
             self.place.variables.keys().filter_map(|name| layers::misspelled_variable(name)).collect();
@@ -287,6 +290,7 @@ impl Sources {
             true => listeners::build(layers, &shared, self.port, &mut remarks),
             false => Vec::new(),
         };
+        service::check_listeners(layers, &settings, &listeners);
         let data_dir = node.data_dir.clone().or_else(|| {
             self.place.data_dir().map(|dir| if joins_local_core { dir.join("edge") } else { dir })
         });

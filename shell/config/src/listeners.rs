@@ -128,6 +128,7 @@ pub(super) struct Shared<'a> {
     pub jwt: &'a Jwt,
     pub http: &'a HttpAuth,
     pub sections: &'a BTreeMap<String, Tenant>,
+    pub settings: &'a crate::settings::Settings,
 }
 
 /// Builds all listeners. Errors are added to `layers`, and warnings about settings without effect to `remarks`.
@@ -176,6 +177,7 @@ pub(super) fn build(
     let authenticated = identity::has_passwords(shared.auth, shared.sections, None)
         || shared.jwt.is_configured()
         || shared.http.url.is_some()
+        || !shared.settings.services.is_empty()
         || raw.iter().any(|l| l.proxy.client_identity || l.client_ca().is_some());
     let mut listeners: Vec<Listener> = Vec::new();
     for listener in raw {
@@ -276,7 +278,8 @@ fn build_listener(
     let at = ["listener", name.as_str()];
     let before = layers.errors.len();
     let secure = raw.is_secure();
-    let authenticated = authenticated || raw.keys.password_file.is_some();
+    let authenticated =
+        authenticated || raw.keys.password_file.is_some() || shared.settings.accepts_services(&name);
     let tls = if secure { tls_files(layers, &at, &raw, shared.tls) } else { None };
     let proxy = proxy_policy(layers, &name, &raw.proxy);
     let anonymous_setting = match raw.keys.allow_anonymous {

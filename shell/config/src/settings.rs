@@ -13,6 +13,7 @@ use crate::messages::{Messages, TopicPrefixes};
 use crate::operations::{Alarms, Backup};
 use crate::rules::RuleKeys;
 use crate::selector::Selector;
+use crate::service::{ListenerServices, Service};
 use crate::table::{Key, SectionValues};
 use crate::usage::Usage;
 use std::collections::BTreeMap;
@@ -30,6 +31,7 @@ macro_rules! settings {
             pub declared: Declarations,
             /// By name, without its mark.
             pub shared_connectors: BTreeMap<String, SharedConnector>,
+            pub services: BTreeMap<String, Service>,
             pub(crate) default_limits: LimitValues,
             pub(crate) limits_by_tenant: BTreeMap<String, LimitValues>,
         }
@@ -45,6 +47,7 @@ macro_rules! settings {
                     rule_keys: BTreeMap::new(),
                     declared: Declarations::default(),
                     shared_connectors: BTreeMap::new(),
+                    services: BTreeMap::new(),
                     default_limits: LimitValues::default(),
                     limits_by_tenant: BTreeMap::new(),
                 })
@@ -68,6 +71,8 @@ settings! {
     }
     named_tables {
         listener_clients: ListenerClients = ["listener", "*", "clients"],
+        listener_services: ListenerServices = ["listener", "*"],
+        service_selectors: Selector = ["service", "*"],
         certificate_issuers: CertificateIssuer = ["certificate", "*"],
         connector_selectors: Selector = ["connector", "*"],
     }

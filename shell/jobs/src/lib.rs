@@ -9,4 +9,5 @@ pub mod erasures;
 pub mod membership;
 pub mod ownership;
 pub mod responsible;
+pub mod service_groups;
 pub mod tenant_deletion;

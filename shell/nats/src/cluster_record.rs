@@ -46,6 +46,8 @@ pub const PLANS: u64 = 7;
 pub const SHARED_CONNECTORS: u64 = 7;
 /// The format level with receipts.
 pub const RECEIPTS: u64 = 7;
+/// The format level with services.
+pub const SERVICES: u64 = 7;
 /// The format level at which rollups replace a bucket's values, instead of its subject limit.
 pub(crate) const ROLLUPS: u64 = 7;
 /// Edges that support this format level choose the same edge for every background job.

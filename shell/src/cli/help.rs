@@ -34,6 +34,7 @@ const GROUPS: [(&str, &[&str]); 7] = [
             "erase",
             "identity",
             "host",
+            "service",
             "authenticator",
             "authz",
             "passwd",

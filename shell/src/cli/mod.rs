@@ -131,6 +131,8 @@ enum Command {
     Enrollment(admin::EnrollmentArgs),
     /// List, create and revoke API tokens.
     Token(admin::TokenArgs),
+    /// Give a backend one login for many tenants.
+    Service(Box<admin::ServiceArgs>),
     /// List and replace access rules, and show denied attempts.
     Rule(admin::RuleArgs),
     /// List, open, update and close listeners.
@@ -393,6 +395,7 @@ fn run(cli: Cli, serve: impl FnOnce(&Sources) -> Result<(), Failure>) -> Result<
         Command::User(args) => admin::user(*args),
         Command::Enrollment(args) => admin::enrollment(args),
         Command::Token(args) => admin::token(args),
+        Command::Service(args) => admin::service(*args),
         Command::Rule(args) => admin::rule(args),
         Command::Listener(args) => admin::listener(*args),
         Command::Connector(args) => admin::connector(args),

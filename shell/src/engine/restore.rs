@@ -7,6 +7,7 @@ use bytes::Bytes;
 use mast_admin::objects::enrollments::{EnrolledObject, EnrollmentObject, SerialObject};
 use mast_admin::objects::plans::{AssignmentObject, PlanObject, SetupObject};
 use mast_admin::objects::rotations::RotationObject;
+use mast_admin::objects::services::{ServiceGroupObject, ServiceObject};
 use mast_admin::objects::shared_connectors::{MemberObject, SharedConnectorObject};
 use mast_admin::objects::tenant_identity::IdentityObject;
 use mast_admin::state::{State, Stored, StoredObject, UNFINISHED_RESTORE};
@@ -268,6 +269,13 @@ impl Backup {
         }
         if let Some(level) = self.origin_level {
             target.check_level(level)?;
+        }
+        if plan
+            .objects
+            .iter()
+            .any(|object| [ServiceObject::KIND, ServiceGroupObject::KIND].contains(&object.kind))
+        {
+            target.check_level(mast_nats::cluster_record::SERVICES)?;
         }
         target.store.export().begin()?;
         if let Some(earlier) = &target.unfinished

@@ -9,6 +9,7 @@ pub mod erasures;
 pub mod handover;
 pub(crate) mod memberships;
 pub(crate) mod plans;
+pub(crate) mod service_groups;
 pub mod tenant_changes;
 pub mod tenant_deletion;
 pub mod unloaded_tenants;

@@ -31,6 +31,7 @@ use mast_store::client::LogUse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard};
+use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
 /// The tenants of the node.
@@ -75,6 +76,7 @@ pub struct Control {
     served: Arc<ArcSwap<Registry>>,
     acceptor: Arc<Acceptor>,
     mailboxes: Vec<Arc<Mailbox>>,
+    changes: watch::Sender<()>,
 }
 
 /// The registry of configured and stored tenants, including those being deleted.
@@ -120,6 +122,7 @@ impl Control {
             served,
             acceptor,
             mailboxes,
+            changes: watch::Sender::default(),
         }
     }
 
@@ -203,6 +206,16 @@ impl Control {
                 Tenancy { registry: registry.clone(), rules: rules.clone(), limits: limits.clone() };
             mailbox.push(ShardMessage::Reconfigure(Box::new(settings.clone()), tenancy));
         }
+        self.note_change();
+    }
+
+    /// Changes whenever the shards get new settings, and after [`Control::note_change`].
+    pub(crate) fn watch_changes(&self) -> watch::Receiver<()> {
+        self.changes.subscribe()
+    }
+
+    pub(crate) fn note_change(&self) {
+        self.changes.send_replace(());
     }
 
     /// Sends new options to the shards. Returns false if they had them already.

@@ -112,6 +112,10 @@ impl Edge {
         }
     }
 
+    pub(crate) fn is_draining(&self) -> bool {
+        lock(&self.drain_task).is_some()
+    }
+
     /// Cancels a drain: connected clients stay, and new ones are accepted.
     pub fn undo_drain(&self) {
         if let Some(task) = lock(&self.drain_task).take() {

@@ -1,6 +1,7 @@
 //! Builds the shards' [`ShardOptions`] from the configuration, the connectors, and the tenants' groups, streams and presence.
 
 use crate::Admin;
+use crate::objects::services::Phase;
 use crate::state::Kind;
 use crate::state::State;
 use mast_base::model::declared::StreamObject;
@@ -101,6 +102,13 @@ impl Inputs {
         for group in state.groups.values().map(|stored| &stored.value) {
             let Some(tenant) = registry.id(&group.tenant) else { continue };
             options.declare_group(tenant, &group.name, group.policy());
+        }
+        for group in state.service_groups().filter(|group| group.phase != Phase::Ending) {
+            if let (Some(tenant), Some(service)) = (registry.id(&group.tenant), state.service(&group.service))
+            {
+                let declared = service.group(&group.tenant, &group.filter);
+                options.declare_group(tenant, &declared.name, declared.policy());
+            }
         }
         let presence = config.settings().declared.presence.iter().chain(state.presence.keys().flatten());
         presence.filter_map(|tenant| registry.id(tenant)).for_each(|tenant| options.show_presence(tenant));

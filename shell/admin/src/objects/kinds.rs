@@ -10,6 +10,7 @@ pub(crate) use super::listeners::ListenerObject;
 pub(crate) use super::plans::{AssignmentObject, PlanObject, SetupObject};
 pub(crate) use super::rotations::RotationObject;
 pub(crate) use super::rules::RulesObject;
+pub(crate) use super::services::{ServiceGroupObject, ServiceObject};
 pub(crate) use super::shared_connectors::{MemberObject, SharedConnectorObject};
 pub(crate) use super::tenant_identity::{ClaimObject, IdentityObject};
 pub(crate) use mast_base::model::declared::ReceiptsObject;

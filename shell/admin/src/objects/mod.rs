@@ -15,6 +15,7 @@ pub mod ownership;
 pub mod plans;
 pub mod rotations;
 pub mod rules;
+pub mod services;
 pub mod shared_connectors;
 pub mod tenant_identity;
 pub(crate) mod users;

@@ -221,7 +221,11 @@ pub fn all_streams(state: &State) -> Vec<StreamObject> {
 }
 
 /// Creates the session that keeps a group alive, unless it exists. It never expires.
-async fn create_anchor(admin: &Admin, tenant: TenantId, group: &GroupObject) -> Result<(), ClientError> {
+pub(super) async fn create_anchor(
+    admin: &Admin,
+    tenant: TenantId,
+    group: &GroupObject,
+) -> Result<(), ClientError> {
     let mut props = PropsBuf::new();
     props.push(&Property::SessionExpiry(u32::MAX)).unwrap_or_default();
     let connect = local::encode(&Packet::Connect(Connect {
@@ -331,11 +335,12 @@ async fn store_all_configured<T: Declaration>(admin: &Arc<Admin>, warnings: &mut
     }
 }
 
-/// Stores the groups and streams of the configuration, and returns a warning for each that failed.
+/// Stores the groups, streams and services of the configuration, and returns a warning for each that failed.
 pub async fn apply_configured(admin: &Arc<Admin>) -> Vec<String> {
     let mut warnings = Vec::new();
     store_all_configured::<StreamObject>(admin, &mut warnings).await;
     store_all_configured::<GroupObject>(admin, &mut warnings).await;
+    warnings.extend(super::services::apply_configured(admin).await);
     warnings
 }
 

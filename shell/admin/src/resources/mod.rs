@@ -10,6 +10,7 @@ pub mod listeners;
 pub mod plans;
 pub mod rotations;
 pub mod rules;
+pub mod services;
 pub mod tenant_identity;
 pub(crate) mod users;
 pub(crate) mod weak_hashes;

@@ -4,6 +4,7 @@ pub mod audit;
 pub(crate) mod catalog;
 pub(crate) mod enrollments;
 mod plans;
+mod services;
 mod shared_connectors;
 
 use self::catalog::Catalog;
@@ -122,6 +123,8 @@ tables! {
         enrollments: EnrollmentObject,
         serials: SerialObject,
         enrolled: EnrolledObject,
+        services: ServiceObject,
+        service_groups: ServiceGroupObject,
         sparkplug: SparkplugObject,
         receipts: ReceiptsObject,
         erasures: ErasureObject,

@@ -44,6 +44,7 @@ pub(super) fn unvalidated(kind: Kind, spec: &Spec, stored: Option<&Spec>) -> Opt
         (Kind::Listener | Kind::Token | Kind::User | Kind::Operator | Kind::Enrollment, None) => {
             keys.retain(|key, _| !CREDENTIALS.contains(&key.as_str()))
         }
+        (Kind::Service, None) => keys.retain(|key, _| !CREDENTIALS.contains(&key.as_str())),
         _ => return None,
     }
     Some(keys)

@@ -138,7 +138,7 @@ impl Kind {
     pub const fn hash_key(self) -> Option<&'static str> {
         match self {
             Kind::User | Kind::Operator => Some("hash"),
-            Kind::Token | Kind::Enrollment => Some("digest"),
+            Kind::Token | Kind::Enrollment | Kind::Service => Some("digest"),
             _ => None,
         }
     }

@@ -9,6 +9,7 @@ pub mod format;
 mod plans;
 mod policies;
 pub mod schema;
+mod service_logins;
 mod services;
 mod shared_connectors;
 
@@ -26,6 +27,7 @@ use mast_admin::objects::enrollments::EnrollmentObject;
 use mast_admin::objects::listeners::ListenerObject;
 use mast_admin::objects::plans::{AssignmentObject, PlanObject};
 use mast_admin::objects::rules::RulesObject;
+use mast_admin::objects::services::ServiceObject;
 use mast_admin::objects::shared_connectors::SharedConnectorObject;
 use mast_admin::objects::tenant_identity::IdentityObject;
 use mast_admin::state::is_named_by_tenant;

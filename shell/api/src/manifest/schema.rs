@@ -91,6 +91,11 @@ fn properties(kind: Kind) -> Properties {
         Kind::Group => GroupKeys::KEYS.iter().map(of_key).collect(),
         Kind::Connector => ConnectorKeys::KEYS.iter().map(of_key).chain([approved, locked]).collect(),
         Kind::SharedConnector => ConnectorKeys::KEYS.iter().chain(Selector::KEYS).map(of_key).collect(),
+        Kind::Service => mast_config::selector::Selector::KEYS
+            .iter()
+            .chain(mast_config::service::ServiceKeys::KEYS)
+            .map(of_key)
+            .collect(),
         Kind::Authenticator => {
             let enabled = flag("enabled", "A disabled authenticator is skipped, but keeps its settings.");
             Jwt::KEYS

@@ -141,6 +141,13 @@ macro_rules! with_resource_kinds {
             LoginObject {
                 stored: ResourceKind::new("login").admin_credential(),
             }
+            ServiceObject {
+                stored: ResourceKind::new("service").routes(&["/api/v1/services/{name}"]),
+                apply: Service { order: 22, layout: Named, owner: Broker, is_slow: true },
+            }
+            ServiceGroupObject {
+                stored: ResourceKind::new("service_group").named_by_tenant(),
+            }
             BrandingObject {
                 stored: ResourceKind::new("branding"),
                 apply: Branding { order: 5, layout: Table, owner: Broker, is_slow: false },

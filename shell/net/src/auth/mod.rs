@@ -27,6 +27,7 @@ pub mod permissions;
 pub mod refused;
 pub mod rotations;
 pub mod scram;
+pub mod services;
 pub mod state;
 mod stored_bans;
 mod stored_users;

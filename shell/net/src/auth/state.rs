@@ -33,6 +33,7 @@ use super::logins::Logins;
 use super::password_file::{PasswordFile, PasswordFileError};
 use super::permissions::Rights;
 use super::refused::RefusedLogins;
+use super::services::ServiceLogins;
 use super::stored_users::StoredUsers;
 use super::tenant_identity::TenantIdentities;
 use super::token_purpose::ConsoleClient;
@@ -115,6 +116,7 @@ pub struct AuthState {
     shares: Arc<Shares>,
     identities: OnceLock<TenantIdentities>,
     rotations: Rotations,
+    services: ServiceLogins,
 }
 
 /// Authenticators and listener chains set through the admin API. An authenticator in the configuration takes precedence
@@ -272,6 +274,7 @@ impl AuthState {
             console: ArcSwapOption::from_pointee(checked.console),
             identities: OnceLock::new(),
             rotations: Rotations::default(),
+            services: ServiceLogins::default(),
             from_admin: AdminSettings::default(),
             rights: ArcSwap::from_pointee(checked.rights),
             configured_logins: ArcSwap::from_pointee(checked.configured_logins),
@@ -301,7 +304,8 @@ impl AuthState {
     }
 
     fn offer_passwords(&self, has_files: &MutexGuard<'_, bool>) {
-        let has_users = **has_files || !self.stored.is_empty() || self.enrollments.exist();
+        let has_users =
+            **has_files || !self.stored.is_empty() || self.enrollments.exist() || self.services.exist();
         if has_users != self.passwords.load().is_some() {
             self.passwords.store(has_users.then(|| Arc::clone(&self.verifier)));
         }
@@ -428,6 +432,18 @@ impl AuthState {
     #[doc(hidden)]
     pub const fn rotations(&self) -> &Rotations {
         &self.rotations
+    }
+
+    #[doc(hidden)]
+    pub const fn services(&self) -> &ServiceLogins {
+        &self.services
+    }
+
+    /// Sets the digest of each service's secret. While there is a service, user names are checked even if no user exists.
+    #[doc(hidden)]
+    pub fn set_services(&self, digests: BTreeMap<String, String>) {
+        self.services.replace(digests);
+        self.offer_passwords(&lock(&self.has_files));
     }
 
     /// Whether any password file or stored user exists.

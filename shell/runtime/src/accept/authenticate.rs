@@ -544,7 +544,7 @@ impl Authenticator {
         let mut identity = Identity::new(tenant, None);
         identity.claims.source = ip;
         let Some(user) = user else { return AuthAnswer::Accept { identity, data: None } };
-        if is_reserved_user(&user.name) {
+        if is_reserved_user(&user.name) || self.state.services().is_impersonated_by(&user.name) {
             trail.say("user", RESERVED_USER_REASON);
             return refuse(Reason::NOT_AUTHORIZED);
         }

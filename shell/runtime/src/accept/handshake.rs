@@ -18,6 +18,7 @@ use mast_core::tenant::memory::OVER_SHARE;
 use mast_mailbox::{Arrival, FinalCheck, Permit};
 use mast_net::auth::http::peer_port;
 use mast_net::auth::login_basis::LoginBasis;
+use mast_net::auth::services::{ServiceConnection, ServiceLogin};
 use mast_net::auth::tenant_identity::TlsPeer;
 use mast_net::listen::admission::Admitted;
 use mast_net::listen::tls::TlsListener;
@@ -63,6 +64,8 @@ struct PendingConnection {
     presented: Option<Certificate>,
     tls_peer: Option<Box<TlsPeer>>,
     login: LoginState,
+    /// Set if the client has logged in as a service.
+    service: Option<ServiceLogin>,
     /// The number of tenant IDs when the connection was accepted.
     known_tenants: u32,
     admitted: Admitted,
@@ -173,6 +176,7 @@ impl Handshaker {
             presented: None,
             tls_peer: None,
             login: LoginState::default(),
+            service: None,
             known_tenants: self.acceptor.authenticator.tenants().numbers(),
             admitted,
             listener,
@@ -204,7 +208,10 @@ impl Handshaker {
             pin!(self.connect(&mut pending, early, deadline)),
         )
         .await?;
-        self.hand_over(pending, admission)
+        match pending.service.take() {
+            Some(login) => self.hand_over_service(pending, admission, login),
+            None => self.hand_over(pending, admission),
+        }
     }
 
     /// Reads CONNECT and authenticates the client, which must have sent its packets by `deadline`.
@@ -238,6 +245,10 @@ impl Handshaker {
                             return Err(HandshakeError::Violation(violation));
                         }
                         Progress::Ask(question) => {
+                            if let Some(answer) = self.answer_service(&question, pending) {
+                                progress = machine.authenticated(answer, &mut out);
+                                continue;
+                            }
                             let (AuthQuestion::Password { client_id, .. }
                             | AuthQuestion::Step { client_id, .. }) = &question;
                             let client_id = client_id.clone();
@@ -272,6 +283,38 @@ impl Handshaker {
             }
             until("CONNECT", deadline, pin!(receive(&mut pending.socket, &mut raw))).await?;
         }
+    }
+
+    /// `None` unless the client claims to be a service.
+    fn answer_service(&self, question: &AuthQuestion, pending: &mut PendingConnection) -> Option<AuthAnswer> {
+        let Acceptor { authenticator, clock, .. } = &*self.acceptor;
+        let (answer, login) =
+            authenticator.service_login(question, &pending.in_force.config, &self.name, pending.ip, clock)?;
+        pending.service = login;
+        Some(answer)
+    }
+
+    fn hand_over_service(
+        &self,
+        pending: PendingConnection,
+        admission: Box<Admission>,
+        login: ServiceLogin,
+    ) -> Result<(), HandshakeError> {
+        let PendingConnection { socket, transport, peer, admitted, in_force, .. } = pending;
+        let peer = format!(
+            "{peer} ({})",
+            ClientText::new(&admission.client_id, in_force.config.limits.max_log_text)
+        );
+        self.acceptor.authenticator.state.services().hand_over(ServiceConnection {
+            login,
+            listener: Arc::clone(&self.name),
+            socket: socket.into_unregistered()?,
+            transport,
+            admission,
+            peer,
+            permit: admitted.into_permit(),
+        });
+        Ok(())
     }
 
     /// Charges an accepted client to its tenant. Returns the reason code and Reason String if a limit refuses the client.

@@ -11,6 +11,7 @@ pub mod local;
 mod prefixed;
 mod released;
 mod scram;
+mod service_login;
 mod socket;
 mod tenant_login;
 

@@ -168,7 +168,7 @@ impl Closing<'_> {
             ("ban", [id]) => self.ban(self.tenant_of_ban(id), &kind),
             (kind, _) if is_restricting(kind) => self.ban(None, kind),
             (
-                "connector" | "enrollment" | "listener" | "login" | "operator" | "serial"
+                "connector" | "enrollment" | "listener" | "login" | "operator" | "serial" | "service"
                 | "shared_connector" | "token",
                 _,
             ) => {

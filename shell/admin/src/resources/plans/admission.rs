@@ -22,13 +22,14 @@ impl Admin {
         self.control.acceptor().authenticator.is_held(tenant)
     }
 
-    /// Starts serving stored tenants. Those with a plan or a shared connector admit no client before [`Admin::admit_ready_tenants`].
+    /// Starts serving stored tenants. Those with a plan, a shared connector or a service admit no client before [`Admin::admit_ready_tenants`].
     #[doc(hidden)]
     pub fn open_new_tenants(&self, names: &[&str]) {
         for name in names {
             let must_wait = {
                 let state = self.state();
                 state.plan_name_of(name).is_some()
+                    || state.lacks_service_group(name)
                     || self.lacks_shared_connector(&state, &self.control.config(), name)
             };
             if must_wait {
@@ -55,6 +56,7 @@ impl Admin {
             let id = self.control.tenant(&tenant);
             let is_ready = if id.is_some() {
                 self.is_complete(&state, &tenant)
+                    && !state.lacks_service_group(&tenant)
                     && !self.lacks_shared_connector(&state, &self.control.config(), &tenant)
             } else {
                 let stored = state.get::<TenantObject>(&[&tenant]);

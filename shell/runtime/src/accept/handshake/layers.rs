@@ -148,6 +148,7 @@ impl Handshaker {
             presented,
             tls_peer,
             login,
+            service: None,
             known_tenants,
             admitted,
             listener,

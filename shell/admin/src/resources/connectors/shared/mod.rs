@@ -54,7 +54,10 @@ impl Admin {
     #[doc(hidden)]
     pub fn hold_added_tenants(&self, config: &Config) {
         for tenant in &config.tenants {
-            let must_wait = self.lacks_shared_connector(&self.state(), config, tenant);
+            let state = self.state();
+            let must_wait =
+                self.lacks_shared_connector(&state, config, tenant) || state.lacks_service_group(tenant);
+            drop(state);
             if must_wait {
                 self.control.hold_unless_open(tenant);
             }

@@ -1,0 +1,143 @@
+//! Applies services. [`groups`] keeps their groups in the selected tenants, and `connection` runs the relay of each login.
+
+mod connection;
+pub mod groups;
+mod links;
+mod logins;
+mod socket;
+mod statistics;
+
+pub use statistics::Services;
+
+use crate::access::tokens;
+use crate::changes::reconcile::{Cause, Resource};
+use crate::objects::services::{ServiceGroupObject, ServiceObject};
+use crate::{Admin, SELF};
+use mast_base::model::problem::Problem;
+use mast_base::sync::lock;
+use mast_config::service::ServiceKeys;
+use mast_nats::cluster_record::SERVICES;
+use std::sync::Arc;
+
+pub const MAX_SERVICES: usize = 100;
+/// How often storing a service of the configuration is tried if other edges do the same.
+const MAX_ATTEMPTS: usize = 3;
+
+pub fn require_format_level(admin: &Admin) -> Result<(), Problem> {
+    admin.require_format_level(SERVICES, "services")
+}
+
+/// The digest that settings give, directly or as a secret.
+pub fn digest_in(keys: &ServiceKeys) -> Option<String> {
+    keys.secret
+        .as_deref()
+        .map(tokens::digest_of)
+        .or_else(|| keys.digest.as_deref().map(str::to_ascii_lowercase))
+}
+
+fn apply_logins(admin: &Admin) {
+    // A reload does not take the change lock, and must not restore a secret that a change has just replaced.
+    let _order = lock(&admin.services.login_lock);
+    let config = admin.control.config();
+    let state = admin.state();
+    let digests = state.services().filter_map(|service| {
+        let digest = match config.settings().services.get(&service.name) {
+            Some(of_file) => digest_in(&of_file.keys),
+            None => service.digest.clone(),
+        };
+        Some((service.name.clone(), digest?))
+    });
+    admin.control.auth.set_services(digests.collect());
+}
+
+impl Resource for ServiceObject {
+    async fn reconcile(admin: &Arc<Admin>, cause: Cause<'_>) -> Result<(), Problem> {
+        if cause == Cause::Startup {
+            let weak = Arc::downgrade(admin);
+            admin.control.auth.services().set_handler(move |connection| {
+                if let Some(admin) = weak.upgrade() {
+                    mast_base::task::spawn(logins::accept(admin, connection));
+                }
+            });
+            for tenant in admin.control.tenant_names() {
+                let must_wait = admin.state().lacks_service_group(&tenant);
+                if must_wait {
+                    admin.control.acceptor().authenticator.hold_tenant(&tenant);
+                }
+            }
+        }
+        apply_logins(admin);
+        admin.control.note_change();
+        if cause.changed::<Self>().is_empty() { Ok(()) } else { admin.apply_shard_options().await }
+    }
+}
+
+impl Resource for ServiceGroupObject {
+    async fn reconcile(admin: &Arc<Admin>, cause: Cause<'_>) -> Result<(), Problem> {
+        if cause.changed::<Self>().is_empty() {
+            return Ok(());
+        }
+        admin.control.note_change();
+        admin.apply_shard_options().await
+    }
+}
+
+/// Checks that a service of this name can be created. Call it only within [`Admin::change`].
+pub fn check_new(admin: &Admin, name: &str) -> Result<(), Problem> {
+    if admin.state().services().count() >= MAX_SERVICES {
+        return Err(Problem::invalid(
+            format!("a broker can have {MAX_SERVICES} services"),
+            "delete one first",
+        ));
+    }
+    let tenants = Vec::from_iter(
+        admin
+            .state()
+            .service_groups()
+            .filter(|group| group.service == name)
+            .map(|group| group.tenant.clone()),
+    );
+    if tenants.iter().any(|tenant| admin.control.tenant(tenant).is_some()) {
+        let what = "the backlog of an earlier service of this name is still being dropped";
+        return Err(Problem::new(409, "ending", what, "repeat the request in a few seconds"));
+    }
+    Ok(())
+}
+
+async fn store_configured(admin: Arc<Admin>, service: ServiceObject) -> Result<(), Problem> {
+    let former = admin.state().service(&service.name).cloned();
+    if former.as_ref() == Some(&service) {
+        return Ok(());
+    }
+    require_format_level(&admin)?;
+    if former.is_none() {
+        check_new(&admin, &service.name)?;
+    }
+    let mut batch = admin.batch(SELF);
+    batch.put(&admin.state(), service)?;
+    admin.commit(batch).await.map(|_| ())
+}
+
+/// Stores the services of the configuration and sets up the groups of all services. Returns a warning for each failure.
+pub(crate) async fn apply_configured(admin: &Arc<Admin>) -> Vec<String> {
+    let mut warnings = Vec::new();
+    let config = admin.control.config();
+    for (name, service) in &config.settings().services {
+        let object = ServiceObject::new(name, service.clone(), None);
+        let mut outcome = Err(Problem::overtaken());
+        for _ in 0..MAX_ATTEMPTS {
+            if outcome.as_ref().is_err_and(Problem::is_overtaken) {
+                let object = object.clone();
+                outcome = admin.change(move |admin| store_configured(admin, object)).await;
+            }
+        }
+        warnings.extend(
+            outcome.err().map(|problem| format!("the service {name} was not applied: {}", problem.what)),
+        );
+    }
+    warnings.extend(groups::settle(admin, None).await.err().map(|problem| problem.what));
+    for warning in &warnings {
+        mast_base::error!("{warning}");
+    }
+    warnings
+}

@@ -1,0 +1,59 @@
+//! Authenticates a CONNECT whose user name is that of a service. The listener's authenticator chain never sees it.
+
+use super::authenticate::{Authenticator, reason, refuse};
+use mast_base::clock::Clock;
+use mast_config::Config;
+use mast_core::conn::handshake::{AuthAnswer, AuthQuestion, Identity};
+use mast_core::ids::TenantId;
+use mast_net::auth::services::{LOGIN_PREFIX, STEP, ServiceLogin};
+use mast_net::auth::{Attempt, BanCandidate, Denial, LoginDiagnostics};
+use std::net::IpAddr;
+
+/// The handshake needs an identity, but a service has no tenant. No shard would admit this one.
+const NO_TENANT: TenantId = TenantId(u32::MAX);
+
+impl Authenticator {
+    /// `None` if the client does not claim to be a service. Otherwise the response, with the login if that is accepted.
+    pub(super) fn service_login(
+        &self,
+        question: &AuthQuestion,
+        config: &Config,
+        listener: &str,
+        ip: Option<IpAddr>,
+        clock: &Clock,
+    ) -> Option<(AuthAnswer, Option<ServiceLogin>)> {
+        let AuthQuestion::Password { client_id, username, password, .. } = question else { return None };
+        let user = username.as_deref()?;
+        let name = user.strip_prefix(LOGIN_PREFIX)?;
+        let now = clock.now();
+        let candidate = BanCandidate { tenant: None, client_id, user: Some(user), address: ip };
+        let mut trail = LoginDiagnostics::default();
+        let outcome = if !config.settings().accepts_services(listener) {
+            trail.say(STEP, "this listener does not have services = true");
+            Err(Denial::NotAuthorized)
+        } else if self.state.bans.refuses(&candidate, now.wall).is_some() {
+            trail.say("ban", "the client is banned");
+            Err(Denial::Banned)
+        } else {
+            self.gate.service(
+                self.state.services(),
+                name,
+                password.as_deref().unwrap_or_default(),
+                ip,
+                now,
+                &mut trail,
+            )
+        };
+        match outcome {
+            Ok(login) => {
+                let mut identity = Identity::new(NO_TENANT, Some(user.into()));
+                identity.claims.source = ip;
+                Some((AuthAnswer::Accept { identity, data: None }, Some(login)))
+            }
+            Err(denial) => {
+                self.record_refusal(None, Attempt::new(client_id, Some(user), ip, trail.said), now);
+                Some((refuse(reason(denial)), None))
+            }
+        }
+    }
+}
