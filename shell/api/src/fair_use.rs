@@ -40,7 +40,10 @@ pub(super) async fn charge(State(handle): State<AdminHandle>, mut request: Reque
     if request.extensions().get::<Forwarded>().is_some() {
         return next.run(request).await;
     }
-    let Ok(wire::Caller { admin, tenant, .. }) = wire::caller(&handle, request.headers()) else {
+    let service = wire::service_caller(&handle, request.headers(), request.extensions());
+    let Some(wire::Caller { admin, tenant, .. }) =
+        service.or_else(|| wire::caller(&handle, request.headers()).ok())
+    else {
         return run_anonymous(&handle, request, next).await;
     };
     let admitted = match admit(&admin, tenant.as_deref(), &request) {

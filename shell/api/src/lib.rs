@@ -68,6 +68,7 @@ pub mod retained;
 pub mod rotations;
 pub mod rules;
 mod sender;
+mod service_access;
 mod services;
 mod session_requests;
 pub mod sessions;

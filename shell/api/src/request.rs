@@ -61,6 +61,9 @@ impl<'a> Exchange<'a> {
             .at("timeout"));
         }
         let topic = message.prepare_request(seconds)?;
+        if query.uncorrelated == Some(true) {
+            super::service_access::check_uncorrelated(caller, tenant, &topic)?;
+        }
         let correlation = mast_admin::access::tokens::generate_id().map_err(|_| Problem::no_random())?;
         let command = sender.check(message.packet(Some(correlation.as_bytes()))?)?;
         let expected = Expected {

@@ -1,5 +1,6 @@
 //! A caller that sends messages into one tenant: its identity there, the checks of its messages, and their results.
 
+use super::service_access::grants_in;
 use super::wire::{self, Caller};
 use mast_admin::access::identity::Principal;
 use mast_admin::node::http_clients::{Failure, HttpClient, HttpClients, Outcome, Publication};
@@ -7,6 +8,7 @@ use mast_base::model::operators::Role;
 use mast_base::model::problem::Problem;
 use mast_core::authz::{Request, Verdict};
 use mast_core::codec::{Packet, Publish, Reason};
+use mast_core::connector::relay::Grants;
 use mast_core::identity::{CONSOLE_USER_PREFIX, Claims, ClientType, Identity};
 use mast_core::ids::TenantId;
 use mast_core::message::QoS;
@@ -29,32 +31,48 @@ const RECHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// An application and a superuser of the tenant, so only the node's rules apply.
 pub(super) fn identity(caller: &Caller, tenant: TenantId) -> Identity {
     let claims = Claims { superuser: true, ..Claims::default() };
+    let prefix = if caller.service.is_some() { "" } else { CONSOLE_USER_PREFIX };
     Identity {
         claims: claims.with_client_type(Some(ClientType::Application)),
-        ..Identity::new(tenant, Some(format!("{CONSOLE_USER_PREFIX}{}", caller.who).into()))
+        ..Identity::new(tenant, Some(format!("{prefix}{}", caller.who).into()))
     }
 }
 
-/// Decides whether a caller may send into a tenant at this moment, and as whom. Nothing else grants a hidden client.
-fn authorize(caller: &Caller, tenant: &str) -> Result<Identity, Problem> {
-    let id = caller.tenant(tenant)?;
+/// What a caller may do in a tenant.
+#[derive(PartialEq)]
+struct Access {
+    identity: Identity,
+    /// Only a service has them.
+    grants: Option<Grants>,
+}
+
+fn check_role(caller: &Caller) -> Result<(), Problem> {
     let principal = Principal::find(&caller.admin, &caller.credential).ok_or_else(wire::unknown)?;
     if principal.role < Role::Operator {
         let hint = "use a token or account with the role \"operator\"";
         return Err(Problem::new(403, "read_only", "this token or account is read-only", hint));
     }
-    crate::lockout::check_not_suspended(caller)?;
+    crate::lockout::check_not_suspended(caller)
+}
+
+/// Decides whether a caller may send into a tenant at this moment, and as whom. Nothing else grants a hidden client.
+fn authorize(caller: &Caller, tenant: &str) -> Result<Access, Problem> {
+    let grants = caller.service.as_ref().map(|login| grants_in(&caller.admin, login, tenant)).transpose()?;
+    let id = caller.tenant(tenant)?;
+    if grants.is_none() {
+        check_role(caller)?;
+    }
     if caller.admin.is_starting(tenant) {
         let what = "the tenant is starting: its plan or a shared connector is not in place yet";
         return Err(Problem::new(503, "not_published", what, "try again"));
     }
-    Ok(identity(caller, id))
+    Ok(Access { identity: identity(caller, id), grants })
 }
 
 pub(super) struct Sender<'a> {
     caller: &'a Caller,
     tenant: &'a str,
-    identity: Identity,
+    access: Access,
     client: Arc<HttpClient>,
     settings: Settings,
     limits: TenantLimits,
@@ -62,13 +80,13 @@ pub(super) struct Sender<'a> {
 
 impl<'a> Sender<'a> {
     pub fn new(caller: &'a Caller, tenant: &'a str) -> Result<Sender<'a>, Problem> {
-        let identity = authorize(caller, tenant)?;
+        let access = authorize(caller, tenant)?;
         let control = &caller.admin.control;
         Ok(Sender {
             caller,
             tenant,
-            client: HttpClients::get(&caller.admin, tenant, &identity)?,
-            identity,
+            client: HttpClients::get(&caller.admin, tenant, &access.identity)?,
+            access,
             settings: mast_config::core_settings::settings_of(&control.config()),
             limits: control.limits_of(tenant),
         })
@@ -80,7 +98,7 @@ impl<'a> Sender<'a> {
 
     /// Fails if the caller no longer has the access with which its request began.
     pub fn recheck(&self) -> Result<(), Problem> {
-        if authorize(self.caller, self.tenant)? == self.identity {
+        if authorize(self.caller, self.tenant)? == self.access {
             return Ok(());
         }
         Err(Problem::new(403, "denied", "the caller's permissions changed during the request", "try again"))
@@ -99,6 +117,12 @@ impl<'a> Sender<'a> {
     /// Checks an encoded PUBLISH for anything that would close the connection, which other requests share.
     pub fn check(&self, packet: Vec<u8>) -> Result<Publication, Problem> {
         let Some(Packet::Publish(publish)) = decode(&packet) else { return Err(super::publish::not_mqtt()) };
+        if self.access.grants.as_ref().is_some_and(|grants| !grants.may_publish(publish.topic)) {
+            return Err(Problem {
+                way_out: "check the service's publish grants".into(),
+                ..refused(Reason::NOT_AUTHORIZED)
+            });
+        }
         preflight::check(&self.settings, &self.limits, &publish).map_err(|violation| {
             let problem = refused(violation.reason);
             Problem { what: format!("{}: {}", problem.what, violation.why), ..problem }
@@ -112,7 +136,7 @@ impl<'a> Sender<'a> {
 
     fn is_allowed(&self, publish: &Publish<'_>) -> bool {
         let request = Request::publish(publish.topic, publish.qos, publish.retain);
-        let permissions = self.caller.admin.control.permissions_of(&self.identity, CLIENT_ID);
+        let permissions = self.caller.admin.control.permissions_of(&self.access.identity, CLIENT_ID);
         Verdict::before_rules(&request).is_none()
             && permissions.is_some_and(|permissions| permissions.check(&request).allowed)
     }

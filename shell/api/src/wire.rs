@@ -2,11 +2,12 @@
 
 use super::access;
 use super::nodes::Forwarded;
+use super::service_access;
 use super::write_back::WriteBack;
 use arc_swap::ArcSwapOption;
 use axum::body::Bytes;
 use axum::extract::{FromRequest, FromRequestParts, MatchedPath, Path, Query, Request};
-use axum::http::{HeaderMap, HeaderValue, StatusCode, header, request::Parts};
+use axum::http::{Extensions, HeaderMap, HeaderValue, StatusCode, header, request::Parts};
 use axum::response::{IntoResponse, Response};
 use mast_admin::Admin;
 use mast_admin::access::identity::{Principal, credential_of};
@@ -15,8 +16,10 @@ use mast_admin::node::request_pools::RequestCharges;
 use mast_base::model::operators::Role;
 use mast_base::model::problem::Problem;
 use mast_base::model::scope::Scope;
+use mast_core::identity::SERVICE_USER_PREFIX;
 use mast_core::ids::TenantId;
 use mast_net::auth::permissions::Reader;
+use mast_net::auth::services::ServiceLogin;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -49,6 +52,8 @@ pub struct Caller {
     pub(super) charges: Option<Arc<RequestCharges>>,
     /// Tenants from this ID on were created after the request began. Its names cannot mean them.
     next_tenant: TenantId,
+    /// Set if the token is a service's secret. Only [`service_caller`] sets it.
+    pub(super) service: Option<ServiceLogin>,
 }
 
 fn unauthorized(code: &'static str, what: &str) -> Problem {
@@ -74,12 +79,37 @@ pub fn caller(handle: &AdminHandle, headers: &HeaderMap) -> Result<Caller, Probl
     if let Some(cookie) = access::login_cookie(headers) {
         return with_credential(handle, &credential_of(cookie), headers);
     }
-    let given = headers
-        .get(header::AUTHORIZATION)
-        .and_then(|value| value.to_str().ok())
-        .and_then(|value| value.strip_prefix("Bearer "))
+    let given = bearer_token(headers)
         .ok_or_else(|| unauthorized("token_missing", "this request requires a token"))?;
-    with_credential(handle, &admin.token_id(given).ok_or_else(unknown)?, headers)
+    match admin.token_id(given) {
+        Some(id) => with_credential(handle, &id, headers),
+        None if admin.control.auth.services().find(given.as_bytes()).is_some() => {
+            Err(service_access::only_publishing())
+        }
+        None => Err(unknown()),
+    }
+}
+
+fn bearer_token(headers: &HeaderMap) -> Option<&str> {
+    headers.get(header::AUTHORIZATION)?.to_str().ok()?.strip_prefix("Bearer ")
+}
+
+/// The service whose secret is the bearer token, if the route accepts one. It has no credential for any other route or edge.
+pub(super) fn service_caller(
+    handle: &AdminHandle,
+    headers: &HeaderMap,
+    extensions: &Extensions,
+) -> Option<Caller> {
+    if !service_access::is_open(extensions) {
+        return None;
+    }
+    let admin = handle.load_full()?;
+    let login = admin.control.auth.services().find(bearer_token(headers)?.as_bytes())?;
+    Some(Caller {
+        who: format!("{SERVICE_USER_PREFIX}{}", login.name),
+        service: Some(login),
+        ..Caller::of_broker(admin)
+    })
 }
 
 pub(super) fn unknown() -> Problem {
@@ -106,6 +136,7 @@ pub(super) fn with_credential(
         headers: headers.clone(),
         charges: None,
         next_tenant,
+        service: None,
     })
 }
 
@@ -113,6 +144,10 @@ impl FromRequestParts<AdminHandle> for Caller {
     type Rejection = Problem;
 
     async fn from_request_parts(parts: &mut Parts, handle: &AdminHandle) -> Result<Caller, Problem> {
+        if let Some(service) = service_caller(handle, &parts.headers, &parts.extensions) {
+            check_query(parts)?;
+            return Ok(Caller { charges: parts.extensions.get().cloned(), ..service });
+        }
         let caller = match parts.extensions.get::<Forwarded>() {
             Some(forwarded) => with_credential(handle, &forwarded.token, &parts.headers),
             None => caller(handle, &parts.headers),
@@ -161,6 +196,7 @@ impl Caller {
             credential: self.credential.clone(),
             headers: HeaderMap::new(),
             charges: self.charges.clone(),
+            service: self.service.clone(),
             ..*self
         }
     }
@@ -187,6 +223,7 @@ impl Caller {
             credential: String::new(),
             headers: HeaderMap::new(),
             charges: None,
+            service: None,
         }
     }
 
