@@ -71,6 +71,13 @@ class Cluster:
     def mqtt_port(self, edge: int) -> int:
         return self._port("mqtt", CORES + edge)
 
+    def admin_address(self, edge: int) -> str:
+        return f"127.0.0.1:{self._port('admin', CORES + edge)}"
+
+    def bootstrap_token(self) -> str:
+        """Only the edge that has stored it keeps the file."""
+        return next(self._directory.glob("*/bootstrap-token")).read_text().strip()
+
     def _joined(self, edge: int) -> list[int]:
         """The core nodes among which an edge chooses at random."""
         return [(edge + offset) % CORES for offset in range(self.JOINED_CORES)]

@@ -6,7 +6,7 @@ use mast_admin::state::KINDS;
 use mast_tests::{Api, Broker};
 
 /// The kinds that record what has happened, or follow from another kind.
-const NOT_SETTINGS: [&str; 13] = [
+const NOT_SETTINGS: [&str; 14] = [
     "serial",
     "enrolled",
     "erasure",
@@ -20,6 +20,7 @@ const NOT_SETTINGS: [&str; 13] = [
     "claim",
     "setup",
     "connector_member",
+    "service_group",
 ];
 
 const ACME: &str = r#"description = "Acme"

@@ -157,6 +157,15 @@ fn case(kind: &str) -> Case {
         "alarms" => {
             owned("true", |node, first| api(node, first).get("/api/v1/alarm-history").text.contains("acme/c"))
         }
+        "service" => global("mast service create backend --tenants acme --topics svc", |node, first| {
+            api(node, first).get("/api/v1/services/backend").status == 200
+        }),
+        // The tenant that reuses the name is selected too.
+        "service_group" => global("true", |node, first| {
+            probe(node).publish("svc", "x", 1);
+            let group = api(node, first).get("/api/v1/tenants/acme/groups/$service:backend:svc?filter=svc");
+            group.status == 200 && group.json()["backlog"].as_u64() > Some(0)
+        }),
         "branding" => global("mast branding --name Acme", |node, _| {
             Api::at(node, "").get("/api/v1/console").text.contains("Acme")
         }),

@@ -13,6 +13,7 @@ mod limits;
 mod ownership;
 mod references;
 mod removal;
+mod services;
 mod shard_time;
 mod side_effects;
 mod usage;

@@ -1,0 +1,292 @@
+//! A service receives from its tenants and publishes into them, and reaches nothing else.
+
+use crate::admin::apply::put;
+use crate::support::{assert_contains, login, node_and_cluster, sh, sh_fails};
+use mast_core::codec::{PacketType, Property};
+use mast_tests::certs::{self, Authority};
+use mast_tests::client::Out;
+use mast_tests::ws::{self, Ws};
+use mast_tests::{Api, Broker, Client, Connect};
+use serde_json::{Value, json};
+
+const LISTENER: &str = "[listener.main]\nbind = ['{ip}']\nport = 1883\nservices = true\n";
+const USER: &str = "_global:backend";
+const SECRET: &str = "mast_0123456789abcdefghijklmnopqrstuvwxyz";
+
+fn add_tenant(api: &Api, name: &str, plan: Option<&str>) {
+    api.post("/api/v1/tenants", &json!({ "name": name, "plan": plan })).ok();
+    api.post(&format!("/api/v1/tenants/{name}/users"), &json!({ "name": "dev", "password": "pw" })).ok();
+}
+
+fn device(broker: &Broker, tenant: &str) -> Client {
+    Connect::v5("").login(&format!("{tenant}:dev"), "pw").open(broker)
+}
+
+fn secret_of(api: &Api, arguments: &str) -> String {
+    let output = api.run(&Vec::from_iter(arguments.split(' ')));
+    let created: Value = serde_json::from_str(&output).expect("JSON");
+    created["secret"].as_str().expect("a secret").to_owned()
+}
+
+/// Creates the tenant acme with the plan pro, the tenant other without one, and a service for that plan. Returns its secret.
+fn set_up(api: &Api) -> String {
+    api.run(&["plan", "create", "pro"]);
+    add_tenant(api, "acme", Some("pro"));
+    add_tenant(api, "other", None);
+    secret_of(
+        api,
+        "service create backend --plans pro --topics tele/# --subscribe state/# --publish cmd/# --json",
+    )
+}
+
+fn subscribed(mut client: Client) -> Client {
+    assert_eq!(client.subscribe("+/tele/#", 1), 1);
+    client
+}
+
+fn replica(broker: &Broker, secret: &str) -> Client {
+    subscribed(Connect::v5("").login(USER, secret).open(broker))
+}
+
+fn assert_next(client: &mut Client, topic: &str, payload: &str) {
+    let message = client.message();
+    assert_eq!((message.topic.as_str(), message.text()), (topic, payload));
+}
+
+#[test]
+fn a_service_stays_within_its_selector_and_grants() {
+    for broker in node_and_cluster(LISTENER) {
+        let api = Api::bootstrap(&broker);
+        let secret = set_up(&api);
+        let mut acme = device(&broker, "acme");
+        let mut other = device(&broker, "other");
+        other.publish("tele/1", "unselected", 1);
+        acme.publish("secret", "not granted", 1);
+        acme.retain("state/1", "on", 1);
+        acme.publish_out(&Out {
+            topic: "tele/1",
+            payload: b"early",
+            qos: 1,
+            props: &[Property::ResponseTopic("other/cmd/1")],
+            ..Out::default()
+        });
+        let mut backend = replica(&broker, &secret);
+        let message = backend.message();
+        assert_eq!((message.topic.as_str(), message.text()), ("acme/tele/1", "early"));
+        assert_eq!(message.props.response_topic.as_deref(), Some("acme/other/cmd/1"));
+        for filter in ["#", "+/secret", "other/tele/#", "nobody/tele/#", "+/$SYS/#"] {
+            assert_eq!(backend.subscribe(filter, 1), 0x87, "{filter}");
+        }
+        assert_eq!(backend.subscribe("acme/state/+", 2), 1);
+        assert_next(&mut backend, "acme/state/1", "on");
+
+        for client in [&mut acme, &mut other] {
+            assert_eq!(client.subscribe("cmd/#", 1), 1);
+        }
+        for topic in ["other/cmd/1", "nobody/cmd/1", "acme/tele/1", "cmd/1"] {
+            assert_eq!(backend.publish(topic, "refused", 1), 0x87, "{topic}");
+        }
+        for (response_topic, code) in [("other/state/1", 0x87), ("acme/state/2", 0)] {
+            let props = [Property::ResponseTopic(response_topic)];
+            assert_eq!(
+                backend.publish_out(&Out {
+                    topic: "acme/cmd/1",
+                    payload: b"go",
+                    qos: 1,
+                    props: &props,
+                    ..Out::default()
+                }),
+                code
+            );
+        }
+        assert_eq!(acme.message().props.response_topic.as_deref(), Some("state/2"));
+        other.assert_quiet();
+        assert_eq!(other.subscribe("$share/$service:backend:tele%2F%23/tele/#", 1), 0x87);
+        let tenant_admin = api.for_tenant("acme");
+        tenant_admin.get("/api/v1/services/backend").is(403, "scope");
+        let queue = "/api/v1/tenants/acme/groups/$service:backend:tele%252F%2523/queue?filter=tele/%23";
+        tenant_admin.delete(queue).is(403, "owned_by_operator");
+        assert!(api.get("/api/v1/audit").items("action").contains(&"login".to_owned()));
+    }
+}
+
+#[test]
+fn tenants_come_and_go_and_a_reused_name_inherits_nothing() {
+    for broker in node_and_cluster(LISTENER) {
+        let api = Api::bootstrap(&broker);
+        let secret = set_up(&api);
+        let mut backend =
+            subscribed(Connect::v5("").login(USER, &secret).prop(Property::ReceiveMaximum(1)).open(&broker));
+        let mut acme = device(&broker, "acme");
+        for _ in 0..3 {
+            acme.publish("tele/1", "old", 1);
+        }
+        let held = backend.expect_publish();
+        api.run(&["tenant", "delete", "acme", "--wait"]);
+        add_tenant(&api, "acme", Some("pro"));
+        let mut acme = device(&broker, "acme");
+        acme.publish("tele/1", "first", 1);
+        backend.acknowledge(&held);
+        assert_next(&mut backend, "acme/tele/1", "first");
+
+        api.run(&["tenant", "suspend", "acme"]);
+        assert!(backend.publish("acme/cmd/1", "while suspended", 1) < 0x80);
+        api.run(&["tenant", "resume", "acme"]);
+        backend.disconnect();
+        device(&broker, "acme").publish("tele/1", "dropped", 1);
+        api.patch("/api/v1/tenants/acme", &json!({ "plan": null })).ok();
+        let mut backend = replica(&broker, &secret);
+        assert_eq!(backend.publish("acme/cmd/1", "x", 1), 0x87);
+        api.delete("/api/v1/plans/pro").is(409, "in_use");
+        api.patch("/api/v1/tenants/acme", &json!({ "plan": "pro" })).ok();
+        device(&broker, "acme").publish("tele/1", "again", 1);
+        assert_next(&mut backend, "acme/tele/1", "again");
+        broker.until("the counted drop", || api.get("/api/v1/tenants/acme/drops").text.contains("purged"));
+    }
+}
+
+#[test]
+fn a_killed_replicas_messages_go_to_another_in_order() {
+    for broker in node_and_cluster(LISTENER) {
+        let secret = set_up(&Api::bootstrap(&broker));
+        let mut first = replica(&broker, &secret);
+        let mut acme = device(&broker, "acme");
+        for number in 0..20 {
+            acme.publish("tele/1", number.to_string(), 1);
+        }
+        first.messages(5);
+        first.expect_publish();
+        let mut second = subscribed(Connect::v311("second").login(USER, &secret).open(&broker));
+        first.ping();
+        first.reset();
+        for number in 5..20 {
+            assert_next(&mut second, "acme/tele/1", &number.to_string());
+        }
+    }
+}
+
+#[test]
+fn revocation_closes_connections_and_failed_logins_are_limited() {
+    for broker in node_and_cluster(&format!("[limits]\nlogin_rate_per_source = 1\n{LISTENER}")) {
+        let api = Api::bootstrap(&broker);
+        let old = set_up(&api);
+        let replicas = [replica(&broker, &old), replica(&broker, &old)];
+        let new = secret_of(&api, "service rotate backend --json");
+        for mut replica in replicas {
+            replica.expect_end(0x87);
+        }
+        assert_eq!(login(&broker, USER, &old), 0x86);
+        broker.until("the limit on failed logins", || login(&broker, USER, &old) == 0x9F);
+        assert_eq!(
+            Connect::v5("").login(USER, &new).will("acme/cmd/1", "x", 0, false).attempt(&broker).1.reason(),
+            0x87
+        );
+        let mut backend = replica(&broker, &new);
+        api.run(&["service", "set", "backend", "--publish", ""]);
+        backend.expect_end(0x98);
+        let mut backend = replica(&broker, &new);
+        assert_eq!(backend.publish("acme/cmd/1", "x", 1), 0x87);
+        api.run(&["service", "delete", "backend"]);
+        backend.expect_end(0x87);
+    }
+}
+
+#[test]
+fn a_service_of_the_file_keeps_its_backlog_across_a_crash_and_logs_in_over_tls_and_websocket() {
+    let mut broker = Broker::prepared();
+    let authority = Authority::new("ca");
+    certs::write(broker.dir(), "server", &authority.server(broker.address().ip()));
+    let listeners = "[tls]\ncert = '{dir}/server.crt'\nkey = '{dir}/server.key'\n\
+        [listener.main]\nbind = ['{ip}']\nport = 1883\nallow_anonymous = true\n\
+        [listener.backends]\nbind = ['{ip}']\nport = 8084\nkind = 'ws'\nsecure = true\nservices = true\n";
+    broker.configure(&format!(
+        "{listeners}[service.backend]\ntenants = ['*']\ntopics = ['tele/#']\nsecret = '{SECRET}'\n"
+    ));
+    broker.launch();
+    let large = "x".repeat(300_000);
+    broker.client("device").publish("tele/1", &large, 1);
+    assert_eq!(login(&broker, USER, SECRET), 0x87);
+    assert_eq!(login(&broker, "nobody", "pw"), 0x86);
+    assert_contains(&sh_fails(&broker, "mast service delete backend"), &["owned_by_file"]);
+    broker.crash();
+    let socket = certs::connect(&certs::client_config(&authority.pem, None), ws::tcp(broker.at(8084)));
+    let mut backend = subscribed(Connect::v311("replica").login(USER, SECRET).open_on(Ws::open(socket, "/")));
+    assert_next(&mut backend, "default/tele/1", &large);
+    broker.until("the metric", || {
+        broker.metric("mast_service_messages_total{service=\"backend\",outcome=\"delivered\"}") == 1.0
+    });
+    broker.configure(listeners);
+    assert!(broker.reload());
+    backend.expect_closed();
+}
+
+#[test]
+fn services_are_applied_exported_restored_and_pruned() {
+    let broker = Broker::with(LISTENER);
+    let file = "[service.backend]\ntenants = ['*']\ntopics = ['tele/#']\n";
+    put(&broker, "git/broker.toml", file);
+    assert_contains(&sh_fails(&broker, "mast apply -f git"), &["secret or digest is required"]);
+    put(&broker, "git/broker.toml", &format!("{file}secret = {{ file = 'secret' }}\n"));
+    put(&broker, "git/secret", SECRET);
+    sh(&broker, "mast apply -f git; mast publish tele/1 kept");
+    let exported = sh(&broker, "mast export again; cat again/broker.toml; mast backup all.backup");
+    assert!(exported.contains("[service.backend]") && !exported.contains(SECRET), "{exported}");
+    assert_contains(&sh(&broker, "mast apply -f again --prune"), &["No changes."]);
+
+    let mut restored = Broker::prepared();
+    restored.configure(LISTENER);
+    sh(
+        &broker,
+        &format!(
+            "mkdir -p {0}; mast restore all.backup --data-dir {0} --force",
+            restored.data_dir().display()
+        ),
+    );
+    restored.launch();
+    assert_next(&mut replica(&restored, SECRET), "default/tele/1", "kept");
+
+    put(&broker, "git/broker.toml", "");
+    assert_contains(&sh(&broker, "mast apply -f git --prune"), &["- service backend"]);
+    assert_eq!(login(&broker, USER, SECRET), 0x86);
+}
+
+#[test]
+fn a_secret_is_a_token_for_publishing_only() {
+    let broker = Broker::with(LISTENER);
+    let api = Api::bootstrap(&broker);
+    let service = api.with(&set_up(&api));
+    let mut acme = device(&broker, "acme");
+    assert_eq!(acme.subscribe("#", 1), 1);
+    let message = |tenant: &str, topic: &str| json!({ "tenant": tenant, "topic": topic });
+    let messages = [
+        message("other", "cmd/1"),
+        message("nobody", "cmd/1"),
+        message("acme", "secret"),
+        message("acme", "cmd/1"),
+    ];
+    let batch = service.post("/api/v1/publish", &json!({ "messages": messages })).ok();
+    assert_eq!(
+        [0, 1, 2, 3].map(|index| batch["results"][index]["status"].clone()),
+        [403, 403, 403, 204].map(Value::from)
+    );
+    assert_eq!(acme.message().topic, "cmd/1");
+    for path in
+        ["/api/v1/tenants", "/api/v1/scope", "/api/v1/services/backend", "/api/v1/tenants/acme/retained"]
+    {
+        service.get(path).is(403, "scope");
+    }
+    let spying = json!({ "topic": "cmd/1", "response_topic": "secret" });
+    service.post("/api/v1/tenants/acme/request?uncorrelated=true", &spying).is(403, "denied");
+    std::thread::scope(|scope| {
+        let request =
+            scope.spawn(|| service.post("/api/v1/tenants/acme/request", &json!({ "topic": "cmd/2" })).status);
+        let command = acme.message();
+        let props =
+            [Property::CorrelationData(command.props.correlation.as_deref().expect("Correlation Data"))];
+        acme.send_publish(&Out { topic: "cmd/2/reply", props: &props, ..Out::default() });
+        acme.expect(PacketType::Publish);
+        assert_eq!(request.join().expect("the request"), 200);
+    });
+    api.run(&["service", "rotate", "backend"]);
+    service.post("/api/v1/tenants/acme/publish", &json!({ "topic": "cmd/1" })).is(401, "token_unknown");
+}
