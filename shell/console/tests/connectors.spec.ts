@@ -245,7 +245,7 @@ test("offers only the connector actions that the role and the file permit", asyn
   await ui.logInAs("vic", "only looking");
   await ui.polled(expect(ui.row("fixed")).toContainText(/Retrying.*refused.*Configuration file/));
   await ui.press("fixed");
-  await ui.dismiss('topics = ["a/#"]');
+  await ui.dismiss("Routestopicsa/#");
 
   const buttons = page.getByRole("main").getByRole("button");
   await expect(buttons).toHaveText(["fixed", "hook"]);

@@ -44,7 +44,7 @@ interface Props {
 /** The top bar and navigation around a page. */
 export function Frame({ menu, tenants, suspended, children }: Props) {
   const { page, params } = useRoute();
-  const subject = params.get("client") ?? params.get("group") ?? params.get("plan");
+  const subject = params.get("client") ?? params.get("group") ?? params.get("plan") ?? params.get("code");
   const { tenant, tenantChosen, selectedTenant, isGlobal, caller } = useScope();
   const linkTo = (path: string) => href(path, tenantChosen ? { tenant } : {});
   const current = menu.find((entry) => findPage([entry], page));

@@ -8,17 +8,17 @@ import { Dialog } from "../../ui/dialog";
 import { formatCount } from "../../ui/format";
 import { Loading, Note } from "../../ui/Page";
 import { TabSet } from "../../ui/TabSet";
-import { CodeBlock, Facts, Time } from "../../ui/values";
+import { Facts, Time } from "../../ui/values";
 import { ClientLink } from "../clients/ClientLink";
 import { Preview } from "./Preview";
 import { RewindButton } from "./RewindForm";
+import { SettingList } from "./SettingList";
 import { TableDefinition } from "./TableDefinition";
 import { typeOf, TYPES, type Connector } from "./types";
 
 export function ConnectorDetails({ connector }: { connector: Connector }) {
   const { ddl, last_error, last_error_at, stalled_since } = connector;
   const isLockedOut = useIsLockedOut()(connector);
-  const settings = Object.entries(connector.settings).map(([key, value]) => `${key} = ${JSON.stringify(value)}`);
   return (
     <Dialog title={connector.name}>
       <Facts
@@ -46,7 +46,7 @@ export function ConnectorDetails({ connector }: { connector: Connector }) {
           <RewindButton connector={connector} />
           <TabSet
             tabs={{
-              Settings: <CodeBlock>{settings.join("\n")}</CodeBlock>,
+              Settings: <SettingList type={typeOf(connector)} settings={connector.settings} />,
               ...(ddl && {
                 Table: (
                   <TableDefinition ddl={ddl}>
