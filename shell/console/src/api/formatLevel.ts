@@ -13,6 +13,7 @@ const REQUIRED_LEVELS = {
   "Password rotations": 5,
   "Sparkplug certificates": 5,
   Plans: 7,
+  "Shared connectors": 7,
 };
 
 export type Feature = keyof typeof REQUIRED_LEVELS;

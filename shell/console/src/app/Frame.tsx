@@ -23,6 +23,9 @@ import { findPage, needsTenant, SECTIONS, type MenuEntry } from "./pages";
 import { href, navigate, useRoute } from "./route";
 import { useScope } from "./scope";
 
+/** Each replaces a list with the page of one of its entries. */
+const SUBJECT_PARAMS = ["client", "group", "plan", "shared"];
+
 function ThemeSwitch() {
   // Suppressing transitions would inject a <style> element.
   const { setColorScheme } = useMantineColorScheme({ keepTransitions: true });
@@ -44,7 +47,7 @@ interface Props {
 /** The top bar and navigation around a page. */
 export function Frame({ menu, tenants, suspended, children }: Props) {
   const { page, params } = useRoute();
-  const subject = params.get("client") ?? params.get("group") ?? params.get("plan") ?? params.get("code");
+  const subject = SUBJECT_PARAMS.map((name) => params.get(name)).join();
   const { tenant, tenantChosen, selectedTenant, isGlobal, caller } = useScope();
   const linkTo = (path: string) => href(path, tenantChosen ? { tenant } : {});
   const current = menu.find((entry) => findPage([entry], page));

@@ -2,6 +2,7 @@ import {
   Activity,
   Bell,
   Building2,
+  Cable,
   CircleHelp,
   Gauge,
   ListTree,
@@ -23,6 +24,7 @@ import { Busiest } from "../pages/Busiest";
 import { Certificates } from "../pages/clients/Certificates";
 import { Clients } from "../pages/clients/Clients";
 import { Cluster } from "../pages/Cluster";
+import { AllConnectors } from "../pages/connectors/AllConnectors";
 import { Connectors } from "../pages/connectors/Connectors";
 import { Erasures } from "../pages/erasures/Erasures";
 import { Groups } from "../pages/groups/Groups";
@@ -151,6 +153,13 @@ export const MENU: MenuEntry[] = [
       { path: "tenants", label: "Tenants", View: Tenants },
       { path: "plans", label: "Plans", View: Plans },
     ],
+  },
+  {
+    label: "Backends",
+    section: "Administer",
+    Icon: Cable,
+    globalOnly: true,
+    pages: [{ path: "all-connectors", label: "All connectors", View: AllConnectors }],
   },
   {
     label: "Accounts",

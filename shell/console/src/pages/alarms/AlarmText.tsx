@@ -1,5 +1,7 @@
 import type { Schemas } from "../../api/client";
 import { PageLink } from "../../ui/PageLink";
+import { sharedName } from "../connectors/requests";
+import { SharedLink } from "../connectors/SharedLink";
 
 type Alarm = Schemas["Alarm"];
 
@@ -28,13 +30,18 @@ export function AlarmText({ alarm: { kind, subject, message, tenant } }: { alarm
   const params = { ...(tenant && { tenant }), ...(kind === "memory" && { sort: "backlog" }) };
   // The messages of limits and connectors name their subject.
   const text = kind === "limit" || kind === "connector" ? message : `${subject}: ${message}`;
+  const shared = kind === "connector" && !tenant && sharedName(subject);
   return (
     <div className="wrap">
       {text}.{" "}
-      {page && (
-        <PageLink page={page} params={params}>
-          See {page}
-        </PageLink>
+      {shared ? (
+        <SharedLink name={shared}>See the connector</SharedLink>
+      ) : (
+        page && (
+          <PageLink page={page} params={params}>
+            See {page}
+          </PageLink>
+        )
       )}
     </div>
   );

@@ -7,7 +7,7 @@ import { RowButton } from "../../ui/dialog";
 import { formatCount } from "../../ui/format";
 import { Heading } from "../../ui/Page";
 import { PageLink } from "../../ui/PageLink";
-import { statusOf } from "../connectors/Connectors";
+import { statusOf } from "../connectors/columns";
 import { ConnectionTest } from "../connectors/dialogs";
 
 /** The connectors of the tenant on screen that send alarms. Shows nothing if there are none. */

@@ -10,8 +10,9 @@ import { Note } from "../../ui/Page";
 import { PageLink } from "../../ui/PageLink";
 import { Literal } from "../../ui/values";
 import { CHATS, guessChat } from "../connectors/chats";
-import { checkSchemes, createConnector } from "../connectors/ConnectorForm";
+import { checkSchemes } from "../connectors/ConnectorForm";
 import { ConnectionTest } from "../connectors/dialogs";
+import { createConnector } from "../connectors/requests";
 
 const ALARM_TOPIC = "$SYS-alarms";
 const FORMATS = [
@@ -33,7 +34,7 @@ export function WebhookForm() {
     const name = form.text("name");
     const url = [form.text("url").trim()];
     checkSchemes("http", url);
-    const connector = await createConnector(tenant, name, { url, format, topics: [ALARM_TOPIC] });
+    const connector = await createConnector({ tenant, name }, { url, format, topics: [ALARM_TOPIC] });
     return (
       <Dialog title="Webhook created">
         {connector.warnings?.map((warning) => (

@@ -1,7 +1,6 @@
 import { Box, Divider, Stack } from "@mantine/core";
 import { Fragment, useState } from "react";
-import { api, ApiError, bodyOf, fieldError, ifMatch } from "../../api/client";
-import { useScope } from "../../app/scope";
+import { fieldError } from "../../api/client";
 import { FormDialog, warningsDialog } from "../../ui/dialog";
 import type { FormValues } from "../../ui/form";
 import { NativeSelect, TextInput } from "../../ui/inputs";
@@ -9,11 +8,10 @@ import { Note } from "../../ui/Page";
 import { HIDDEN, KeyField, readChange } from "./KeyField";
 import type { Key } from "./keys";
 import { Preview } from "./Preview";
+import { changeConnector, createConnector } from "./requests";
 import { subscriptionsOf } from "./subscriptions";
 import { keysOf, typeOf, TYPES, type Connector, type ConnectorType } from "./types";
 
-const ROUTE = "/tenants/{tenant}/connectors/{name}";
-const TYPE_CHOICES = Object.entries(TYPES).map(([value, { label }]) => ({ value, label }));
 /** A new connector is previewed under this name. Its own may be missing, or taken, which would merge in other settings. */
 const UNUSED_NAME = `unsaved-${Math.random().toString(36).slice(2)}`;
 
@@ -26,29 +24,18 @@ export function checkSchemes(type: ConnectorType, urls: string[]) {
   }
 }
 
-export async function createConnector(tenant: string, name: string, settings: Connector["settings"]) {
-  const params = { path: { tenant, name } };
-  try {
-    // Revision 0 keeps the request from replacing a connector.
-    return await bodyOf(api.PUT(ROUTE, { params, headers: ifMatch({ revision: 0 }), body: { settings } }));
-  } catch (error) {
-    // A name that is taken can fail in several ways, as the broker first checks the request as a replacement.
-    const refused = error instanceof ApiError && error.status !== undefined && error.status < 500;
-    const taken = refused && (await api.GET(ROUTE, { params }).catch(() => undefined));
-    throw taken ? fieldError("name", "A connector with this name already exists.") : error;
-  }
-}
-
-function update(tenant: string, connector: Connector, settings: Connector["settings"]) {
-  const params = { path: { tenant, name: connector.name } };
-  return bodyOf(api.PATCH(ROUTE, { params, headers: ifMatch(connector), body: { settings } }));
+interface Props {
+  /** Null for a shared connector. */
+  tenant: string | null;
+  connector?: Connector;
 }
 
 /** Edits `connector`, or creates one. Only changed keys are sent, so the others keep following the defaults. */
-export function ConnectorForm({ connector }: { connector?: Connector }) {
-  const { tenant } = useScope();
-  const [type, setType] = useState<ConnectorType>(connector ? typeOf(connector) : "mqtt");
-  const { common, advanced } = keysOf(type);
+export function ConnectorForm({ tenant, connector }: Props) {
+  const types = Object.entries(TYPES).filter(([, { canBeShared }]) => tenant || canBeShared);
+  const initialType = tenant ? "mqtt" : "http";
+  const [type, setType] = useState<ConnectorType>(connector ? typeOf(connector) : initialType);
+  const { common, advanced } = keysOf(type, { isShared: !tenant });
   const current = connector?.settings ?? {};
 
   function readChanges(form: FormValues): Connector["settings"] {
@@ -60,8 +47,8 @@ export function ConnectorForm({ connector }: { connector?: Connector }) {
   async function save(form: FormValues) {
     const settings = readChanges(form);
     const saved = await (connector
-      ? update(tenant, connector, settings)
-      : createConnector(tenant, form.text("name"), settings));
+      ? changeConnector(tenant, connector, settings)
+      : createConnector({ tenant, name: form.text("name") }, settings));
     return warningsDialog(saved.warnings);
   }
 
@@ -81,7 +68,7 @@ export function ConnectorForm({ connector }: { connector?: Connector }) {
   );
   return (
     <FormDialog
-      title={connector ? `Edit ${connector.name}` : "New connector"}
+      title={connector ? `Edit ${connector.name}` : `New ${tenant ? "connector" : "shared connector"}`}
       verb={connector ? "Save" : "Create"}
       submit={save}
       operations={operations}
@@ -91,13 +78,14 @@ export function ConnectorForm({ connector }: { connector?: Connector }) {
           <TextInput name="name" label="Name" required data-autofocus />
           <NativeSelect
             label="Type"
-            data={TYPE_CHOICES}
+            data={types.map(([value, { label }]) => ({ value, label }))}
             value={type}
             onChange={(event) => setType(event.target.value as ConnectorType)}
           />
         </div>
       )}
       {fields(common)}
+      {!tenant && <Note>mast adds the tenant's name to each message, so no field or column can be named tenant.</Note>}
       {Object.values(current).includes(HIDDEN) && (
         <Note>
           If you change the URLs, the OAuth token URL, the CA certificates, the certificate exceptions or host name
@@ -118,7 +106,7 @@ export function ConnectorForm({ connector }: { connector?: Connector }) {
       <details className="advanced">
         <summary>Preview</summary>
         <Box mt="sm">
-          <Preview name={connector?.name ?? UNUSED_NAME} type={type} readChanges={readChanges} />
+          <Preview tenant={tenant} name={connector?.name ?? UNUSED_NAME} type={type} readChanges={readChanges} />
         </Box>
       </details>
     </FormDialog>

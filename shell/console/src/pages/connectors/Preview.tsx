@@ -3,23 +3,20 @@
 import { Button, Group, Stack, Textarea, TextInput } from "@mantine/core";
 import { useMutation } from "@tanstack/react-query";
 import { useEffect, useRef, useState, type ChangeEvent, type KeyboardEvent, type ReactNode } from "react";
-import { api, bodyOf } from "../../api/client";
-import { useScope } from "../../app/scope";
 import { ErrorAlert } from "../../ui/alerts";
 import { FormValues } from "../../ui/form";
 import { Note } from "../../ui/Page";
 import { PreviewResult } from "./PreviewResult";
+import { previewConnector, type ConnectorId } from "./requests";
 import type { Connector, ConnectorType } from "./types";
 
-interface Props {
-  name: string;
+interface Props extends ConnectorId {
   type: ConnectorType;
   /** Reads the unsaved changes from the enclosing form. Default: the stored settings are used. */
   readChanges?: (form: FormValues) => Connector["settings"];
 }
 
-export function Preview({ name, type, readChanges }: Props): ReactNode {
-  const { tenant } = useScope();
+export function Preview({ tenant, name, type, readChanges }: Props): ReactNode {
   const button = useRef<HTMLButtonElement>(null);
   const result = useRef<HTMLDivElement>(null);
   const [sample, setSample] = useState({ topic: "", payload: "", client_id: "", username: "" });
@@ -32,9 +29,7 @@ export function Preview({ name, type, readChanges }: Props): ReactNode {
       username: sample.username || undefined,
       settings: form ? readChanges?.(new FormValues(new FormData(form))) : undefined,
     };
-    return bodyOf(
-      api.POST("/tenants/{tenant}/connectors/{name}/preview", { params: { path: { tenant, name } }, body }),
-    );
+    return previewConnector({ tenant, name }, body);
   }
   const { data, error, isPending, mutate, reset } = useMutation({ mutationFn: request });
 

@@ -1,13 +1,14 @@
 import { DataTable } from "../../ui/DataTable";
 import { yesNo } from "../../ui/format";
 import { Detail, Literals } from "../../ui/values";
-import { keysOf, type Connector, type ConnectorType } from "./types";
+import { keysOf, typeOf, type Connector } from "./types";
 
 const linesOf = (value: unknown) => [value].flat().flatMap((item) => String(item).trimEnd().split("\n"));
 
 /** A connector's settings, with the labels and in the order of its form. */
-export function SettingList({ type, settings }: { type: ConnectorType; settings: Connector["settings"] }) {
-  const { common, advanced } = keysOf(type);
+export function SettingList({ connector }: { connector: Connector }) {
+  const { settings } = connector;
+  const { common, advanced } = keysOf(typeOf(connector), { isShared: Boolean(connector.shared) });
   const keys = [...common, ...advanced.flatMap((group) => group.keys)];
   const labels = new Map(keys.map(({ name, label }) => [name, label]));
   // The configuration file has keys that the form lacks, such as those that name a file.

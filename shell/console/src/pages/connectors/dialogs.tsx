@@ -1,8 +1,7 @@
 import { Alert } from "@mantine/core";
 import { useQuery } from "@tanstack/react-query";
 import { ON_DEMAND } from "../../api/cache";
-import { api, bodyOf } from "../../api/client";
-import { useIsLockedOut } from "../../app/scope";
+import { useIsLockedOut, useScope } from "../../app/scope";
 import { ErrorAlert } from "../../ui/alerts";
 import { Dialog } from "../../ui/dialog";
 import { formatCount } from "../../ui/format";
@@ -11,13 +10,31 @@ import { TabSet } from "../../ui/TabSet";
 import { Facts, Time } from "../../ui/values";
 import { ClientLink } from "../clients/ClientLink";
 import { Preview } from "./Preview";
+import { sharedName, testConnector } from "./requests";
 import { RewindButton } from "./RewindForm";
 import { SettingList } from "./SettingList";
+import { SharedLink } from "./SharedLink";
 import { TableDefinition } from "./TableDefinition";
 import { typeOf, TYPES, type Connector } from "./types";
 
+/** `tenant` is null for the definition of a shared connector. */
+export function settingTabs(tenant: string | null, connector: Connector) {
+  const { name, ddl } = connector;
+  return {
+    Settings: <SettingList connector={connector} />,
+    ...(ddl && {
+      Table: (
+        <TableDefinition ddl={ddl}>The connector does not create its table. Run this statement once.</TableDefinition>
+      ),
+    }),
+    Preview: <Preview tenant={tenant} name={name} type={typeOf(connector)} />,
+  };
+}
+
 export function ConnectorDetails({ connector }: { connector: Connector }) {
-  const { ddl, last_error, last_error_at, stalled_since } = connector;
+  const { tenant } = useScope();
+  const shared = sharedName(connector.name);
+  const { last_error, last_error_at, stalled_since } = connector;
   const isLockedOut = useIsLockedOut()(connector);
   return (
     <Dialog title={connector.name}>
@@ -42,21 +59,15 @@ export function ConnectorDetails({ connector }: { connector: Connector }) {
         <Note>The operator manages this connector. Its settings and errors are not shown.</Note>
       ) : (
         <>
+          {shared && (
+            <Note>
+              This is the tenant's part of the <SharedLink name={shared}>shared connector {shared}</SharedLink>. Change
+              its settings there.
+            </Note>
+          )}
           {connector.locked && <Note>This connector is locked: the tenant sees only its state and counters.</Note>}
           <RewindButton connector={connector} />
-          <TabSet
-            tabs={{
-              Settings: <SettingList type={typeOf(connector)} settings={connector.settings} />,
-              ...(ddl && {
-                Table: (
-                  <TableDefinition ddl={ddl}>
-                    The connector does not create its table. Run this statement once.
-                  </TableDefinition>
-                ),
-              }),
-              Preview: <Preview name={connector.name} type={typeOf(connector)} />,
-            }}
-          />
+          <TabSet tabs={settingTabs(tenant, connector)} />
         </>
       )}
     </Dialog>
@@ -64,14 +75,14 @@ export function ConnectorDetails({ connector }: { connector: Connector }) {
 }
 
 /** Tests the stored settings once, when it opens. */
-export function ConnectionTest({ tenant, connector }: { tenant: string; connector: Connector }) {
+export function ConnectionTest({ tenant, connector }: { tenant: string | null; connector: Connector }) {
   const { name } = connector;
 
   const { data, error, isPending } = useQuery({
     queryKey: ["connector-test", tenant, name],
     // A refresh of the page's data must not send another test message.
     staleTime: "static",
-    queryFn: () => bodyOf(api.POST("/tenants/{tenant}/connectors/{name}/test", { params: { path: { tenant, name } } })),
+    queryFn: () => testConnector({ tenant, name }),
     ...ON_DEMAND,
     gcTime: 0,
   });

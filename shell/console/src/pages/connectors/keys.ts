@@ -21,6 +21,7 @@ export interface Definition {
   schemes: string[];
   example: string;
   hasInboundRoutes?: boolean;
+  canBeShared?: boolean;
   /** What its test checks, unless that is a login. */
   testScope?: string;
   /** The keys between the routes and the two checkboxes. */
@@ -30,6 +31,18 @@ export interface Definition {
 }
 
 export const FIELD_SYNTAX = "One NAME=EXPRESSION per line.";
+
+export const SELECTOR: Key[] = [
+  { name: "tenants", label: "Tenants", input: "words", help: "Names, separated by commas. * stands for any text." },
+  { name: "plans", label: "Plans", input: "words", help: "Their tenants are selected too." },
+];
+export const POOL_SIZE: Key = {
+  name: "concurrency",
+  label: "Connections per edge",
+  input: "number",
+  fallback: "4",
+  help: "All tenants take turns on them.",
+};
 
 export const USERNAME: Key = { name: "username", label: "User name" };
 export const PASSWORD: Key = { name: "password", label: "Password", secret: true };

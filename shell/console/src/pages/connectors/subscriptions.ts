@@ -9,9 +9,9 @@ function localFilter(route: string): string[] {
 
 const listOf = (value: unknown) => [value ?? []].flat().map(String);
 
-/** The subscriptions that a connector needs in order to start. */
-export function subscriptionsOf(tenant: string, name: string, settings: Record<string, unknown>): Operation[] {
+/** The subscriptions that a connector needs in order to start. The broker checks those of a shared one, and warns. */
+export function subscriptionsOf(tenant: string | null, name: string, settings: Record<string, unknown>): Operation[] {
   const filters = listOf(settings.topics).flatMap(localFilter);
   if (listOf(settings.events).length > 0) filters.push("$SYS-events");
-  return name ? filters.map((filter) => connectorSubscription(tenant, name, filter)) : [];
+  return tenant && name ? filters.map((filter) => connectorSubscription(tenant, name, filter)) : [];
 }

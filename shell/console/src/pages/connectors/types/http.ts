@@ -6,6 +6,7 @@ export const http: keys.Definition = {
   schemes: ["http", "https"],
   example: "https://example.com/events",
   testScope: "The test checks only TCP and TLS. It sends no request, so it does not check the path or credentials.",
+  canBeShared: true,
   common: [
     keys.USERNAME,
     keys.PASSWORD,

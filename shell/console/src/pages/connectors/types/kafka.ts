@@ -4,6 +4,7 @@ export const kafka: keys.Definition = {
   label: "Kafka",
   schemes: ["kafka", "kafkas"],
   example: "kafka://kafka.example.com:9092",
+  canBeShared: true,
   common: [
     { name: "kafka_topic", label: "Kafka topic", required: true, help: "It must exist." },
     keys.USERNAME,

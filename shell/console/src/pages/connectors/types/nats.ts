@@ -5,6 +5,7 @@ export const nats: keys.Definition = {
   schemes: ["nats", "natss"],
   example: "nats://nats.example.com:4222",
   hasInboundRoutes: true,
+  canBeShared: true,
   common: [keys.USERNAME, keys.PASSWORD, { name: "token", label: "Token", secret: true }, keys.WHERE, keys.fields()],
   advanced: {
     Protocol: [

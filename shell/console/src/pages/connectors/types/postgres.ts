@@ -5,6 +5,7 @@ export const postgres: keys.Definition = {
   schemes: ["postgres", "postgresql"],
   example: "postgres://db.example.com:5432/iot?sslmode=verify-full",
   testScope: "The test logs in and checks the table, its columns and its unique key. It inserts no row.",
+  canBeShared: true,
   common: [
     { ...keys.USERNAME, required: true },
     keys.PASSWORD,
