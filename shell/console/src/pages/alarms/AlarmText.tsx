@@ -3,7 +3,7 @@ import { PageLink } from "../../ui/PageLink";
 import { sharedName } from "../connectors/requests";
 import { SharedLink } from "../connectors/SharedLink";
 
-type Alarm = Schemas["Alarm"];
+type Alarm = Schemas["AlarmView"];
 
 /** The page that explains each kind of alarm. */
 const PAGE_BY_KIND: Record<string, string> = {
