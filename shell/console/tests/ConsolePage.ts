@@ -7,7 +7,7 @@ const TABS = {
   Overview: ["Busiest"],
   Clients: ["Subscriptions", "Certificates", "Erasures"],
   Access: ["Users", "Rules", "Identity", "Bans"],
-  Messaging: ["Connectors", "Streams", "Groups", "Presence"],
+  Messaging: ["Connectors", "Streams", "Groups", "Presence", "Receipts"],
   Limits: ["Usage"],
   Tenants: ["Plans"],
   Backends: ["All connectors"],

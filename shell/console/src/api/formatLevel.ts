@@ -13,6 +13,7 @@ const REQUIRED_LEVELS = {
   "Password rotations": 5,
   "Sparkplug certificates": 5,
   Plans: 7,
+  Receipts: 7,
   "Shared connectors": 7,
 };
 

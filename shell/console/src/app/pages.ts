@@ -34,6 +34,7 @@ import { MqttClient } from "../pages/mqtt/MqttClient";
 import { Overview } from "../pages/overview/Overview";
 import { Plans } from "../pages/plans/Plans";
 import { Presence } from "../pages/Presence";
+import { Receipts } from "../pages/Receipts";
 import { Rules } from "../pages/rules/Rules";
 import { Settings } from "../pages/settings/Settings";
 import { Streams } from "../pages/streams/Streams";
@@ -133,6 +134,7 @@ export const MENU: MenuEntry[] = [
       { path: "streams", label: "Streams", View: Streams, perTenant: true },
       { path: "groups", label: "Groups", View: Groups, perTenant: true },
       { path: "presence", label: "Presence", View: Presence, perTenant: true },
+      { path: "receipts", label: "Receipts", View: Receipts, perTenant: true },
     ],
   },
   {

@@ -11,6 +11,7 @@ import { SettingSwitch } from "../../ui/SettingSwitch";
 import { TabSet } from "../../ui/TabSet";
 import { Facts } from "../../ui/values";
 import { PRESENCE_TEXT } from "../Presence";
+import { RECEIPTS_TEXT } from "../Receipts";
 import type { RuleList } from "../rules/ruleList";
 import { RuleTable } from "../rules/RuleTable";
 import { PlanGroups, PlanStreams } from "./declarations";
@@ -39,14 +40,18 @@ function Rules({ plan }: { plan: Plan }) {
   );
 }
 
-const Presence = ({ plan: { name, presence } }: { plan: Plan }) => (
+const SWITCH_TEXTS = { presence: PRESENCE_TEXT, receipts: RECEIPTS_TEXT };
+
+const PlanSwitch = ({ plan, setting }: { plan: Plan; setting: keyof typeof SWITCH_TEXTS }) => (
   <>
-    <Note>If this is off, a tenant can still turn presence on for itself.</Note>
+    <Note>If this is off, a tenant can still turn {setting} on for itself.</Note>
     <SettingSwitch
-      {...PRESENCE_TEXT}
-      enabled={presence}
-      save={(presence) => api.PATCH("/plans/{name}", { params: { path: { name } }, body: { presence } })}
-      queryKey={planKey(name)}
+      {...SWITCH_TEXTS[setting]}
+      enabled={plan[setting]}
+      save={(enabled) =>
+        api.PATCH("/plans/{name}", { params: { path: { name: plan.name } }, body: { [setting]: enabled } })
+      }
+      queryKey={planKey(plan.name)}
     />
   </>
 );
@@ -98,7 +103,8 @@ export function PlanDetail({ name }: { name: string }) {
               Rules: <Rules plan={plan} />,
               Streams: <PlanStreams plan={plan} />,
               Groups: <PlanGroups plan={plan} />,
-              Presence: <Presence plan={plan} />,
+              Presence: <PlanSwitch plan={plan} setting="presence" />,
+              Receipts: <PlanSwitch plan={plan} setting="receipts" />,
             }}
           />
         </>

@@ -11,7 +11,7 @@ import type { Plan } from "./plan";
 import { PlanDetail } from "./PlanDetail";
 import { useChosenTenant } from "./PlanLink";
 
-function describeSettings({ limits, rules, streams, groups, presence }: Plan) {
+function describeSettings({ limits, rules, streams, groups, presence, receipts }: Plan) {
   const count = (size: number, noun: string) => size > 0 && `${formatCount(size)} ${noun}${size === 1 ? "" : "s"}`;
   const parts = [
     count(Object.keys(limits).length, "limit"),
@@ -19,6 +19,7 @@ function describeSettings({ limits, rules, streams, groups, presence }: Plan) {
     count(Object.keys(streams).length, "stream"),
     count(Object.keys(groups).length, "group"),
     presence && "presence",
+    receipts && "receipts",
   ];
   return parts.filter(Boolean).join(", ") || "–";
 }
@@ -51,7 +52,7 @@ export function Plans() {
   return (
     <Page
       title="Plans"
-      summary="A plan defines limits, rules, presence, streams and groups once, for any number of tenants."
+      summary="A plan defines limits, rules, presence, receipts, streams and groups once, for any number of tenants."
       actions={
         <DialogButton label="New plan" feature="Plans">
           <CreatePlan />

@@ -25,7 +25,7 @@ function PlanField({ initial = "" }: { initial?: string }) {
       <NativeSelect
         name="plan"
         label="Plan"
-        description="The tenant gets the plan's limits, rules, presence, streams and groups."
+        description="The tenant gets the plan's limits, rules, presence, receipts, streams and groups."
         data={[{ value: "", label: "No plan" }, ...names]}
         value={plan}
         onChange={(event) => setPlan(event.target.value)}
