@@ -6,10 +6,10 @@ import { withFastPolling } from "./polling";
 const TABS = {
   Overview: ["Busiest"],
   Clients: ["Subscriptions", "Certificates", "Erasures"],
-  Access: ["Users", "Rules", "Identity", "Bans"],
+  Access: ["Users", "Enrollments", "Rules", "Identity", "Bans"],
   Messaging: ["Connectors", "Streams", "Groups", "Presence", "Receipts"],
   Limits: ["Usage"],
-  Tenants: ["Plans"],
+  Tenants: ["Plans", "Factory codes"],
   Backends: ["All connectors"],
   Accounts: ["Tokens", "Audit"],
   Broker: ["Settings", "Listeners", "Authenticators", "Cluster"],

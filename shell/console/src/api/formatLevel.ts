@@ -12,6 +12,7 @@ const REQUIRED_LEVELS = {
   Erasures: 5,
   "Password rotations": 5,
   "Sparkplug certificates": 5,
+  Enrollments: 7,
   Plans: 7,
   Receipts: 7,
   "Shared connectors": 7,

@@ -24,7 +24,7 @@ import { href, navigate, useRoute } from "./route";
 import { useScope } from "./scope";
 
 /** Each replaces a list with the page of one of its entries. */
-const SUBJECT_PARAMS = ["client", "group", "plan", "shared"];
+const SUBJECT_PARAMS = ["client", "group", "plan", "code", "shared"];
 
 function ThemeSwitch() {
   // Suppressing transitions would inject a <style> element.

@@ -26,6 +26,7 @@ import { Clients } from "../pages/clients/Clients";
 import { Cluster } from "../pages/Cluster";
 import { AllConnectors } from "../pages/connectors/AllConnectors";
 import { Connectors } from "../pages/connectors/Connectors";
+import { Enrollments, FactoryCodes } from "../pages/enrollments/Enrollments";
 import { Erasures } from "../pages/erasures/Erasures";
 import { Groups } from "../pages/groups/Groups";
 import { Identity } from "../pages/identity/Identity";
@@ -120,6 +121,7 @@ export const MENU: MenuEntry[] = [
     Icon: ShieldCheck,
     pages: [
       { path: "users", label: "Users", View: Users, perTenant: true },
+      { path: "enrollments", label: "Enrollments", View: Enrollments, perTenant: true },
       { path: "rules", label: "Rules", View: Rules, perTenant: true },
       { path: "identity", label: "Identity", View: Identity, perTenant: true },
       { path: "bans", label: "Bans", View: Bans },
@@ -154,6 +156,7 @@ export const MENU: MenuEntry[] = [
     pages: [
       { path: "tenants", label: "Tenants", View: Tenants },
       { path: "plans", label: "Plans", View: Plans },
+      { path: "factory-codes", label: "Factory codes", View: FactoryCodes },
     ],
   },
   {
