@@ -10,7 +10,7 @@ const TABS = {
   Messaging: ["Connectors", "Streams", "Groups", "Presence", "Receipts"],
   Limits: ["Usage"],
   Tenants: ["Plans", "Factory codes"],
-  Backends: ["All connectors"],
+  Backends: ["All connectors", "Services"],
   Accounts: ["Tokens", "Audit"],
   Broker: ["Settings", "Listeners", "Authenticators", "Cluster"],
 };
@@ -91,7 +91,7 @@ export class ConsolePage {
   async open(name: string) {
     const entry = Object.entries(TABS).find(([, tabs]) => tabs.includes(name))?.[0];
     await this.follow(this.menu.getByRole("link", { name: entry ?? name }));
-    if (entry && TABS[entry].length > 1) {
+    if (entry) {
       const first = this.tabs.getByRole("link").first();
       await expect(first).toHaveAttribute("aria-current", "page");
       if ((await first.innerText()) !== name) await this.follow(this.tabs.getByRole("link", { name }));

@@ -15,6 +15,7 @@ const REQUIRED_LEVELS = {
   Enrollments: 7,
   Plans: 7,
   Receipts: 7,
+  Services: 7,
   "Shared connectors": 7,
 };
 

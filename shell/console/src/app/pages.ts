@@ -37,6 +37,7 @@ import { Plans } from "../pages/plans/Plans";
 import { Presence } from "../pages/Presence";
 import { Receipts } from "../pages/Receipts";
 import { Rules } from "../pages/rules/Rules";
+import { Services } from "../pages/services/Services";
 import { Settings } from "../pages/settings/Settings";
 import { Streams } from "../pages/streams/Streams";
 import { Subscriptions } from "../pages/subscriptions/Subscriptions";
@@ -164,7 +165,10 @@ export const MENU: MenuEntry[] = [
     section: "Administer",
     Icon: Cable,
     globalOnly: true,
-    pages: [{ path: "all-connectors", label: "All connectors", View: AllConnectors }],
+    pages: [
+      { path: "all-connectors", label: "All connectors", View: AllConnectors },
+      { path: "services", label: "Services", View: Services },
+    ],
   },
   {
     label: "Accounts",

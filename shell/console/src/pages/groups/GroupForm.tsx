@@ -1,11 +1,10 @@
 import { Checkbox } from "@mantine/core";
-import { useState } from "react";
 import { api } from "../../api/client";
 import { groupSubscription } from "../../api/nodeRules";
 import { useScope } from "../../app/scope";
 import { FormDialog } from "../../ui/dialog";
 import type { FormValues } from "../../ui/form";
-import { NativeSelect, TextInput } from "../../ui/inputs";
+import { TextInput } from "../../ui/inputs";
 import { Note } from "../../ui/Page";
 import {
   NameAndFilter,
@@ -15,7 +14,7 @@ import {
   type Declaration,
   type SaveInPlan,
 } from "../streams/declaration";
-import { ORDERS } from "./order";
+import { OrderFields, readOrder } from "./OrderFields";
 
 interface Props {
   group?: Declaration;
@@ -27,13 +26,11 @@ interface Props {
 /** Edits `group`, or declares one for which `name` and `filter` are suggested. */
 export function GroupForm({ group, saveInPlan, ...suggested }: Props) {
   const { tenant } = useScope();
-  const [initialOrder, level = "2"] = settingOf(group, "order").split(":");
-  const [order, setOrder] = useState(initialOrder || "none");
   const input = (name: string) => ({ name, defaultValue: settingOf(group, name) });
   function save(form: FormValues) {
     const settings = {
       filter: form.text("filter"),
-      order: order === "level" ? `level:${form.number("level")}` : order,
+      order: readOrder(form),
       single_active: form.checked("single_active"),
       max_messages: form.number("max_messages"),
       max_size: form.optional("max_size"),
@@ -50,16 +47,7 @@ export function GroupForm({ group, saveInPlan, ...suggested }: Props) {
     <FormDialog title={group ? `Edit ${group.name}` : "New group"} submit={save} operations={operations}>
       <div className="columns">
         <NameAndFilter former={group} {...suggested} />
-        <NativeSelect
-          name="order"
-          label="Order"
-          data={Object.entries(ORDERS).map(([value, label]) => ({ value, label }))}
-          value={order}
-          onChange={(event) => setOrder(event.target.value)}
-        />
-        {order === "level" && (
-          <TextInput name="level" label="Topic level, from 1" type="number" min={1} defaultValue={level} required />
-        )}
+        <OrderFields initial={settingOf(group, "order") || "none"} />
         <TextInput label="Acknowledgement timeout" placeholder="30s" {...input("ack_timeout")} />
         <TextInput label="Maximum messages" type="number" min={1} placeholder="1000000" {...input("max_messages")} />
         <TextInput label="Maximum size" placeholder="1GiB" {...input("max_size")} />
