@@ -218,10 +218,9 @@ fn racing_edges_enroll_exactly_as_many_devices_as_the_code_has_uses() {
     assert_eq!(users(&edges[0], "default"), enrolled);
 
     // An edge that cannot reach the store may have missed the code.
-    servers.freeze(0);
+    servers.kill(0);
     let unknown = Code { name: "unknown".to_owned(), text: "default-code".to_owned() };
     assert_eq!(unknown.enroll(&edges[1], "SN1", "secret"), 0x88);
-    servers.thaw(0);
 }
 
 #[test]
