@@ -156,7 +156,9 @@ fn groups_internal_clients_and_qos_0_subscribers_give_no_receipts() {
     );
     fixture.command("1");
     for client in receivers {
-        assert_eq!(fixture.node.messages(client), ["open"]);
+        let received = fixture.node.take(client);
+        assert!(received.len() == 1 && received[0].ends_with(b"open"), "{received:02x?}");
+        fixture.node.send(client, &[0x40, 2, 0, 1]);
     }
     assert_eq!(fixture.receipts(), NONE);
 }
@@ -295,4 +297,15 @@ fn no_client_can_publish_a_receipt() {
             assert_eq!(fixture.receipts(), NONE);
         }
     }
+}
+
+#[test]
+fn turning_presence_on_also_reserves_a_topic_that_a_client_has_just_used() {
+    let mut node = Node::new(1, Settings::default());
+    let client = node.connect(Version::V5, "forger", 0);
+    assert_eq!(node.publish(client, "$presence/door", b"ordinary", 1)[0][4], 0x10);
+    let mut options = ShardOptions::default();
+    options.show_presence(TenantId(0));
+    node.set_options(options);
+    assert_eq!(node.publish(client, "$presence/door", b"forged", 1)[0][4], 0x87);
 }

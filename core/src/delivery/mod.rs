@@ -9,6 +9,7 @@ pub(crate) mod pages;
 pub(crate) mod permissions;
 pub(crate) mod previews;
 pub(crate) mod qos;
+pub(crate) mod receipt_commits;
 pub(crate) mod receipts;
 pub(crate) mod restored_shares;
 pub(crate) mod scope;

@@ -1,4 +1,4 @@
-//! Decides which outcomes of a command get a [receipt](crate::receipt), and builds it. The shard stores it.
+//! Decides which outcomes of a command get a [receipt](crate::receipt), and builds it. [`super::receipt_commits`] stores it.
 
 use crate::clients::Followup;
 use crate::codec::Reason;

@@ -108,7 +108,9 @@ impl Shard {
             Op::Presence { session, is_online, has_record } => {
                 self.presence_stored(session, is_online, has_record, &result)
             }
-            Op::Receipt(receipt) => self.receipt_stored(receipt, &result),
+            Op::Receipt(receipt) => {
+                self.receipts.commit_done(&mut self.cx, &mut self.persistence, receipt, &result)
+            }
             Op::End { mut fallback, .. } if fallback.applies_to(&result) => {
                 self.end_without_messages(core::mem::take(&mut *fallback));
             }
@@ -374,10 +376,10 @@ impl Shard {
                 let outcome = if done { Outcome::Done } else { Outcome::Returned };
                 self.cx.send(group.leader, outcome.encode(group, delivery, member));
             }
-            Followup::Receipt(receipt) => self.store_receipt(receipt),
+            Followup::Receipt(receipt) => self.receipts.store(&mut self.cx, receipt),
             Followup::CommandDropped { session, command, reason } => {
                 if let Some(receipt) = receipts::of_drop(&mut self.cx, session, &command, reason) {
-                    self.store_receipt(receipt);
+                    self.receipts.store(&mut self.cx, receipt);
                 }
             }
             Followup::Scan(session) => self.scans.wake(session),

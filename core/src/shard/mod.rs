@@ -29,7 +29,6 @@ pub mod preflight;
 mod presence;
 mod publish;
 pub(crate) mod publish_checks;
-mod receipts;
 mod receive;
 mod repeats;
 mod replay;
@@ -56,6 +55,7 @@ use crate::conn::outbuf::OutBuf;
 use crate::context::Context;
 use crate::delivery::discards::Discards;
 use crate::delivery::expiry::ExpirySweep;
+use crate::delivery::receipt_commits::Receipts;
 use crate::delivery::{offline, permissions};
 use crate::field::Added;
 use crate::field::{put_skipped, take_default};
@@ -113,7 +113,7 @@ pub struct Shard {
     pub(crate) expiry: ExpirySweep,
     pub(crate) deadlines: Deadlines,
     pub(crate) redirects: Redirects,
-    receipts: Added<receipts::Receipts, 8>,
+    receipts: Added<Receipts, 8>,
     discards: Added<Discards, 7>,
     ended_replays: Added<EndedReplays, 3>,
     owner_checks: Added<owner_checks::OwnerChecks, 6>,
@@ -212,6 +212,7 @@ impl Shard {
                 self.cx.clients.system_now = now;
                 let former = core::mem::replace(&mut *self.cx.options, options);
                 if !self.cx.options.has_same_sparkplug(&former)
+                    || !self.cx.options.has_same_presence(&former)
                     || !self.cx.options.has_same_receipts(&former)
                     || self.cx.options.has_emqx_prefixes() != former.has_emqx_prefixes()
                 {

@@ -58,6 +58,13 @@ impl Shard {
         &self.cx.clients.counters
     }
 
+    /// The number of receipts that this shard has stored, by status.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn receipt_counts(&self) -> alloc::vec::Vec<(&'static str, u64)> {
+        self.receipts.counts()
+    }
+
     /// Name and counters of every tenant that was not removed.
     pub fn tenant_counters(&self) -> impl Iterator<Item = (&str, &crate::sys::TenantCounters)> {
         let served = self.cx.tenancy.registry.ids().filter_map(|id| self.cx.tenants.get(id.0 as usize));

@@ -45,7 +45,11 @@ impl World {
         }
         match receipt.status.as_str() {
             "delivered" => {
-                if !self.deliveries_at_qos_1().any(|got| got.client == client && got.uid == Some(uid)) {
+                // An empty payload has no UID, so only its topic identifies it.
+                let sent = &self.ledger.publications[uid as usize];
+                let is_same =
+                    |got: &Delivery| got.uid.map_or(sent.clear && got.topic == sent.topic, |own| own == uid);
+                if !self.deliveries_at_qos_1().any(|got| got.client == client && is_same(got)) {
                     return Err("never received");
                 }
                 self.confirmed.insert((client, uid));

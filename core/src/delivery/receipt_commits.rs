@@ -4,18 +4,21 @@
 //! receives and acknowledges it again, and no other state is needed. The window also bounds these receipts. Those of
 //! expired and dropped commands get one attempt, and share [`MAX_UNHELD`].
 
+use crate::context::Context;
 use crate::delivery::qos;
 use crate::ids::TenantId;
 use crate::message::QoS;
 use crate::pending::ops::Op;
 use crate::pending::timer::Timer;
 use crate::pending::turns::TenantTurns;
+use crate::persistence::Persistence;
 use crate::receipt::{PREFIX, Receipt, Status};
-use crate::shard::Shard;
-use crate::store::port::{CommitResult, Refusal, Write};
+use crate::store::port::{Append, CommitResult, Refusal, Write};
+use crate::store::position::EMBEDDED;
 use crate::sys::Drop;
 use crate::sys::drops::{Lost, Party, Role};
 use alloc::collections::BTreeMap;
+use alloc::sync::Arc;
 use alloc::vec::Vec;
 
 /// A shard's unfinished commits of receipts that no window holds. A tenant may use as many as it leaves free.
@@ -54,80 +57,79 @@ impl Receipts {
             _ => _ = self.unheld.remove(&tenant),
         }
     }
-}
 
-impl Shard {
-    /// The number of receipts that this shard has stored, by status.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn receipt_counts(&self) -> Vec<(&'static str, u64)> {
-        Status::ALL.into_iter().map(Status::as_str).zip(self.receipts.stored).collect()
+    /// The number of stored receipts, by status.
+    pub fn counts(&self) -> Vec<(&'static str, u64)> {
+        Status::ALL.into_iter().map(Status::as_str).zip(self.stored).collect()
     }
 
-    pub(super) fn store_receipt(&mut self, receipt: Receipt) {
-        if receipt.packet_id.is_none() && !self.receipts.reserve(receipt.message.tenant) {
-            return self.abandon_receipt(&receipt);
+    pub fn store(&mut self, cx: &mut Context, receipt: Receipt) {
+        if receipt.packet_id.is_none() && !self.reserve(receipt.message.tenant) {
+            return count_lost(cx, &receipt);
         }
-        let writes = Vec::from_iter(self.append_retaining(&receipt.message, false, true).map(Write::Append));
-        let durability = self.cx.durability();
-        self.cx.commit(Op::Receipt(receipt), writes, durability);
+        let message = Arc::clone(&receipt.message);
+        let append = Append { message, partition: EMBEDDED, log: true, retain: false, spill: None };
+        let durability = cx.durability();
+        cx.commit(Op::Receipt(receipt), alloc::vec![Write::Append(append)], durability);
     }
 
     /// Handles the result of [`Op::Receipt`].
-    pub(super) fn receipt_stored(&mut self, receipt: Receipt, result: &CommitResult) {
+    pub fn commit_done(
+        &mut self,
+        cx: &mut Context,
+        persistence: &mut Persistence,
+        receipt: Receipt,
+        result: &CommitResult,
+    ) {
         let tenant = receipt.message.tenant;
         if receipt.packet_id.is_none() {
-            self.receipts.release(tenant);
+            self.release(tenant);
         }
         match result {
-            CommitResult::Done { .. } => {
-                self.receipts.stored[receipt.status as usize] += 1;
-                self.finish_command(&receipt);
-            }
+            CommitResult::Done { .. } => self.stored[receipt.status as usize] += 1,
             CommitResult::Refused(Refusal::Unavailable) | CommitResult::Unknown
                 if receipt.packet_id.is_some() =>
             {
-                self.receipts.retries.push(tenant, receipt);
-                self.cx.arm_once(Timer::Receipts, RETRY_MS);
+                self.retries.push(tenant, receipt);
+                return cx.arm_once(Timer::Receipts, RETRY_MS);
             }
             // A tenant without room must not wait for it, because finishing its deliveries is how it makes room.
-            CommitResult::Refused(_) | CommitResult::Unknown => self.abandon_receipt(&receipt),
+            CommitResult::Refused(_) | CommitResult::Unknown => count_lost(cx, &receipt),
         }
+        finish_command(cx, persistence, &receipt);
     }
 
     /// Handles [`Timer::Receipts`].
-    pub(super) fn retry_receipts(&mut self) {
+    pub fn retry(&mut self, cx: &mut Context, persistence: &mut Persistence) {
         for _ in 0..MAX_RETRIES {
-            let Some(receipt) = self.receipts.retries.pop() else { return };
-            if self.cx.clients.session(receipt.session).is_none()
-                || self.cx.options.is_erased(&receipt.message)
-            {
-                self.abandon_receipt(&receipt);
+            let Some(receipt) = self.retries.pop() else { return };
+            if cx.clients.session(receipt.session).is_none() || cx.options.is_erased(&receipt.message) {
+                count_lost(cx, &receipt);
+                finish_command(cx, persistence, &receipt);
             } else {
-                self.store_receipt(receipt);
+                self.store(cx, receipt);
             }
         }
-        self.cx.arm_once(Timer::Receipts, RETRY_MS);
+        cx.arm_once(Timer::Receipts, RETRY_MS);
     }
+}
 
-    /// Counts a receipt that is not stored. The statistics do not name its client, which may have been erased.
-    fn abandon_receipt(&mut self, receipt: &Receipt) {
-        let party = Party { tenant: receipt.message.tenant, role: Role::Publisher, name: "" };
-        let lost = Lost::packet(PREFIX, QoS::AtLeastOnce, receipt.message.payload());
-        self.cx.clients.dropped(Drop::StoreRefused, &party, &lost);
-        self.finish_command(receipt);
-    }
+/// Counts a receipt that is not stored. The statistics do not name its client, which may have been erased.
+fn count_lost(cx: &mut Context, receipt: &Receipt) {
+    let party = Party { tenant: receipt.message.tenant, role: Role::Publisher, name: "" };
+    let lost = Lost::packet(PREFIX, QoS::AtLeastOnce, receipt.message.payload());
+    cx.clients.dropped(Drop::StoreRefused, &party, &lost);
+}
 
-    /// Ends the delivery of the command that has waited for a receipt.
-    fn finish_command(&mut self, receipt: &Receipt) {
-        let Some(packet_id) = receipt.packet_id else { return };
-        qos::finish_confirmed(&mut self.cx, receipt.session, packet_id);
-        let Some(session) = self.cx.clients.session(receipt.session) else { return };
-        if session.conn().is_none() && session.outlives_connection() {
-            // The cursor that was stored at the disconnect still lists the command.
-            session.stored_mut().mark_changed_offline();
-            self.persistence.store_if_changed_offline(&mut self.cx, receipt.session);
-        }
+/// Ends the delivery of the command that has waited for a receipt.
+fn finish_command(cx: &mut Context, persistence: &mut Persistence, receipt: &Receipt) {
+    let Some(packet_id) = receipt.packet_id else { return };
+    qos::finish_confirmed(cx, receipt.session, packet_id);
+    let Some(session) = cx.clients.session(receipt.session) else { return };
+    if session.conn().is_none() && session.outlives_connection() {
+        // The cursor that was stored at the disconnect still lists the command.
+        session.stored_mut().mark_changed_offline();
+        persistence.store_if_changed_offline(cx, receipt.session);
     }
 }
 
