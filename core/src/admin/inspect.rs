@@ -90,6 +90,7 @@ fn find(clients: &Clients, tenant: Option<TenantId>, text: &str, from: u32) -> I
     let visited = sessions.by_ref().take(MAX_SESSIONS_VISITED).map(|(_, _, session)| session);
     let found = visited.filter(|session| {
         tenant.is_none_or(|tenant| tenant == session.tenant())
+            && !crate::identity::is_http_session(session.client_id())
             && session.principal().into_iter().chain([session.client_id()]).any(|name| contains(name, text))
     });
     let found = found

@@ -75,7 +75,7 @@ fn a_batch_reports_each_bad_message_and_delivers_the_others_in_order() {
         sh(&broker, "mast limit set -t b max_qos 1; mast limit set -t b packet_size 2048");
         let rule =
             json!({ "effect": "deny", "action": "publish", "topics": ["no"], "client_ids": ["console-*"] });
-        api.put("/api/v1/rules", &json!({ "rules": [rule] })).ok();
+        api.put("/api/v1/rules", &json!({ "rules": [rule, { "effect": "allow" }] })).ok();
         let others = [
             (json!({ "tenant": "nobody", "topic": "cmd" }), 404),
             (json!({ "topic": "cmd" }), 422),
