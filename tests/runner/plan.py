@@ -53,6 +53,7 @@ LONGEST_FIRST = (
     "browser_tests",
     "keycloak_tests",
     "connectors::kafka::",
+    "connectors::shared_crashes::",
     "reach_all_coverage_points",
     "nodes_cause_no_loss_duplication_or_reordering",
     "simulation::joint::",

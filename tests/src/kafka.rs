@@ -7,6 +7,7 @@ use rustix::process::Signal;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
+use std::path::Path;
 use tempfile::TempDir;
 
 /// The topic of tests that need only one.
@@ -33,6 +34,8 @@ log.cleaner.dedupe.buffer.size=4194304
 num.network.threads=1
 num.io.threads=2
 ";
+/// A restarted broker cannot register until the session of the killed one has expired.
+const CRASH_SETTINGS: &str = "broker.session.timeout.ms=3000";
 const SECURITY_SETTINGS: &str = "
 ssl.keystore.type=PEM
 ssl.keystore.location=server.pem
@@ -102,10 +105,27 @@ pub struct Kafka {
     settings: String,
 }
 
+fn start_process(dir: &Path, ip: Ipv4Addr, java_options: &[String]) -> LineProcess {
+    LineProcess::start(
+        java("kafka")
+            .args(java_options)
+            .args(["-Dorg.slf4j.simpleLogger.defaultLogLevel=warn", "KafkaCluster"])
+            .arg(format!("{ip}:{}", Listener::Plaintext.port(1)))
+            .current_dir(dir),
+    )
+}
+
 impl Kafka {
     /// Starts a cluster that has only [`Listener::Plaintext`].
     pub fn start() -> Kafka {
         let kafka = Kafka::prepared(&[Listener::Plaintext], String::new());
+        kafka.start_broker(1);
+        kafka
+    }
+
+    /// Like [`Kafka::start`], for [`Kafka::kill`].
+    pub fn killable() -> Kafka {
+        let kafka = Kafka::prepared(&[Listener::Plaintext], CRASH_SETTINGS.to_owned());
         kafka.start_broker(1);
         kafka
     }
@@ -128,13 +148,21 @@ impl Kafka {
     fn prepared(listeners: &'static [Listener], settings: String) -> Kafka {
         let dir = tempfile::tempdir().expect("a directory");
         let ip = fresh_ip();
-        let process = LineProcess::start(
-            java("kafka")
-                .args(["-Dorg.slf4j.simpleLogger.defaultLogLevel=warn", "KafkaCluster"])
-                .arg(format!("{ip}:{}", Listener::Plaintext.port(1)))
-                .current_dir(dir.path()),
-        );
+        let process = start_process(dir.path(), ip, &[]);
         Kafka { process, dir, ip, listeners, settings }
+    }
+
+    /// Kills all brokers with SIGKILL.
+    pub fn kill(&mut self) {
+        self.process.kill();
+    }
+
+    /// Starts broker 1 on the data that [`Kafka::kill`] has left.
+    pub fn launch(&mut self) {
+        let meta = std::fs::read_to_string(self.dir.path().join("data-1/meta.properties")).expect("a file");
+        let id = meta.lines().find(|line| line.starts_with("cluster.id=")).expect("the cluster's ID");
+        self.process = start_process(self.dir.path(), self.ip, &[format!("-D{id}")]);
+        self.start_broker(1);
     }
 
     fn request(&self, request: &Value) -> Value {

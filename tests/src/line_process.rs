@@ -69,10 +69,15 @@ impl LineProcess {
     pub fn signal(&self, signal: Signal) {
         kill_process(Pid::from_child(&self.child), signal).expect("a signal");
     }
+
+    /// Kills the program with SIGKILL, and waits until it has exited.
+    pub fn kill(&mut self) {
+        self.child.kill().and_then(|()| self.child.wait()).ok();
+    }
 }
 
 impl Drop for LineProcess {
     fn drop(&mut self) {
-        self.child.kill().and_then(|()| self.child.wait()).ok();
+        self.kill();
     }
 }

@@ -59,7 +59,8 @@ public final class KafkaCluster {
     private static final ObjectMapper JSON = new ObjectMapper();
     private static final Duration POLL_INTERVAL = Duration.ofMillis(50);
 
-    private final String clusterId = Uuid.randomUuid().toString();
+    /** A process that continues with the data of a killed one needs its ID. */
+    private final String clusterId = System.getProperty("cluster.id", Uuid.randomUuid().toString());
     private final Map<Integer, KafkaRaftServer> servers = new HashMap<>();
     private final Map<String, Object> clientSettings;
     private Admin admin;

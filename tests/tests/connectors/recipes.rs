@@ -62,6 +62,18 @@ fn the_influx_recipe_stores_defaults_and_readings_in_one_field() {
 const CLICKHOUSE: &str =
     "import sys, chdb.session; s = chdb.session.Session(); print([s.query(q) for q in sys.argv[1:]][-1])";
 
+/// Returns the result of the last statement.
+pub fn clickhouse(statements: &[String]) -> String {
+    let output =
+        std::process::Command::new(mast_tests::broker::target_dir().join("real-clients/chdb/bin/python"))
+            .args(["-c", CLICKHOUSE])
+            .args(statements)
+            .output()
+            .expect("tests/setup.sh --all installs the engine");
+    assert!(output.status.success(), "{output:?}");
+    String::from_utf8_lossy(&output.stdout).trim().to_owned()
+}
+
 #[test]
 fn the_clickhouse_recipe_stores_the_receive_time_once() {
     let server = Server::start(|_| Response::ok(""));
@@ -80,12 +92,7 @@ fn the_clickhouse_recipe_stores_the_receive_time_once() {
         "SELECT sum(value) FROM readings FINAL WHERE toUnixTimestamp64Milli(time) BETWEEN {before} AND {}",
         now()
     );
-    let output =
-        std::process::Command::new(mast_tests::broker::target_dir().join("real-clients/chdb/bin/python"))
-            .args(["-c", CLICKHOUSE, &recipe("sql", "MergeTree"), &insert, &insert, &select])
-            .output()
-            .expect("tests/setup.sh --all installs the engine");
-    assert_eq!(String::from_utf8_lossy(&output.stdout).trim(), "1000000000021.5", "{output:?}");
+    assert_eq!(clickhouse(&[recipe("sql", "MergeTree"), insert.clone(), insert, select]), "1000000000021.5");
 }
 
 /// Runs the recipe that has `example` as its URL, and publishes a reading.

@@ -1,0 +1,132 @@
+//! The tenants of a shared connector take turns at its connections, and share its outages but not their failures.
+
+use crate::connectors::databases::settings;
+use crate::connectors::shared_setup::{Deployment, Hook, deployments, named_tenants};
+use mast_tests::postgres::Postgres;
+use serde_json::json;
+use std::collections::BTreeSet;
+use std::time::{Duration, Instant};
+
+fn add_crowd(deployment: &Deployment) -> Vec<String> {
+    let tenants = Vec::from_iter((0..10).map(|number| format!("t{number}")));
+    deployment.add_tenants(&tenants);
+    tenants
+}
+
+fn alarm_subjects(deployment: &Deployment) -> Vec<String> {
+    let alarms = deployment.api().get("/api/v1/alarms");
+    let all = alarms.items("kind").into_iter().zip(alarms.items("subject"));
+    all.filter(|(kind, _)| kind == "connector").map(|(_, subject)| subject).collect()
+}
+
+#[test]
+fn tenants_open_no_more_connections_than_the_concurrency_and_a_deletion_closes_them() {
+    const CONCURRENCY: usize = 3;
+    let database = Postgres::start();
+    let open = "SELECT count(*) FROM pg_stat_activity WHERE application_name = 'mast'";
+    // The pause makes the tenants' inserts overlap.
+    database.sql(&format!(
+        "CREATE FUNCTION connections() RETURNS bigint LANGUAGE sql AS $$SELECT pg_sleep(0.01); {open}$$; \
+         CREATE TABLE r (id uuid PRIMARY KEY, tenant text, topic text, connections bigint DEFAULT connections())"
+    ));
+    for deployment in deployments() {
+        let tenants = add_crowd(&deployment);
+        let keys = json!({ "table": "r", "columns": ["topic"], "concurrency": CONCURRENCY, "batch": 5, "enabled": false });
+        deployment.share(settings(&database, keys));
+        for tenant in &tenants {
+            deployment.send_numbers(tenant, "", 30);
+        }
+        deployment.change(&json!({ "enabled": true }));
+        for tenant in &tenants {
+            deployment.until_counts(tenant, 30, 0);
+        }
+        assert_eq!(database.sql("SELECT count(*), count(DISTINCT (tenant, topic)) FROM r"), "300|300");
+        let most: usize = database.sql("SELECT max(connections) FROM r").parse().expect("a count");
+        assert!((2..=CONCURRENCY * deployment.nodes.len()).contains(&most), "{most}");
+        deployment.unshare();
+        deployment.until("the connections to close", || database.sql(open) == "0");
+        database.sql("TRUNCATE r");
+    }
+}
+
+#[test]
+fn one_tenants_hanging_or_bad_messages_hold_up_no_other() {
+    for deployment in deployments() {
+        let hook = Hook::start();
+        deployment.add_tenants(&["noisy", "quiet"]);
+        // The timeout exceeds the test's deadline.
+        deployment.share(json!({ "url": [hook.url()], "batch": 1, "timeout": "10m", "enabled": false }));
+        deployment.send_numbers("noisy", "hang", 40);
+        deployment.change(&json!({ "enabled": true }));
+        deployment.until("a hanging request", || hook.state().open_requests > 0);
+        deployment.send_numbers("quiet", "first", 20);
+        deployment.until_counts("quiet", 20, 0);
+        assert!(hook.payloads("noisy").is_empty());
+        hook.release();
+        deployment.until_counts("noisy", 40, 0);
+
+        deployment.send("noisy", "poison");
+        deployment.client("noisy").publish("t/2", "crash", 1);
+        deployment.until("the failure", || deployment.view("noisy")["last_error"].is_string());
+        deployment.send_numbers("quiet", "second", 20);
+        deployment.until_counts("quiet", 40, 0);
+        assert_eq!(deployment.view("quiet")["last_error"], json!(null));
+        assert!(!alarm_subjects(&deployment).contains(&"@db".to_owned()));
+
+        deployment.send_numbers("noisy", "good", 20);
+        deployment.until_counts("noisy", 60, 2);
+        let letters = |tenant: &str| format!("/api/v1/tenants/{tenant}/connectors/@db/dead-letters");
+        assert_eq!(deployment.api().get(&letters("quiet")).ok()["items"], json!([]));
+        hook.state().is_lenient = true;
+        assert_eq!(
+            deployment.api().post(&format!("{}/resend", letters("noisy")), &json!({})).ok()["count"],
+            2
+        );
+        deployment.until_counts("noisy", 62, 0);
+        assert_eq!([hook.payloads("noisy").len(), hook.payloads("quiet").len()], [62, 40]);
+        hook.assert_separate_requests();
+    }
+}
+
+#[test]
+fn an_outage_costs_few_requests_and_is_one_alarm() {
+    for deployment in deployments() {
+        let hook = Hook::start();
+        let tenants = add_crowd(&deployment);
+        hook.set_down(true);
+        deployment.share(json!({ "url": [hook.url()], "timeout": "10m" }));
+        for tenant in &tenants {
+            deployment.send(tenant, "hello");
+        }
+        deployment.until("a failure of each tenant", || {
+            let seen = hook.server.seen();
+            BTreeSet::from_iter(seen.iter().flat_map(|request| named_tenants(&request.head))).len()
+                == tenants.len()
+        });
+        // One retry loop for each tenant would send these within half a second.
+        let began = Instant::now();
+        let before = hook.server.seen().len();
+        deployment.until("further probes", || hook.server.seen().len() >= before + 20);
+        assert!(began.elapsed() > Duration::from_secs(1), "{:?}", began.elapsed());
+        deployment.until("the alarm", || !alarm_subjects(&deployment).is_empty());
+        assert_eq!(alarm_subjects(&deployment), ["@db"]);
+
+        hook.set_down(false);
+        for tenant in &tenants {
+            deployment.until_counts(tenant, 1, 0);
+        }
+        deployment.until("the alarm to end", || alarm_subjects(&deployment).is_empty());
+
+        for tenant in &tenants {
+            deployment.send(tenant, "hang");
+        }
+        deployment.until("the default of four requests", || hook.state().open_requests >= 4);
+        hook.release();
+        for tenant in &tenants {
+            hook.expect(&deployment, tenant, &["hello", "hang"]);
+        }
+        let most = hook.state().most_open_requests;
+        assert!(most <= 4 * deployment.nodes.len(), "{most}");
+        hook.assert_separate_requests();
+    }
+}
