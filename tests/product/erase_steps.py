@@ -50,7 +50,7 @@ def erase(world, client, of, edge):
     for subscriber in world.clients.values():
         if subscriber.connection:
             subscriber.connection.ping()
-    if tenant.route and erased:
+    if (tenant.route or world.sharing.path) and erased:
         time.sleep(REQUEST_SECONDS)
     with world:
         for message in erased:
@@ -108,7 +108,7 @@ def search(world: World) -> None:
     values = {
         "tenant": ["acme"],
         "client": sorted({*CLIENTS, *tenant.erased_clients, CONNECTOR, "p", "q"}),
-        "name": ["hook", "s", "main", *GROUP_FILTERS],
+        "name": ["hook", "all", "@all", "s", "main", *GROUP_FILTERS],
         "topic": [*RETAINED_TOPICS, *tenant.certificate_topics],
         "filter": ["m/#"],
         "user": ["user"],

@@ -17,6 +17,7 @@ import plan_steps  # noqa: F401 (registers its steps)
 import receipt_steps  # noqa: F401 (registers its steps)
 import republish_steps  # noqa: F401 (registers its steps)
 import role_steps  # noqa: F401 (registers its steps)
+import sharing_steps  # noqa: F401 (registers its steps)
 import tombstone_steps  # noqa: F401 (registers its steps)
 from model import DEVICES, GROUP_FILTERS, READER, WORKERS
 from steps import STEPS, format_step
@@ -59,8 +60,18 @@ FEATURES = {
 # These cost waiting time, and come with erasures. Each has its own draw, so its share affects no other script.
 SLOW_FEATURES = {"wrong_clock": 0.2, "erasure_ends": 0.2}
 # Their steps are inserted into the finished script, so its other steps stay the same.
-INSERTED_FEATURES = {"copies": 0.3, "wrong_roles": 0.2, "locks": 0.3, "plans": 0.3, "receipts": 0.2, "enrollment": 0.3}
+INSERTED_FEATURES = {
+    "copies": 0.3,
+    "wrong_roles": 0.2,
+    "locks": 0.3,
+    "plans": 0.3,
+    "receipts": 0.2,
+    "enrollment": 0.3,
+    "sharing": 0.3,
+}
 INSERTED_STEPS = 2
+# These put an inserted feature to use at the start.
+INSERTED_OPENINGS = {"sharing": [["share"], ["limit_plan", "share by=plan"], ["share", "shared_target up=0"]]}
 # These change how steps behave, and leave the script as it is.
 STEPLESS_FEATURES = {"bursts": 0.4}
 # CI runs the seeds before this, and reaches the slow steps with `--every-step`.
@@ -117,10 +128,13 @@ PREPARATIONS = {
     "rewind_connector": ["stream", "connector"],
     "rewind_group": ["stream", "declare"],
     "rules": ["rules to=secret", "publish"],
+    "shared_target": ["share", "shared_target up=0", "publish"],
     "subscribe_partly_denied": ["authorize"],
     "target": ["target up=0", "publish"],
     "toggle_locks": ["connector"],
     "try_locks": ["connector"],
+    "try_plan": ["limit_plan"],
+    "unshare": ["share"],
     "unsubscribe": ["subscribe"],
 }
 CONSUMERS = ["stream", "connector", "subscribe", "subscribe client=d2 qos=2", "declare order=topic", "join"]
@@ -184,5 +198,6 @@ def generate(seed):
         if own_draw.random() < share and seed >= FIRST_SLOW_SEED:
             features.append(feature)
             insert_steps(steps, feature, own_draw)
+            steps[:0] = own_draw.choice(INSERTED_OPENINGS.get(feature, [[]]))
     features += [name for name, share in STEPLESS_FEATURES.items() if random.Random(f"{name}-{seed}").random() < share]
     return [" ".join(["features", *features]), *steps]

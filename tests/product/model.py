@@ -8,6 +8,7 @@ from fnmatch import fnmatchcase
 from functools import lru_cache, partial
 
 from account import SESSION_ENDS, Account
+from membership import SHARED_FILTER, Membership
 from retention import EXPIRY_MS, MAX_AGE_MS, Log, Queue, older_than
 
 TOPICS = ["m/1/v", "m/1/event", "m/2/v", "m/3/v", "m/4/v", "m/4/event"]
@@ -19,6 +20,7 @@ WORKERS = {"g1": "g", "g2": "g", "h1": "h", "h2": "h"}
 DEVICES = ["d1", "d2"]
 READER = "r"
 CONNECTOR = "$connector/hook"
+SHARED_CONNECTOR = "$connector/@all"
 SUPERUSER = "root"
 RESTRICTED = ["g2", "h2", "d2"]
 # The default of `mqtt.max_inflight`.
@@ -140,6 +142,7 @@ class Tenant:
         self.limits = {}
         # The limits of its plan, if it has one.
         self.plan_limits: dict[str, int] | None = None
+        self.membership = Membership()
         self.retained = {}
         # The topics on which an empty message may announce the deletion of a retained one.
         self.cleared = set()
@@ -201,6 +204,7 @@ class Tenant:
             filters = {own for session in self.sessions.values() for own in session.filters}
             queues = sum(matches(plain_filter(own), message.topic) for own in filters)
             queues += len(self.declared) + bool(self.route) + len(self.former_routes) + bool(self.stream)
+            queues += bool(self.membership.periods)
             copies = max(queues, 1)
         self.log.append(copies * (message.size + added_bytes), message)
 
@@ -362,7 +366,7 @@ class Tenant:
 
     def note_restore(self) -> None:
         """A restored backlog consists of copies."""
-        self.copy_queues |= dict.fromkeys(DEVICES, 1)
+        self.copy_queues |= dict.fromkeys([*DEVICES, SHARED_CONNECTOR], 1)
 
     def note_queues(self) -> None:
         for name, session in self.sessions.items():
@@ -373,6 +377,8 @@ class Tenant:
         for group in self.declared:
             self.queued_filters[group].add(GROUP_FILTERS[group])
         self.queued_filters[CONNECTOR].update(self.former_routes, [self.route] if self.route else [])
+        if self.membership.periods:
+            self.queued_filters[SHARED_CONNECTOR].add(SHARED_FILTER)
 
     def queues(self) -> list[Queue]:
         """All that can have held messages. The devices that wait for commands have no account."""
@@ -391,7 +397,7 @@ class Tenant:
             return self.log.beyond_common_size(limit, self.queues())
         # A cluster deletes whole chunks, and one chunk can exceed the limits that this test sets.
         messages = [message for _, message in self.log.entries if message]
-        return [(name, messages) for name in self.accounts]
+        return [(name, messages) for name in [*self.accounts, SHARED_CONNECTOR]]
 
     def apply_limits(self):
         """Notes what the limits may drop. It must run whenever a backlog grows, before a consumer can shorten it."""
@@ -402,7 +408,9 @@ class Tenant:
                 self.release_history()
         self.note_queues()
         for name, trimmed in self.beyond_log_bytes(log_bytes):
-            if trimmed and name in self.accounts:
+            if name == SHARED_CONNECTOR:
+                self.membership.trimmed.update(trimmed)
+            elif trimmed and name in self.accounts:
                 self.accounts[name].may_drop("log_trimmed", trimmed)
         for name, account in self.accounts.items():
             is_limited = name in DEVICES and name in self.sessions and self.sessions[name].is_limited

@@ -180,6 +180,7 @@ def request_over_http(world, edge):
 def interrupt_connector(world):
     """A connector repeats the messages whose response it has not seen or stored."""
     with world:
+        world.sharing.interrupt()
         account = world.tenant.accounts[CONNECTOR]
         copies = [*account.owed.elements(), *account.optional]
         account.allow(copies)

@@ -63,10 +63,10 @@ class Log:
         sizes = [[size * (not each or queue.holds(each.topic)) for size, each in self.entries] for queue in queues]
         level = common_size([sum(own) for own in sizes], limit * TRIMMED_PERCENT // 100)
         losses = []
-        for queue, own in zip(queues, sizes):
+        for queue, own in zip(queues, sizes, strict=True):
             excess = sum(own) - level
             taken = []
-            for size, (_, message) in zip(own, self.entries):
+            for size, (_, message) in zip(own, self.entries, strict=True):
                 if excess <= 0:
                     break
                 excess -= size

@@ -32,6 +32,7 @@ from model import (
     matches,
     user_of,
 )
+from sharing import Sharing
 from subscriber import Client
 from waiting import Violation, instant, require, wait_while
 
@@ -84,6 +85,7 @@ class World:
         self.topic_status = 200
         self.has_failures = False
         self.may_have_side_queue = False
+        self.sharing = Sharing(self)
         self.authorizer = authorizer(self.decide)
         # The client, action and topic of each request to the authorization service.
         self.authorization_requests = set()
@@ -143,6 +145,7 @@ class World:
     def close(self):
         self.deployment.close()
         self.target.close()
+        self.sharing.close()
         self.authorizer.close()
 
     def api(self, method, path, body=None, **query):
@@ -409,6 +412,7 @@ class World:
                 self.review_failing_topic()
             self.tenant.review()
         self.settle_discards()
+        self.sharing.settle()
         wait_while("lost", lambda: self.imbalance(lambda account, _: account.unexplained()))
         wait_while("not counted", lambda: self.imbalance(lambda account, own: account.uncounted(own, self.unlisted)))
         if self.are_drops_exact:

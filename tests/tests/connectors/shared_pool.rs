@@ -1,7 +1,7 @@
 //! The tenants of a shared connector take turns at its connections, and share its outages but not their failures.
 
 use crate::connectors::databases::settings;
-use crate::connectors::shared_setup::{Deployment, Hook, deployments, named_tenants};
+use crate::connectors::shared_setup::{Deployment, Hook, PATH, deployments, named_tenants};
 use mast_tests::postgres::Postgres;
 use serde_json::json;
 use std::collections::BTreeSet;
@@ -71,7 +71,7 @@ fn one_tenants_hanging_or_bad_messages_hold_up_no_other() {
         deployment.send_numbers("quiet", "second", 20);
         deployment.until_counts("quiet", 40, 0);
         assert_eq!(deployment.view("quiet")["last_error"], json!(null));
-        assert!(!alarm_subjects(&deployment).contains(&"@db".to_owned()));
+        assert_eq!(deployment.api().get(PATH).ok()["state"], "connected");
 
         deployment.send_numbers("noisy", "good", 20);
         deployment.until_counts("noisy", 60, 2);

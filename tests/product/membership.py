@@ -1,0 +1,66 @@
+"""What a shared connector must, may and must not deliver for one tenant. It is written from docs/."""
+
+from collections import Counter
+from collections.abc import Iterable
+from dataclasses import dataclass
+
+from waiting import require
+
+SHARED_FILTER = "m/#"
+
+
+@dataclass
+class Period:
+    """The numbers of the messages that were published while the tenant was selected, or was still leaving."""
+
+    start: int
+    end: float = float("inf")
+    is_owed: bool = True
+
+
+class Membership:
+    def __init__(self) -> None:
+        self.periods: list[Period] = []
+        # It may still have a backlog from its last period.
+        self.is_leaving = False
+        self.copies = Counter()
+        # For each event that can repeat deliveries, the number of the next message.
+        self.interruptions: list[int] = []
+        self.trimmed = set()
+        self.newest = {}
+
+    @property
+    def is_selected(self) -> bool:
+        return bool(self.periods) and self.periods[-1].end == float("inf")
+
+    def join(self, number: int) -> None:
+        if self.is_leaving:
+            self.periods.append(Period(int(self.periods[-1].end), number, is_owed=False))
+        self.periods.append(Period(number))
+        self.is_leaving = False
+        self.interruptions.append(number)
+
+    def leave(self, number: int) -> None:
+        self.periods[-1].end = number
+        self.is_leaving = True
+        self.interruptions.append(number)
+
+    def period_of(self, message) -> Period | None:
+        return next((period for period in self.periods if period.start <= message.number < period.end), None)
+
+    def accept(self, message) -> None:
+        require(self.period_of(message), "not owed", f"the shared connector sent {message}, outside {self.periods}")
+        self.copies[message] += 1
+        repeats = sum(number > message.number for number in self.interruptions)
+        require(self.copies[message] <= 1 + repeats, "repeated", f"the shared connector sent {message}")
+        if self.copies[message] == 1:
+            key = (message.publisher, message.qos, message.topic)
+            newest = self.newest.get(key, message)
+            require(newest.number <= message.number, "order", f"the shared connector sent {message} after {newest}")
+            self.newest[key] = message
+
+    def missing(self, messages: Iterable) -> list:
+        """Those of the matching messages that it has yet to deliver."""
+        stored = (each for each in messages if each.qos and each.is_acknowledged and not each.forbidden)
+        waiting = (each for each in stored if not self.copies[each] and each not in self.trimmed)
+        return [each for each in waiting if (period := self.period_of(each)) and period.is_owed]
