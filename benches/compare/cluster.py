@@ -78,6 +78,9 @@ class Cluster:
         """Only the edge that has stored it keeps the file."""
         return next(self._directory.glob("*/bootstrap-token")).read_text().strip()
 
+    def pid(self, node: int) -> int:
+        return self._processes[node].pid
+
     def _joined(self, edge: int) -> list[int]:
         """The core nodes among which an edge chooses at random."""
         return [(edge + offset) % CORES for offset in range(self.JOINED_CORES)]

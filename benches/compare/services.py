@@ -13,8 +13,8 @@ import device
 import programs
 from brokers import Launcher, Mast
 from cluster import cpu_seconds, running_cluster
+from deployment import call
 from edge_box import string
-from plans import call
 from scenarios import SCENARIOS
 
 TIMEOUT_S = 60

@@ -7,9 +7,9 @@ DEADLINE_SECONDS = 180
 POLL_INTERVAL_SECONDS = 0.1
 
 
-def until(what: str, condition: Callable[[], bool]) -> None:
+def until(what: str, condition: Callable[[], bool], interval_s: float = POLL_INTERVAL_SECONDS) -> None:
     deadline = time.monotonic() + DEADLINE_SECONDS
     while not condition():
         if time.monotonic() > deadline:
             raise SystemExit(f"timed out waiting for {what}")
-        time.sleep(POLL_INTERVAL_SECONDS)
+        time.sleep(interval_s)
