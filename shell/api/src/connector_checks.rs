@@ -288,7 +288,7 @@ async fn test_shared_connector(
     let definition = super::connectors::shared::definition(&caller, &name)?;
     let SharedSample { tenant, topic, payload } = query;
     let tenant = SampleTenant { tenant }.resolve(&caller)?;
-    let target = Arc::new(definition.pool().target_of(&tenant, 0, None));
+    let target = Arc::new(definition.pool().target_of(&tenant, 0, false));
     test(&caller, target, Sample { topic, payload }, false).await
 }
 

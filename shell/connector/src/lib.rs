@@ -46,7 +46,6 @@ pub use threads::Threads;
 
 use futures_util::future::BoxFuture;
 use mast_config::connector::{Address, Connector, ConnectorType};
-use mast_core::connector::Delivery;
 use mast_core::connector::dispatch::{Outcome, Policy};
 use mast_core::identity::ConnectorOwner;
 use std::fmt::Display;
@@ -102,8 +101,7 @@ struct Progress {
     /// The remote broker has refused Mosquitto's bridge flag.
     plain_mqtt: bool,
     nats_idle: idle::IdleTimer,
-    /// For a tenant of a shared connector: the target has taken no message in its last turn.
-    is_failing: bool,
+    standing: pool::Standing,
     #[cfg(feature = "kafka")]
     kafka: Arc<kafka::State>,
 }
@@ -122,12 +120,6 @@ impl Target {
     async fn timed<T>(&self, step: impl Future<Output = Result<T, Failure>>) -> Result<T, Failure> {
         let outcome = tokio::time::timeout(self.connector.keys.timeout, step).await;
         outcome.unwrap_or_else(|_| Err(Failure::new("timed out")))
-    }
-
-    /// Whether a message came after its tenant had left the shared connector.
-    fn skips(&self, delivery: &Delivery) -> bool {
-        let until = self.member.as_ref().and_then(Member::until);
-        until.is_some_and(|until| delivery.origin().is_some_and(|origin| origin.time > until))
     }
 
     pub fn policy(&self) -> Policy {
@@ -205,8 +197,8 @@ impl Target {
             return Box::pin(self.connect_and_run(link, address, progress));
         };
         Box::pin(async move {
-            let Progress { records, is_failing, .. } = progress;
-            let Err(failure) = pool::serve(member.pool(), link, self, records, is_failing).await;
+            let Progress { records, standing, .. } = progress;
+            let Err(failure) = pool::serve(member.pool(), link, self, records, standing).await;
             Err(failure)
         })
     }

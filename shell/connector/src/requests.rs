@@ -10,7 +10,7 @@ use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt};
 use mast_core::connector::Session;
-use mast_core::connector::dispatch::{Channel, Item, Message, Outcome, Reply, RequestId};
+use mast_core::connector::dispatch::{Channel, Item, Message, Reply, RequestId};
 use mast_core::time::Mono;
 use mast_expression::BYTES_PER_UNIT;
 use std::collections::VecDeque;
@@ -104,12 +104,7 @@ impl Records {
                 break;
             }
             let mut work = 0;
-            let encoded = if target.skips(delivery) {
-                Err(Outcome::Filtered)
-            } else {
-                Record::new(&target.connector, delivery, &mut work)
-            };
-            let (record, outcome) = match encoded {
+            let (record, outcome) = match Record::new(&target.connector, delivery, &mut work) {
                 Ok(record) => (record, None),
                 Err(outcome) => (Record::default(), Some(outcome)),
             };
@@ -142,13 +137,6 @@ struct Step<'a> {
     in_flight: usize,
     /// The last request has succeeded.
     is_working: bool,
-}
-
-/// What [`send_round`] has done.
-#[derive(Clone, Copy)]
-pub(super) struct Round {
-    pub has_sent: bool,
-    pub has_encoded: bool,
 }
 
 /// The requests that a session has open at a sink.
@@ -269,20 +257,21 @@ pub(super) async fn run(
     }
 }
 
-/// Sends the requests that may start now, and returns when they have ended. The dispatcher must be connected.
+/// Sends the requests that may start now, and returns when they have ended. The result tells whether there was anything to
+/// do. The dispatcher must be connected.
 pub(super) async fn send_round(
     sink: &impl Sink,
     link: &Link,
     target: &Target,
     records: &mut Records,
-) -> Result<Round, Failure> {
+) -> Result<bool, Failure> {
     let mut exchange = Exchange::new(sink, link, target, records);
     let mut step = exchange.advance(true).await?;
-    let round = Round { has_sent: step.in_flight > 0, has_encoded: step.encoded_bytes > 0 };
+    let has_worked = step.in_flight > 0 || step.encoded_bytes > 0;
     while step.in_flight > 0 {
         exchange.wait(step.wake_at).await;
         exchange.collect_replies();
         step = exchange.advance(false).await?;
     }
-    Ok(round)
+    Ok(has_worked)
 }

@@ -4,7 +4,8 @@
 //! forgotten, whenever a node dies. The next step follows from the record alone, and any node can take it.
 //!
 //! ```text
-//! none -> Joining -> Active <-> Leaving -> Ending -> none
+//! none -> Joining -> Active -> Leaving -> Draining -> Ending -> none
+//!            ^---------------------+----------+
 //! ```
 
 use serde::{Deserialize, Serialize};
@@ -16,12 +17,31 @@ pub enum Phase {
     /// Its subscriptions may not be stored yet. A new tenant admits no client meanwhile.
     Joining,
     Active,
-    /// It delivers the messages that were received up to this time, in milliseconds since the epoch.
-    Leaving {
-        until: u64,
-    },
+    /// It is no longer selected, but may still be collecting messages.
+    Leaving,
+    /// It only delivers its backlog.
+    Draining,
     /// It does not run, and its sessions are to be deleted.
     Ending,
+}
+
+impl Phase {
+    /// Whether its task is to deliver only the backlog.
+    pub const fn is_leaving(self) -> bool {
+        matches!(self, Phase::Leaving | Phase::Draining)
+    }
+}
+
+/// How far the task of a membership has come. It starts again when the tenant begins to join or to leave.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Work {
+    /// This node does not run it, or it has yet to change its subscriptions.
+    #[default]
+    Pending,
+    /// The broker has stored or refused that change.
+    Subscribed,
+    /// It is leaving, and has delivered its backlog.
+    Drained,
 }
 
 /// What the connector's definition says about a tenant.
@@ -48,26 +68,23 @@ pub enum Step {
 pub struct Membership {
     pub choice: Choice,
     pub phase: Option<Phase>,
-    /// This node runs it, and has done the work of its phase: it has subscribed, or delivered its last message.
-    pub is_done: bool,
+    pub work: Work,
 }
 
 impl Membership {
-    /// `until` is the time after which the messages of a tenant that starts to leave are no longer delivered.
-    pub const fn next_step(self, until: u64) -> Option<Step> {
-        let next = match (self.choice, self.phase) {
-            (_, Some(Phase::Ending)) => return Some(Step::Remove),
-            (Choice::Selected, None) => Phase::Joining,
-            (Choice::Selected, Some(Phase::Joining)) if self.is_done => Phase::Active,
-            // Its session has kept its subscriptions, but the routes may have changed.
-            (Choice::Selected, Some(Phase::Leaving { .. })) => Phase::Joining,
-            (Choice::Excluded, Some(Phase::Joining | Phase::Active)) => Phase::Leaving { until },
-            (Choice::Excluded, Some(Phase::Leaving { .. })) if self.is_done => Phase::Ending,
-            (Choice::Deleted, Some(_)) => Phase::Ending,
-            (Choice::Selected, Some(Phase::Joining | Phase::Active))
-            | (Choice::Excluded, Some(Phase::Leaving { .. }))
-            | (Choice::Excluded | Choice::Deleted, None)
-            | (Choice::Unknown, _) => return None,
+    pub const fn next_step(self) -> Option<Step> {
+        let next = match (self.choice, self.phase, self.work) {
+            (_, Some(Phase::Ending), _) => return Some(Step::Remove),
+            (Choice::Selected, None | Some(Phase::Leaving | Phase::Draining), _) => Phase::Joining,
+            (Choice::Selected, Some(Phase::Joining), Work::Subscribed) => Phase::Active,
+            (Choice::Excluded, Some(Phase::Joining | Phase::Active), _) => Phase::Leaving,
+            (Choice::Excluded, Some(Phase::Leaving), Work::Subscribed) => Phase::Draining,
+            (Choice::Excluded, Some(Phase::Leaving | Phase::Draining), Work::Drained)
+            | (Choice::Deleted, Some(_), _) => Phase::Ending,
+            (Choice::Selected, Some(Phase::Joining | Phase::Active), _)
+            | (Choice::Excluded, Some(Phase::Leaving | Phase::Draining), _)
+            | (Choice::Excluded | Choice::Deleted, None, _)
+            | (Choice::Unknown, _, _) => return None,
         };
         Some(Step::Store(next))
     }
@@ -75,7 +92,13 @@ impl Membership {
     /// Whether some node should run the connector for this tenant.
     pub const fn runs(self) -> bool {
         matches!(self.choice, Choice::Selected | Choice::Excluded)
-            && matches!(self.phase, Some(Phase::Joining | Phase::Active | Phase::Leaving { .. }))
+            && !matches!(self.phase, None | Some(Phase::Ending))
+    }
+
+    /// Whether the connector takes exactly the messages that it should, and has no step left but to deliver them.
+    pub const fn is_settled(self) -> bool {
+        let is_leaving = matches!((self.choice, self.phase), (Choice::Excluded, Some(Phase::Leaving)));
+        self.next_step().is_none() && !self.is_missing() && !is_leaving
     }
 
     /// Whether the connector should get the tenant's messages, but could still miss one.
@@ -96,31 +119,36 @@ mod tests {
     struct World {
         choice: Choice,
         phase: Option<Phase>,
-        is_done: bool,
-        is_subscribed: bool,
+        work: Work,
+        has_session: bool,
+        collects: bool,
         has_backlog: bool,
     }
 
     impl World {
         fn membership(self) -> Membership {
-            Membership { choice: self.choice, phase: self.phase, is_done: self.is_done }
+            Membership { choice: self.choice, phase: self.phase, work: self.work }
         }
 
         /// The states after each thing that the broker can do next.
         fn after_work(self) -> Vec<World> {
             let mut next = Vec::new();
-            if self.membership().runs() && !self.is_done {
-                next.push(World { is_done: true, is_subscribed: true, has_backlog: false, ..self });
+            let is_leaving = self.phase.is_some_and(Phase::is_leaving);
+            if self.membership().runs() && self.work == Work::Pending {
+                next.push(World { work: Work::Subscribed, has_session: true, collects: !is_leaving, ..self });
+            } else if self.membership().runs() && self.work == Work::Subscribed && is_leaving {
+                next.push(World { work: Work::Drained, has_backlog: false, ..self });
             }
-            match self.membership().next_step(1) {
+            match self.membership().next_step() {
                 Some(Step::Store(phase)) => {
                     let is_owed = self.has_backlog && self.choice != Choice::Deleted;
                     assert!(phase != Phase::Ending || !is_owed, "a backlog is given up: {self:?}");
-                    let is_done = self.is_done && phase == Phase::Active;
-                    next.push(World { phase: Some(phase), is_done, ..self });
+                    let keeps_task = matches!(phase, Phase::Active | Phase::Draining);
+                    let work = if keeps_task { self.work } else { Work::Pending };
+                    next.push(World { phase: Some(phase), work, ..self });
                 }
-                Some(Step::Remove) if self.is_subscribed => {
-                    next.push(World { is_subscribed: false, has_backlog: false, ..self });
+                Some(Step::Remove) if self.has_session => {
+                    next.push(World { has_session: false, collects: false, has_backlog: false, ..self });
                 }
                 Some(Step::Remove) => next.push(World { phase: None, ..self }),
                 None => {}
@@ -131,9 +159,8 @@ mod tests {
         /// The states after a crash, a message, or a change by the operator.
         fn after_events(self) -> Vec<World> {
             let mut next = Vec::from(CHOICES.map(|choice| World { choice, ..self }));
-            next.push(World { is_done: false, ..self });
-            let collects = self.is_subscribed && matches!(self.phase, Some(Phase::Joining | Phase::Active));
-            next.push(World { has_backlog: self.has_backlog || collects, ..self });
+            next.push(World { work: Work::Pending, ..self });
+            next.push(World { has_backlog: self.has_backlog || self.collects, ..self });
             next
         }
     }
@@ -143,16 +170,19 @@ mod tests {
         let start = World {
             choice: Choice::Excluded,
             phase: None,
-            is_done: false,
-            is_subscribed: false,
+            work: Work::Pending,
+            has_session: false,
+            collects: false,
             has_backlog: false,
         };
         let mut seen = vec![start];
         let mut open = VecDeque::from([start]);
         while let Some(world) = open.pop_front() {
-            assert!(world.phase.is_some() || !world.is_subscribed, "a session is forgotten: {world:?}");
-            assert!(world.phase != Some(Phase::Active) || world.is_subscribed, "{world:?}");
-            let end = std::iter::successors(Some(world), |world| world.after_work().pop()).take(10).last();
+            assert!(world.phase.is_some() || !world.has_session, "a session is forgotten: {world:?}");
+            if world.membership().is_settled() && world.choice != Choice::Unknown {
+                assert_eq!(world.collects, world.choice == Choice::Selected, "{world:?}");
+            }
+            let end = std::iter::successors(Some(world), |world| world.after_work().pop()).take(12).last();
             let end = end.expect("at least the first");
             assert!(end.after_work().is_empty(), "no end: {world:?}");
             match world.choice {
@@ -167,8 +197,6 @@ mod tests {
                 }
             }
         }
-        assert!(
-            seen.iter().any(|world| world.has_backlog && matches!(world.phase, Some(Phase::Leaving { .. })))
-        );
+        assert!(seen.iter().any(|world| world.has_backlog && world.phase == Some(Phase::Draining)));
     }
 }

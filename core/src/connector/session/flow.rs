@@ -23,9 +23,15 @@ pub(super) struct Flow {
     grown_window: u16,
     unwritten: usize,
     finished: u64,
+    /// See [`Session::stop_collecting`].
+    ignores_qos0: bool,
 }
 
 impl Flow {
+    pub const fn ignore_qos0(&mut self) {
+        self.ignores_qos0 = true;
+    }
+
     pub const fn unwritten(&self) -> usize {
         self.unwritten
     }
@@ -230,6 +236,9 @@ impl Session {
                         && self.flow.unconfirmed_pauses > 0
                         && !self.previews.is_receiving() =>
                 {
+                    self.flow.discarding = message.packet_bytes;
+                }
+                Some(message) if !message.is_stored && self.flow.ignores_qos0 => {
                     self.flow.discarding = message.packet_bytes;
                 }
                 message => return message.is_none_or(|message| self.has_room_for(message)),

@@ -4,6 +4,7 @@ use super::{Retained, SUBSCRIPTION_ID, Session, SessionError, subscription_optio
 use crate::codec::{
     FiltersBuf, NamesBuf, Packet, Props, Reason, SubOptions, Subscribe, Unsubscribe, Version,
 };
+use crate::message::QoS;
 use crate::time::Mono;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
@@ -23,6 +24,17 @@ impl Session {
         let removed = existing.iter().filter(|filter| !wanted.contains(filter));
         self.changes.extend(removed.map(|filter| (filter.to_string(), None)));
         self.send_change();
+    }
+
+    /// Keeps the backlog of these filters, but takes no later message. Unsubscribing would discard the backlog, so it lowers
+    /// them to QoS 0, which the broker applies from its current position in the log, and ignores all that arrives at QoS 0.
+    #[doc(hidden)]
+    pub fn stop_collecting(&mut self, filters: &[&str]) {
+        self.flow.ignore_qos0();
+        let options = SubOptions { qos: QoS::AtMostOnce, ..subscription_options(2) };
+        for filter in filters {
+            self.change(filter.to_string(), Some(options));
+        }
     }
 
     /// Notes that the remote broker may have lost the retained messages that it was sent.

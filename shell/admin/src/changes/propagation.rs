@@ -39,7 +39,11 @@ pub async fn track<T>(request: impl Future<Output = T>) -> (T, Option<Change>) {
 
 /// Notes that the current request stored `change`. Has no effect outside [`track`].
 pub(crate) fn record(change: Change) {
-    STORED.try_with(|stored| stored.set(Some(change))).unwrap_or_default();
+    let keep_latest = |stored: &Cell<Option<Change>>| {
+        let later = stored.take().filter(|former| former.end() >= change.end());
+        stored.set(later.or(Some(change)));
+    };
+    STORED.try_with(keep_latest).unwrap_or_default();
 }
 
 /// This edge's part in confirming changes.

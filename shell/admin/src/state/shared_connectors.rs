@@ -4,7 +4,7 @@ use super::{Kind, State};
 use crate::objects::shared_connectors::{MemberObject, SharedConnectorObject};
 use mast_config::Config;
 use mast_config::selector::Selector;
-use mast_jobs::membership::{Choice, Membership};
+use mast_jobs::membership::{Choice, Membership, Work};
 
 #[doc(hidden)]
 impl State {
@@ -27,7 +27,7 @@ impl State {
         all.filter(move |member| member.connector == connector)
     }
 
-    /// Its `is_done` is false, because only the node that runs the connector knows that.
+    /// Its `work` is pending, because only the node that runs the connector knows that.
     pub(crate) fn membership(&self, config: &Config, tenant: &str, connector: &str) -> Membership {
         let choose = |selector: &Selector| {
             if selector.selects(tenant, self.plan_name_of(tenant)) {
@@ -45,6 +45,6 @@ impl State {
             (None, None) => Choice::Unknown,
         };
         let phase = self.get::<MemberObject>(&[tenant, connector]).map(|stored| stored.value.phase);
-        Membership { choice, phase, is_done: false }
+        Membership { choice, phase, work: Work::Pending }
     }
 }

@@ -324,7 +324,7 @@ async fn list_connector_tenants(
         let phase = match phases.get(&member.tenant) {
             Some(Phase::Joining) => MemberPhase::Joining,
             Some(Phase::Active) => MemberPhase::Active,
-            Some(Phase::Leaving { .. }) => MemberPhase::Leaving,
+            Some(Phase::Leaving | Phase::Draining) => MemberPhase::Leaving,
             Some(Phase::Ending) | None => MemberPhase::Ending,
         };
         activity.dropped += dropped.get(member).copied().unwrap_or(0);

@@ -5,7 +5,7 @@ use super::shared::missing_plan;
 use super::summary::Summary;
 use mast_admin::Admin;
 use mast_admin::objects::alarms::Alarm;
-use mast_admin::objects::shared_connectors::{MemberObject, SharedConnectorObject};
+use mast_admin::objects::shared_connectors::{MemberObject, Phase, SharedConnectorObject};
 use mast_admin::resources::connectors::shared::require_format_level;
 use mast_admin::state::Kind;
 use mast_config::connector::shared::marked_name;
@@ -75,7 +75,9 @@ fn finding(admin: &Admin, name: &str, summary: &Summary, is_complete: bool) -> O
 fn names(admin: &Admin) -> Vec<String> {
     let defined = admin.shared_connectors();
     let state = admin.state();
-    let of_members = MemberObject::table(&state).values().map(|stored| stored.value.connector.as_str());
+    let of_members = MemberObject::table(&state).values().map(|stored| &stored.value);
+    let of_members =
+        of_members.filter(|member| member.phase != Phase::Ending).map(|member| member.connector.as_str());
     let mut names = BTreeSet::from_iter(defined.keys().map(String::as_str).chain(of_members));
     names.retain(|name| {
         state.get::<SharedConnectorObject>(&[*name]).is_none_or(|stored| !stored.value.is_deleted())

@@ -24,10 +24,12 @@ pub(super) struct Health {
     pause: Duration,
     min_pause: Duration,
     max_pause: Duration,
+    idle_timeout: Duration,
 }
 
 impl Health {
-    pub const fn new(min_pause: Duration, max_pause: Duration) -> Health {
+    /// `idle_timeout` must cover a tenant's own pause and a request that times out.
+    pub const fn new(min_pause: Duration, max_pause: Duration, idle_timeout: Duration) -> Health {
         Health {
             failed: BTreeSet::new(),
             error: None,
@@ -37,16 +39,18 @@ impl Health {
             pause: min_pause,
             min_pause,
             max_pause,
+            idle_timeout,
         }
     }
 
-    pub fn is_outage(&self) -> bool {
-        self.failed.len() >= OUTAGE_TENANTS
+    /// An outage also ends if no tenant wants the probe, because the messages that failed are gone.
+    pub fn is_outage(&self, now: Mono) -> bool {
+        self.failed.len() >= OUTAGE_TENANTS && now < self.probe_at.after(self.idle_timeout)
     }
 
     /// When a tenant that has failed may try again. `None` unless there is an outage.
-    pub fn next_probe(&self) -> Option<Mono> {
-        self.is_outage().then_some(self.probe_at)
+    pub fn next_probe(&self, now: Mono) -> Option<Mono> {
+        self.is_outage(now).then_some(self.probe_at)
     }
 
     pub fn error(&self) -> Option<&str> {
@@ -65,27 +69,31 @@ impl Health {
         self.suspects_connection = false;
     }
 
+    /// It can quote a message.
+    pub fn forget_error(&mut self) {
+        self.error = None;
+    }
+
     /// The target has taken a message. Returns whether that ends an outage.
     pub fn succeeded(&mut self) -> bool {
-        let was_outage = self.is_outage();
-        *self = Health { successes: self.successes + 1, ..Health::new(self.min_pause, self.max_pause) };
+        let was_outage = self.failed.len() >= OUTAGE_TENANTS;
+        let fresh = Health::new(self.min_pause, self.max_pause, self.idle_timeout);
+        *self = Health { successes: self.successes + 1, ..fresh };
         was_outage
     }
 
-    /// The target has taken none of a turn's messages. `error` is `None` if it has only rejected them. `is_alone` tells that
-    /// no other tenant has a turn, which could show that the connection works.
-    pub fn failed(&mut self, now: Mono, tenant: &str, error: Option<String>, is_alone: bool) {
-        if !self.is_outage() {
+    /// A turn has failed, and the target has taken none of its messages. `is_alone` tells that no other tenant has a turn,
+    /// which could show that the connection works.
+    pub fn failed(&mut self, now: Mono, tenant: &str, error: String, is_alone: bool) {
+        if self.failed.len() < OUTAGE_TENANTS {
             self.failed.insert(tenant.to_owned());
         }
-        if self.is_outage() && now >= self.probe_at {
+        if self.failed.len() >= OUTAGE_TENANTS && now >= self.probe_at {
             self.probe_at = now.after(self.pause);
             self.pause = self.max_pause.min(2 * self.pause);
         }
-        if error.is_some() {
-            self.suspects_connection |= is_alone || self.is_outage();
-            self.error = error;
-        }
+        self.suspects_connection |= is_alone || self.is_outage(now);
+        self.error = Some(error);
     }
 }
 
@@ -96,39 +104,40 @@ mod tests {
     const SECOND: Duration = Duration::from_secs(1);
 
     fn fail(health: &mut Health, now: Mono, tenant: &str) {
-        health.failed(now, tenant, Some("refused".to_owned()), false);
+        health.failed(now, tenant, "refused".to_owned(), false);
     }
 
     #[test]
     fn the_failures_of_few_tenants_or_between_successes_are_no_outage() {
-        let mut health = Health::new(SECOND, 4 * SECOND);
+        let mut health = Health::new(SECOND, 4 * SECOND, 20 * SECOND);
         for tenant in ["a", "b"].repeat(10) {
             fail(&mut health, Mono(0), tenant);
         }
-        assert_eq!(health.next_probe(), None);
+        assert_eq!(health.next_probe(Mono(0)), None);
         assert!(!health.suspects_connection());
         for tenant in ["c", "d", "e"] {
             assert!(!health.succeeded());
             fail(&mut health, Mono(0), tenant);
         }
-        assert_eq!(health.next_probe(), None);
+        assert_eq!(health.next_probe(Mono(0)), None);
     }
 
     #[test]
     fn probes_slow_down_with_time_and_not_with_the_number_of_tenants() {
-        let mut health = Health::new(SECOND, 4 * SECOND);
+        let mut health = Health::new(SECOND, 4 * SECOND, 20 * SECOND);
         for tenant in 0..1000 {
             fail(&mut health, Mono(0), &tenant.to_string());
         }
         assert!(health.suspects_connection());
         let mut probes = Vec::new();
         for _ in 0..4 {
-            let at = health.next_probe().expect("an outage");
+            let at = health.next_probe(Mono(0)).expect("an outage");
             probes.push(at.0 / 1_000_000);
             fail(&mut health, at, "0");
         }
         assert_eq!(probes, [1, 3, 7, 11]);
+        assert!(!health.is_outage(Mono(0).after(60 * SECOND)), "no tenant has probed");
         assert!(health.succeeded());
-        assert_eq!((health.next_probe(), health.error()), (None, None));
+        assert_eq!((health.next_probe(Mono(0)), health.error()), (None, None));
     }
 }

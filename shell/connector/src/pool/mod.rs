@@ -5,7 +5,7 @@ mod connection;
 mod health;
 mod turn;
 
-pub(super) use turn::serve;
+pub(super) use turn::{Standing, serve};
 
 use crate::attempts::RETURN_INTERVALS;
 use crate::{Account, Failure, Resources, State, Target};
@@ -15,24 +15,31 @@ use health::Health;
 use mast_base::clock::Clock;
 use mast_base::shares::Turns;
 use mast_config::connector::Connector;
-use mast_core::time::Wall;
 use std::fmt;
 use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;
 use std::time::Duration;
-use tokio::sync::{Mutex, RwLock, Semaphore, watch};
+use tokio::sync::{Mutex, Semaphore, watch};
 use tokio::time::Instant;
 
 /// Pays for the sockets of all pools. No tenant can have this name.
 const ACCOUNT: &str = "_global";
 
 /// Whether a pool can be used.
-#[derive(Clone, Debug, PartialEq, Eq)]
 enum Availability {
     /// It has no member, or is making its first attempt.
     Unknown,
-    Up,
+    /// A turn keeps its connection even if the pool replaces that meanwhile, so a hanging request delays no other tenant.
+    Up(Arc<Open>),
+    /// It is replacing a connection that may have worked.
+    Reopening,
     Down(String),
+}
+
+struct Open {
+    connection: Connection,
+    /// Begins its errors.
+    authority: String,
 }
 
 pub struct Pool {
@@ -41,8 +48,6 @@ pub struct Pool {
     account: Arc<Account>,
     clock: Clock,
     lasting: Lasting,
-    /// A turn holds the read lock, so the connection is replaced only when its requests have ended.
-    connection: RwLock<Option<Connection>>,
     availability: watch::Sender<Availability>,
     /// Its receivers are woken only when an outage ends or the connection becomes suspect.
     health: watch::Sender<Health>,
@@ -61,7 +66,7 @@ pub struct Pool {
 pub struct Member {
     pool: Arc<Pool>,
     joined: u64,
-    until: Option<Wall>,
+    is_leaving: bool,
 }
 
 impl Member {
@@ -74,15 +79,17 @@ impl Member {
         self.joined
     }
 
-    /// Set if the tenant is leaving. Messages that were received after this time are skipped.
-    pub const fn until(&self) -> Option<Wall> {
-        self.until
+    /// Whether it only delivers its backlog.
+    pub const fn is_leaving(&self) -> bool {
+        self.is_leaving
     }
 }
 
 impl PartialEq for Member {
     fn eq(&self, other: &Member) -> bool {
-        Arc::ptr_eq(&self.pool, &other.pool) && self.joined == other.joined && self.until == other.until
+        Arc::ptr_eq(&self.pool, &other.pool)
+            && self.joined == other.joined
+            && self.is_leaving == other.is_leaving
     }
 }
 
@@ -90,7 +97,7 @@ impl fmt::Debug for Member {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Member")
             .field("joined", &self.joined)
-            .field("until", &self.until)
+            .field("is_leaving", &self.is_leaving)
             .finish_non_exhaustive()
     }
 }
@@ -128,9 +135,12 @@ impl Pool {
             account: Account::new(resources, ACCOUNT, Arc::default()),
             clock,
             lasting: Lasting::default(),
-            connection: RwLock::new(None),
             availability: watch::Sender::new(Availability::Unknown),
-            health: watch::Sender::new(Health::new(keys.retry_min, keys.retry_max)),
+            health: watch::Sender::new(Health::new(
+                keys.retry_min,
+                keys.retry_max,
+                2 * (keys.retry_max + keys.timeout),
+            )),
             turns: Turns::unlisted(resources.shares(), "shared_connector", keys.concurrency, per_tenant),
             demand: AtomicUsize::new(0),
             retries: Semaphore::new(keys.concurrency.div_ceil(2)),
@@ -146,7 +156,7 @@ impl Pool {
     }
 
     /// The connector that runs in one tenant. See [`Member`] for the other parameters.
-    pub fn target_of(self: &Arc<Pool>, tenant: &str, joined: u64, until: Option<Wall>) -> Target {
+    pub fn target_of(self: &Arc<Pool>, tenant: &str, joined: u64, is_leaving: bool) -> Target {
         let Target { connector, reach, owner, identity, cluster, .. } = &*self.target;
         Target {
             connector: connector.for_tenant(tenant),
@@ -154,18 +164,21 @@ impl Pool {
             owner: *owner,
             identity: identity.clone(),
             cluster: cluster.clone(),
-            member: Some(Member { pool: Arc::clone(self), joined, until }),
+            member: Some(Member { pool: Arc::clone(self), joined, is_leaving }),
         }
     }
 
     pub fn state(&self) -> State {
-        let availability = self.availability.borrow().clone();
-        match availability {
-            _ if !self.target.connector.keys.enabled => State::Disabled,
-            _ if *self.members.borrow() == 0 => State::Standby,
-            Availability::Unknown => State::Connecting,
-            Availability::Up if !self.health.borrow().is_outage() => State::Connected,
-            Availability::Up | Availability::Down(_) => State::Retrying,
+        if !self.target.connector.keys.enabled {
+            State::Disabled
+        } else if *self.members.borrow() == 0 {
+            State::Standby
+        } else if self.error().is_some() {
+            State::Retrying
+        } else if matches!(*self.availability.borrow(), Availability::Unknown) {
+            State::Connecting
+        } else {
+            State::Connected
         }
     }
 
@@ -175,9 +188,12 @@ impl Pool {
             return Some(error.clone());
         }
         let health = self.health.borrow();
-        health
-            .is_outage()
-            .then(|| health.error().unwrap_or("it rejects the messages of several tenants").to_owned())
+        health.is_outage(self.clock.mono()).then(|| health.error().unwrap_or("its requests fail").to_owned())
+    }
+
+    /// Forgets the error of its last request, which can quote a message.
+    pub fn forget_error(&self) {
+        self.health.send_modify(Health::forget_error);
     }
 
     pub(super) fn attach(self: &Arc<Pool>) -> Attachment {
@@ -205,27 +221,38 @@ impl Pool {
             let mut failures = 0;
             loop {
                 if *self.members.borrow() == 0 {
-                    *self.connection.write().await = None;
                     self.set_availability(Availability::Unknown);
                     drop(self.members.subscribe().wait_for(|count| *count > 0).await);
                 }
                 let opened_at = Instant::now();
                 let successes = self.health.borrow().successes();
-                if let Err(failure) = self.open(index).await {
-                    let error = format!("{}: {failure}", addresses[index].authority());
-                    index = (index + 1) % addresses.len();
-                    failures += 1;
-                    if failures % addresses.len() == 0 {
-                        self.set_availability(Availability::Down(error));
-                        tokio::time::sleep(jittered(backoff)).await;
-                        backoff = keys.retry_max.min(2 * backoff);
-                    }
-                    continue;
-                }
+                let authority = addresses[index].authority();
+                let open =
+                    match Connection::open(&self.target, &self.account, &addresses[index], &self.lasting)
+                        .await
+                    {
+                        Ok(connection) => Arc::new(Open { connection, authority: authority.clone() }),
+                        Err(failure) => {
+                            index = (index + 1) % addresses.len();
+                            failures += 1;
+                            if failures % addresses.len() == 0 {
+                                self.set_availability(Availability::Down(format!("{authority}: {failure}")));
+                                tokio::time::sleep(jittered(backoff)).await;
+                                backoff = keys.retry_max.min(2 * backoff);
+                            }
+                            continue;
+                        }
+                    };
                 failures = 0;
-                self.set_availability(Availability::Up);
+                self.health.send_modify(Health::reconnected);
+                self.set_availability(Availability::Up(Arc::clone(&open)));
                 let return_after = (prefers_first && index > 0).then_some(return_interval);
-                let ending = self.use_connection(opened_at + backoff, return_after).await;
+                let ending = self.use_connection(&open.connection, opened_at + backoff, return_after).await;
+                drop(open);
+                self.set_availability(match &ending {
+                    Ending::Failed(failure) => Availability::Down(format!("{authority}: {failure}")),
+                    Ending::Suspect | Ending::FirstIsBack | Ending::Outdated => Availability::Reopening,
+                });
                 let has_worked =
                     self.health.borrow().successes() != successes || opened_at.elapsed() > keys.retry_max;
                 backoff = if has_worked { keys.retry_min } else { keys.retry_max.min(2 * backoff) };
@@ -233,11 +260,7 @@ impl Pool {
                     Ending::Outdated => continue,
                     Ending::FirstIsBack => return_interval = RETURN_INTERVALS.1.min(2 * return_interval),
                     Ending::Suspect => {}
-                    Ending::Failed(ref failure) => {
-                        let error = format!("{}: {failure}", addresses[index].authority());
-                        self.set_availability(Availability::Down(error));
-                        tokio::time::sleep(jittered(backoff)).await;
-                    }
+                    Ending::Failed(_) => tokio::time::sleep(jittered(backoff)).await,
                 }
                 if has_worked && index == 0 {
                     return_interval = RETURN_INTERVALS.0;
@@ -248,20 +271,13 @@ impl Pool {
         })
     }
 
-    /// Waits for the turns at the previous connection, and replaces it.
-    async fn open(&self, index: usize) -> Result<(), Failure> {
-        let mut connection = self.connection.write().await;
-        *connection = None;
-        let address = &self.target.connector.addresses[index];
-        *connection = Some(Connection::open(&self.target, &self.account, address, &self.lasting).await?);
-        self.health.send_modify(Health::reconnected);
-        Ok(())
-    }
-
     /// Returns when the connection must be replaced. Failed requests are no reason for that before `earliest_check`.
-    async fn use_connection(&self, earliest_check: Instant, return_after: Option<Duration>) -> Ending {
-        let guard = self.connection.read().await;
-        let Some(connection) = &*guard else { return Ending::Outdated };
+    async fn use_connection(
+        &self,
+        connection: &Connection,
+        earliest_check: Instant,
+        return_after: Option<Duration>,
+    ) -> Ending {
         let suspect = async {
             tokio::time::sleep_until(earliest_check).await;
             drop(self.health.subscribe().wait_for(Health::suspects_connection).await);
@@ -293,20 +309,22 @@ impl Pool {
     fn set_availability(&self, new: Availability) {
         let connector = &self.target.connector.name;
         self.availability.send_if_modified(|current| {
-            let has_changed = std::mem::discriminant(current) != std::mem::discriminant(&new);
-            match &new {
-                Availability::Up if has_changed => mast_base::info!(connector, "shared connector connected"),
-                Availability::Down(error) if has_changed => {
+            let is_still_down = matches!((&*current, &new), (Availability::Down(_), Availability::Down(_)));
+            match (&*current, &new) {
+                (Availability::Unknown | Availability::Down(_), Availability::Up(_)) => {
+                    mast_base::info!(connector, "shared connector connected");
+                }
+                (_, Availability::Down(error)) if !is_still_down => {
                     mast_base::warn!(
                         connector,
                         error,
                         "shared connector failed; keeping its tenants' backlogs and retrying"
                     );
                 }
-                Availability::Unknown | Availability::Up | Availability::Down(_) => {}
+                _ => {}
             }
             *current = new;
-            has_changed
+            !is_still_down
         });
     }
 }

@@ -2,7 +2,7 @@
 //! with the turn, so waiting for one is never a failure.
 
 use super::health::Health;
-use super::{Availability, Pool, turns_per_tenant};
+use super::{Availability, Open, Pool, turns_per_tenant};
 use crate::requests::{self, Records, Sink};
 use crate::{Failure, Link, State, Target};
 use futures_util::FutureExt;
@@ -11,9 +11,21 @@ use mast_core::connector::Session;
 use mast_core::connector::dispatch::{Channel, Reply};
 use mast_core::time::Mono;
 use std::convert::Infallible;
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 use tokio::sync::{MutexGuard, SemaphorePermit};
+
+/// After a turn has hung, its tenant counts as failing for this many timeouts, even if it also has good messages.
+const HUNG_TIMEOUTS: u32 = 4;
+
+/// How a tenant's recent turns have gone. It outlives a failure.
+#[derive(Default)]
+pub(crate) struct Standing {
+    /// The last one has failed, and the target has taken no message since.
+    has_failed: bool,
+    hung_until: Mono,
+}
 
 /// Counts as one of a pool's turns that are held or awaited, until it is dropped.
 struct Demand<'a>(&'a Pool);
@@ -61,17 +73,30 @@ impl Pool {
         self.lane(tenant).now_or_never()?.ok()
     }
 
-    async fn retry(&self, link: &Link) -> Retry<'_> {
+    /// Only a tenant that `has_failed` waits for the probe.
+    async fn retry(&self, link: &Link, has_failed: bool) -> Retry<'_> {
         let permit = self.retries.acquire().await.ok();
-        if !self.health.borrow().is_outage() {
+        if !has_failed || !self.health.borrow().is_outage(link.now()) {
             return Retry { _permit: permit, _probe: None };
         }
         let probe = self.probe.lock().await;
         let mut health = self.health.subscribe();
-        let Some(time) = health.borrow().next_probe() else { return Retry { _permit: permit, _probe: None } };
-        let recovered = async { drop(health.wait_for(|health| !health.is_outage()).await) };
+        let next_probe = health.borrow().next_probe(link.now());
+        let Some(time) = next_probe else { return Retry { _permit: permit, _probe: None } };
+        let recovered = async { drop(health.wait_for(|health| !health.is_outage(link.now())).await) };
         let is_probe = tokio::time::timeout(until(link, time), recovered).await.is_err();
         Retry { _permit: permit, _probe: is_probe.then_some(probe) }
+    }
+
+    /// Returns its connection once it has one.
+    async fn up(&self) -> Arc<Open> {
+        let mut availability = self.availability.subscribe();
+        loop {
+            if let Availability::Up(open) = &*availability.borrow_and_update() {
+                return Arc::clone(open);
+            }
+            availability.changed().await.unwrap_or_default();
+        }
     }
 
     /// Returns its error once it is down.
@@ -92,12 +117,13 @@ impl Pool {
         }
     }
 
-    fn note_failure(&self, tenant: &str, error: Option<String>, lanes: usize) {
+    fn note_failure(&self, tenant: &str, error: String, lanes: usize) {
         let is_alone = self.demand.load(Ordering::Relaxed) <= lanes;
         self.health.send_if_modified(|health| {
-            let was_outage = health.is_outage();
-            health.failed(self.clock.mono(), tenant, error, is_alone);
-            if health.is_outage() && !was_outage {
+            let now = self.clock.mono();
+            let was_outage = health.is_outage(now);
+            health.failed(now, tenant, error, is_alone);
+            if health.is_outage(now) && !was_outage {
                 let connector = &self.target.connector.name;
                 let error = health.error();
                 mast_base::warn!(
@@ -117,29 +143,26 @@ struct Tenant<'a> {
     link: &'a Link,
     target: &'a Target,
     records: &'a mut Records,
-    /// The target has taken no message in its last turn.
-    is_failing: &'a mut bool,
+    standing: &'a mut Standing,
     /// What the dispatcher is connected to.
     channel: Option<Channel>,
 }
 
-/// Sends a tenant's messages until a request has failed or the pool is down. `is_failing` outlives that.
+/// Sends a tenant's messages until a request has failed or the pool is down.
 pub(crate) async fn serve(
     pool: &Pool,
     link: &Link,
     target: &Target,
     records: &mut Records,
-    is_failing: &mut bool,
+    standing: &mut Standing,
 ) -> Result<Infallible, Failure> {
-    let is_up = |availability: &Availability| *availability == Availability::Up;
     let was_told = link.state() == State::Retrying;
-    let up = async { drop(pool.availability.subscribe().wait_for(is_up).await) };
     tokio::select! {
-        () = up => {}
+        _ = pool.up() => {}
         failure = pool.down(), if !was_told => return Err(failure),
     }
     link.target_connected();
-    let mut tenant = Tenant { pool, link, target, records, is_failing, channel: None };
+    let mut tenant = Tenant { pool, link, target, records, standing, channel: None };
     tokio::select! {
         ended = tenant.take_turns() => ended,
         failure = pool.down() => {
@@ -187,19 +210,18 @@ impl Tenant<'_> {
     async fn take_turn(&mut self) -> Result<bool, Failure> {
         let Tenant { pool, link, target, .. } = *self;
         let tenant = &target.connector.tenant;
-        let _retry = if *self.is_failing { Some(pool.retry(link).await) } else { None };
+        let has_failed = self.standing.has_failed;
+        let is_restricted = has_failed || link.now() < self.standing.hung_until;
+        let _retry = if is_restricted { Some(pool.retry(link, has_failed).await) } else { None };
         let mut lanes = vec![pool.lane(tenant).await?];
-        let guard = pool.connection.read().await;
-        let Some(connection) = &*guard else {
-            // The pool is trying its next address.
-            return Ok(false);
-        };
+        let open = pool.up().await;
+        let connection = &open.connection;
         let mut channel = connection.channel();
         if let Channel::Lanes { count, batch, fail_separately: false } = &mut channel {
             // Each lane is a request, so a tenant takes only as many as it can fill.
             let pending = link.inspect(|session| session.pending().len());
             let most = turns_per_tenant(target.connector.keys.concurrency).min(*count);
-            let wanted = if *self.is_failing { 1 } else { (2 * pending / (*batch + 1)).min(most) };
+            let wanted = if is_restricted { 1 } else { (2 * pending / (*batch + 1)).min(most) };
             while lanes.len() < wanted
                 && let Some(lane) = pool.spare_lane(tenant)
             {
@@ -212,14 +234,20 @@ impl Tenant<'_> {
         }
         let accepted = |session: &mut Session| session.dispatcher().accepted();
         let accepted_before = link.inspect(accepted);
+        let started = link.now();
         let round = requests::send_round(connection, link, target, self.records).await;
-        if link.inspect(accepted) != accepted_before {
-            *self.is_failing = false;
-            pool.note_success();
-        } else if round.as_ref().is_ok_and(|round| round.has_sent) || round.is_err() {
-            *self.is_failing = true;
-            pool.note_failure(tenant, round.as_ref().err().map(Failure::to_string), lanes.len());
+        let round = round.map_err(|failure| Failure::new(format!("{}: {failure}", open.authority)));
+        let timeout = target.connector.keys.timeout;
+        if link.now() >= started.after(timeout / 2) {
+            self.standing.hung_until = link.now().after(HUNG_TIMEOUTS * timeout);
         }
-        round.map(|round| round.has_sent || round.has_encoded)
+        if link.inspect(accepted) != accepted_before {
+            self.standing.has_failed = false;
+            pool.note_success();
+        } else if let Err(failure) = &round {
+            self.standing.has_failed = true;
+            pool.note_failure(tenant, failure.to_string(), lanes.len());
+        }
+        round
     }
 }

@@ -5,17 +5,17 @@ use super::task::{self, Reports};
 use crate::Admin;
 use crate::changes::propagation::Start;
 use crate::objects::connector_name::ConnectorName;
-use crate::objects::shared_connectors::{MemberObject, Phase};
+use crate::objects::shared_connectors::MemberObject;
 use mast_base::sync::lock;
 use mast_cluster::members::{Question, Recipients};
 use mast_config::connector::Connector;
-use mast_connector::{Account, Resources, Snapshot, State, Status, Target};
+use mast_connector::{Account, Member, Resources, Snapshot, State, Status, Target};
 use mast_core::erasure::Erasure;
 use mast_core::ids::TenantId;
+use mast_jobs::membership::Work;
 use mast_jobs::ownership::{ANNOUNCE_INTERVAL, Action, Event, Ownership, Progress};
 use mast_obs::budget::Budget;
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, OnceLock, Weak};
 use std::time::Duration;
 use tokio::sync::watch;
@@ -28,8 +28,8 @@ struct Entry {
     target: Arc<Target>,
     status: Arc<Status>,
     running: Option<Running>,
-    /// For a tenant of a shared connector: a task with this target has done the work of its phase.
-    is_done: Arc<AtomicBool>,
+    /// For a tenant of a shared connector: how far the tasks with this target have come.
+    work: Arc<Mutex<Work>>,
 }
 
 struct Running {
@@ -73,7 +73,7 @@ impl Table {
             let Some(entry) = self.entries.get_mut(name) else { continue };
             if let Action::Start(_) = action {
                 let (report, start) = watch::channel(Start::Pending);
-                let reports = Reports { start: report, is_done: Arc::clone(&entry.is_done) };
+                let reports = Reports { start: report, work: Arc::clone(&entry.work) };
                 let task = task::spawn(admin, &entry.target, &entry.status, reports);
                 entry.running = task.map(|task| Running { task, start });
             } else if entry.running.take().is_some() {
@@ -180,7 +180,7 @@ impl Connectors {
                 Some(entry) if *entry.target == target => {}
                 Some(entry) => {
                     entry.target = Arc::new(target);
-                    entry.is_done = Arc::default();
+                    entry.work = Arc::default();
                     events.push(Event::Changed(name));
                 }
                 None => {
@@ -190,7 +190,7 @@ impl Connectors {
                         target: Arc::new(target),
                         status: Arc::default(),
                         running: None,
-                        is_done: Arc::default(),
+                        work: Arc::default(),
                     };
                     table.entries.insert(name.clone(), entry);
                     events.push(Event::Added { name, spread, claim });
@@ -237,15 +237,15 @@ impl Connectors {
         targets.filter(|target| chosen(&target.connector)).cloned().collect()
     }
 
-    /// Whether this node has done the work of the phase that `record` is in. Its task can lag behind the record.
-    pub(super) fn has_done(&self, name: &ConnectorName, record: &MemberObject) -> bool {
+    /// How far this node has come with the phase that `record` is in. Its task can lag behind the record.
+    pub(super) fn work_of(&self, name: &ConnectorName, record: &MemberObject) -> Work {
+        let is_current = |member: &Member| {
+            member.joined() == record.joined && member.is_leaving() == record.phase.is_leaving()
+        };
         let table = lock(&self.table);
-        let Some(entry) = table.entries.get(name) else { return false };
-        let is_current = entry.target.member.as_ref().is_some_and(|member| {
-            member.joined() == record.joined
-                && member.until().is_some() == matches!(record.phase, Phase::Leaving { .. })
-        });
-        is_current && entry.is_done.load(Ordering::Relaxed)
+        let entry =
+            table.entries.get(name).filter(|entry| entry.target.member.as_ref().is_some_and(is_current));
+        entry.map_or(Work::Pending, |entry| *lock(&entry.work))
     }
 
     pub(super) fn contains(&self, name: &ConnectorName) -> bool {
@@ -287,6 +287,9 @@ impl Connectors {
         }
         for (_, entry) in lock(&self.table).entries.iter().filter(|(name, _)| name.tenant == tenant) {
             entry.status.forget_error();
+            if let Some(member) = &entry.target.member {
+                member.pool().forget_error();
+            }
         }
     }
 

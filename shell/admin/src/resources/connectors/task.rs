@@ -7,6 +7,7 @@ use crate::Admin;
 use crate::changes::propagation::Start;
 use crate::node::internal_client::{ClientError, InternalClient, SOURCE, connector_identity};
 use futures_util::FutureExt;
+use mast_base::sync::lock;
 use mast_config::connector::Connector;
 use mast_connector::{Link, LinkError, Member, Status, Target};
 use mast_core::ask::{Answer, Ask};
@@ -16,10 +17,10 @@ use mast_core::connector::{
 };
 use mast_core::identity::ClientType;
 use mast_core::ids::TenantId;
+use mast_jobs::membership::Work;
 use mast_runtime::accept::local;
 use std::io;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
@@ -37,13 +38,15 @@ pub fn client_id(name: &str) -> String {
 pub(super) struct Reports {
     /// It becomes `Standby` if another edge took the session over.
     pub start: watch::Sender<Start>,
-    /// For a tenant of a shared connector: the work of its phase is done.
-    pub is_done: Arc<AtomicBool>,
+    /// For a tenant of a shared connector.
+    pub work: Arc<Mutex<Work>>,
 }
 
 impl Reports {
-    fn note_done(&self, admin: &Admin, target: &Target) {
-        if target.member.is_some() && !self.is_done.swap(true, Ordering::Relaxed) {
+    fn note(&self, admin: &Admin, target: &Target, work: Work) {
+        let mut known = lock(&self.work);
+        if target.member.is_some() && *known < work {
+            *known = work;
             admin.connectors.shared.progress.note_done(&target.connector.tenant);
         }
     }
@@ -85,7 +88,7 @@ pub(super) fn spawn(
         let error = run(&admin, tenant, &target, &status, &reports, &mut new_session).await;
         // A tenant is not kept closed by a connector that the rules exclude from it. The connector's alarm reports that.
         if is_refusal(&error) {
-            reports.note_done(&admin, &target);
+            reports.note(&admin, &target, Work::Subscribed);
         }
         let start = &reports.start;
         let moved = [Reason::SESSION_TAKEN_OVER, Reason::USE_ANOTHER_SERVER, Reason::SERVER_MOVED, Reason::SERVER_SHUTTING_DOWN];
@@ -166,13 +169,19 @@ async fn run(
                 link.update(|session| session.suspend_side_queue(time));
             }
         }
-        let wanted = Vec::from_iter(routes.local_filters().chain((*events != 0).then_some(EVENT_TOPIC)));
-        let mut former = Vec::from_iter(existing.iter().copied().filter(|filter| !wanted.contains(filter)));
-        let is_new = existing.is_empty();
-        link.update(|session| {
-            session.count_unrouted_until(mast_core::time::Wall(admin.now()));
-            session.subscribe(&wanted, if is_new { &[] } else { &wanted }, kind.definition().is_bridge);
-        });
+        link.update(|session| session.count_unrouted_until(mast_core::time::Wall(admin.now())));
+        let is_leaving = target.member.as_ref().is_some_and(Member::is_leaving);
+        let mut former = Vec::new();
+        if is_leaving {
+            if let Err(error) = leaving::stop_collecting(admin, tenant, &link, &existing).boxed().await {
+                return error.into();
+            }
+        } else {
+            let wanted = Vec::from_iter(routes.local_filters().chain((*events != 0).then_some(EVENT_TOPIC)));
+            former.extend(existing.iter().copied().filter(|filter| !wanted.contains(filter)));
+            let known = if existing.is_empty() { &[] } else { &wanted[..] };
+            link.update(|session| session.subscribe(&wanted, known, kind.definition().is_bridge));
+        }
         let report = async {
             link.wait(|session| session.is_ready().then_some(())).await;
             if !former.is_empty() && backlog(admin, tenant, name).await == Some(0) {
@@ -180,14 +189,15 @@ async fn run(
                 link.wait(|session| session.is_ready().then_some(())).await;
             }
             reports.start.send_replace(Start::Subscribed);
-            let finish_phase = async {
-                if let Some(until) = target.member.as_ref().and_then(Member::until) {
-                    leaving::wait_for_backlog(admin, tenant, &target.connector, &link, until).boxed().await;
+            reports.note(admin, target, Work::Subscribed);
+            let drain = async {
+                if is_leaving {
+                    leaving::wait_for_backlog(admin, tenant, name, &link).boxed().await;
+                    reports.note(admin, target, Work::Drained);
                 }
-                reports.note_done(admin, target);
             };
             tokio::join!(
-                finish_phase,
+                drain,
                 rewind::prepare(admin, &target.connector.tenant, &link),
                 async { retire(admin, (tenant, &client), &link, &former).boxed().await },
                 async { side_queue::reclaim(admin, tenant, name, &link).boxed().await }

@@ -13,8 +13,7 @@ use futures_util::future::join_all;
 use mast_base::model::problem::Problem;
 use mast_base::sync::lock;
 use mast_config::connector::shared::{marked_name, unmarked_name};
-use mast_core::time::Wall;
-use mast_jobs::membership::{Membership, Step};
+use mast_jobs::membership::{Membership, Step, Work};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
@@ -24,8 +23,6 @@ use tokio::time::Instant;
 
 /// The memberships that change in one commit. Other changes get their turn in between.
 const STEPS_PER_COMMIT: usize = 100;
-/// How far the clocks of two edges may differ without a leaving tenant losing its last messages.
-pub(super) const CLOCK_TOLERANCE: Duration = Duration::from_secs(1);
 /// A request stops waiting once nothing has changed for this long.
 const STALL_TIMEOUT: Duration = Duration::from_secs(12);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
@@ -42,7 +39,7 @@ pub enum Scope<'a> {
 /// What this node's tasks and requests have to tell each other.
 #[derive(Default)]
 pub(crate) struct Progress {
-    /// The tenants with a task that has done the work of its phase, until the background job has taken them.
+    /// The tenants with a task that has come further, until the background job has taken them.
     done: Mutex<BTreeSet<String>>,
     wants_pass: AtomicBool,
     has_news: Notify,
@@ -113,20 +110,20 @@ fn membership(admin: &Admin, name: &ConnectorName) -> Membership {
     let stored = state.membership(&admin.control.config(), tenant, connector);
     let member = state.get::<MemberObject>(&[tenant, connector]).map(|stored| stored.value.clone());
     drop(state);
-    Membership { is_done: member.is_some_and(|member| admin.connectors.has_done(name, &member)), ..stored }
+    Membership {
+        work: member.map_or(Work::Pending, |member| admin.connectors.work_of(name, &member)),
+        ..stored
+    }
 }
 
 fn next_step(admin: &Admin, name: &ConnectorName) -> Option<Step> {
-    // After the clock was set back, earlier messages have later times.
-    let latest = admin.timeline().latest(Wall(admin.now()));
-    let tolerance = if admin.is_shared() { CLOCK_TOLERANCE } else { Duration::ZERO };
-    membership(admin, name).next_step(latest.0 + tolerance.as_millis() as u64)
+    membership(admin, name).next_step()
 }
 
 /// The memberships that have a step to take.
 pub(crate) fn due(admin: &Admin, scope: Scope<'_>) -> BTreeSet<ConnectorName> {
     let mut names = candidates(admin, scope);
-    names.retain(|name| membership(admin, name).next_step(0).is_some());
+    names.retain(|name| next_step(admin, name).is_some());
     if names.is_empty() || require_format_level(admin).is_ok() { names } else { BTreeSet::new() }
 }
 
@@ -255,13 +252,19 @@ pub(crate) fn finished_deletions(admin: &Admin) -> Vec<String> {
 pub(crate) async fn free_names(admin: Arc<Admin>) -> Result<(), Problem> {
     for name in finished_deletions(&admin) {
         let mut batch = admin.batch(SELF);
-        // These are the records of tenants that are not served.
-        let left = Vec::from_iter(admin.state().members_of(&name).map(|member| member.tenant.clone()));
-        for tenant in left.iter().take(STEPS_PER_COMMIT) {
-            batch.delete_unaudited::<MemberObject>(vec![tenant.clone(), name.clone()]);
-        }
+        // These tenants are not served. An unloaded one has its sessions deleted if it returns.
+        let left = Vec::from_iter(
+            admin.state().members_of(&name).filter(|member| member.phase != Phase::Ending).cloned(),
+        );
         if left.len() <= STEPS_PER_COMMIT {
             batch.delete_unaudited::<SharedConnectorObject>(vec![name.clone()]);
+        }
+        for member in left.into_iter().take(STEPS_PER_COMMIT) {
+            if admin.control.is_unloaded(&member.tenant) {
+                batch.put_assured(MemberObject { phase: Phase::Ending, ..member })?;
+            } else {
+                batch.delete_unaudited::<MemberObject>(vec![member.tenant, member.connector]);
+            }
         }
         batch.note("finish_deletion", format!("shared_connector/{name}"), None)?;
         admin.commit(batch).await?;
@@ -269,15 +272,7 @@ pub(crate) async fn free_names(admin: Arc<Admin>) -> Result<(), Problem> {
     Ok(())
 }
 
-/// Whether the connector may still miss a message, or take one that it should not.
-fn is_unsettled(admin: &Admin, name: &ConnectorName) -> bool {
-    let membership = membership(admin, name);
-    let soon = admin.now()..=admin.now() + CLOCK_TOLERANCE.as_millis() as u64;
-    membership.is_missing()
-        || matches!(membership.phase, Some(Phase::Leaving { until }) if soon.contains(&until))
-}
-
-/// Returns once the selected tenants in a scope have joined, the others have started to leave, and deleted connectors are
+/// Returns once the selected tenants in a scope have joined, the others have stopped collecting, and deleted connectors are
 /// gone. After an error, the background job continues. Call it outside [`Admin::change`].
 pub async fn settle(admin: &Arc<Admin>, scope: Scope<'_>) -> Result<(), Problem> {
     if require_format_level(admin).is_err() {
@@ -295,8 +290,15 @@ pub async fn settle(admin: &Arc<Admin>, scope: Scope<'_>) -> Result<(), Problem>
             outcome = outcome.and(admin.change(free_names).await);
         }
         let mut left = candidates(admin, scope);
-        left.retain(|name| is_unsettled(admin, name) || membership(admin, name).next_step(0).is_some());
+        let latest = left.iter().filter_map(|name| revision_of(admin, name)).max();
+        left.retain(|name| !membership(admin, name).is_settled());
         if left.is_empty() && outcome.is_ok() {
+            // The background job may have stored the last step, which the other edges must have before the response.
+            if let Some(revision) = latest
+                && admin.is_shared()
+            {
+                propagation::record(revision..=revision);
+            }
             return Ok(());
         }
         if left.len() < fewest_left {
@@ -317,7 +319,10 @@ fn stalled(admin: &Admin, name: Option<&ConnectorName>) -> Problem {
         Start::Failed { error, .. } => format!(": {error}"),
         Start::Standby | Start::Pending | Start::Subscribed => String::new(),
     };
-    let what = format!("the connector {} has not subscribed in the tenant {}{cause}", name.name, name.tenant);
+    let what = format!(
+        "the connector {} has not updated its subscriptions in the tenant {}{cause}",
+        name.name, name.tenant
+    );
     Problem::new(503, "slow", what, "check its state before you rely on it")
 }
 

@@ -12,14 +12,12 @@ use super::apply_shard_inputs;
 use crate::Admin;
 use crate::changes::reconcile::{Cause, Resource};
 use crate::objects::connector_name::ConnectorName;
-use crate::objects::shared_connectors::{MemberObject, Phase, SharedConnectorObject};
+use crate::objects::shared_connectors::{MemberObject, SharedConnectorObject};
 use crate::state::{Kind, State};
 use mast_base::model::problem::Problem;
 use mast_base::sync::lock;
 use mast_config::Config;
 use mast_config::connector::shared::{marked_name, unmarked_name};
-use mast_connector::Target;
-use mast_core::time::Wall;
 use mast_nats::cluster_record::SHARED_CONNECTORS;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
@@ -65,14 +63,6 @@ impl Admin {
     }
 }
 
-fn target_of(definition: &Definition, member: &MemberObject) -> Target {
-    let until = match member.phase {
-        Phase::Leaving { until } => Some(Wall(until)),
-        Phase::Joining | Phase::Active | Phase::Ending => None,
-    };
-    definition.pool().target_of(&member.tenant, member.joined, until)
-}
-
 /// Starts and stops the shared connectors of these tenants, or of all.
 pub(crate) async fn apply(
     admin: &Arc<Admin>,
@@ -97,7 +87,9 @@ pub(crate) async fn apply(
                 && state.membership(&config, &member.tenant, &member.connector).runs()
             {
                 let name = ConnectorName::new(&member.tenant, &marked_name(&member.connector));
-                wanted.insert(name, target_of(definition, member));
+                let target =
+                    definition.pool().target_of(&member.tenant, member.joined, member.phase.is_leaving());
+                wanted.insert(name, target);
             }
         }
         drop(state);
