@@ -136,6 +136,9 @@ class Deployment:
         settings = {"node.shards": 8, "listener.main.bind": ["{ip}"], "listener.main.port": 1883}
         if "trimming" in features or "space" in features:
             settings["store.min_age"] = "0s"
+        if "services" in features:
+            backends = {"bind": ["{ip}"], "port": 1884, "services": True}
+            settings |= {f"listener.backends.{key}": value for key, value in backends.items()}
         if "one_shard" in features:
             settings["node.shards"] = 1
         if "max_age" in features:

@@ -17,6 +17,7 @@ import plan_steps  # noqa: F401 (registers its steps)
 import receipt_steps  # noqa: F401 (registers its steps)
 import republish_steps  # noqa: F401 (registers its steps)
 import role_steps  # noqa: F401 (registers its steps)
+import service_steps  # noqa: F401 (registers its steps)
 import sharing_steps  # noqa: F401 (registers its steps)
 import tombstone_steps  # noqa: F401 (registers its steps)
 from model import DEVICES, GROUP_FILTERS, READER, WORKERS
@@ -68,6 +69,7 @@ INSERTED_FEATURES = {
     "receipts": 0.2,
     "enrollment": 0.3,
     "sharing": 0.3,
+    "services": 0.2,
 }
 INSERTED_STEPS = 2
 # These put an inserted feature to use at the start.

@@ -94,6 +94,9 @@ pub(super) fn node_alarms(admin: &Admin) -> Vec<Alarm> {
     if let Some(message) = admin.plan_failure() {
         raise("plan", true, message);
     }
+    if let Some(cause) = admin.services.group_failure() {
+        raise("service", true, format!("{cause}; a new tenant stays closed until that succeeds"));
+    }
     if let Some(cause) = admin.erasures.failure() {
         raise("erasure", true, format!("erased data is still on the disk: {cause}"));
     }

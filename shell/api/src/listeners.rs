@@ -276,6 +276,9 @@ fn tls_changes(current: &ListenerDetails, fields: Map<String, Value>) -> Result<
             ("tls", Some(Value::Object(_)), Value::Object(tls)) => changes = tls,
             ("revision" | "warnings" | "certificate_expires", ..) => {}
             (_, Some(own), value) if *own == value => {}
+            ("services", None, _) => {
+                return Err(invalid_body(&"only a listener of the configuration file can have `services`"));
+            }
             (_, None, _) => return Err(invalid_body(&format_args!("unknown field `{field}`"))),
             ("authenticators" | "configured_authenticators", ..) => {
                 let hint = "use `mast authenticator chain`, or PUT /api/v1/listeners/{name}/authenticators";

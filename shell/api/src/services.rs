@@ -140,8 +140,10 @@ fn view(admin: &Admin, stored: Stored<ServiceObject>) -> ServiceView {
     let config = admin.control.config();
     let mut warnings = Vec::new();
     if !config.listeners.iter().any(|listener| config.settings().accepts_services(&listener.name)) {
-        warnings
-            .push("no listener of this node has services = true, so the service cannot log in".to_owned());
+        warnings.push(
+            "no listener in this node's configuration file has services = true, so the service cannot log in"
+                .to_owned(),
+        );
     }
     if service.digest.is_none() && !is_of_file {
         warnings.push(

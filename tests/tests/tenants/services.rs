@@ -290,3 +290,19 @@ fn a_secret_is_a_token_for_publishing_only() {
     api.run(&["service", "rotate", "backend"]);
     service.post("/api/v1/tenants/acme/publish", &json!({ "topic": "cmd/1" })).is(401, "token_unknown");
 }
+
+#[test]
+fn a_tenant_whose_group_cannot_subscribe_stays_closed_and_raises_an_alarm() {
+    let broker = Broker::with(LISTENER);
+    let api = Api::bootstrap(&broker);
+    set_up(&api);
+    let deny = json!({ "name": "closed", "effect": "deny", "action": "subscribe", "topics": ["tele/#"] });
+    api.put("/api/v1/rules", &json!({ "rules": [deny] })).ok();
+    api.post("/api/v1/tenants", &json!({ "name": "late", "plan": "pro" })).is(409, "not_started");
+    let has_alarm = || api.get("/api/v1/alarms").items("kind").contains(&"service".to_owned());
+    let is_starting = || api.get("/api/v1/tenants/late").ok()["state"] == "starting";
+    broker.until("the alarm", has_alarm);
+    assert!(is_starting());
+    api.delete("/api/v1/rules").ok();
+    broker.until("the tenant's start", || !is_starting() && !has_alarm());
+}

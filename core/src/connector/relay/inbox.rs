@@ -9,7 +9,7 @@ use crate::time::Mono;
 use alloc::collections::{BTreeMap, VecDeque};
 use bytes::Bytes;
 
-const READ_AHEAD_BYTES: usize = 32 << 10;
+const READ_AHEAD_BYTES: usize = 16 << 10;
 /// For all larger messages. One message can always be read.
 const LARGE_BYTES: usize = 16 << 20;
 

@@ -26,7 +26,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// The most expired records of other nodes that one commit deletes.
 const MAX_EXPIRED_PER_COMMIT: usize = 16;
 /// These have a series even without an alarm.
-const KINDS: [&str; 18] = [
+const KINDS: [&str; 19] = [
     "authorization",
     "backup",
     "certificate",
@@ -42,6 +42,7 @@ const KINDS: [&str; 18] = [
     "metrics",
     "missing_tenant",
     "plan",
+    "service",
     "storage",
     "tls",
     "unloaded",

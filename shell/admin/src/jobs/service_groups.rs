@@ -28,19 +28,21 @@ pub(crate) async fn run(admin: Arc<Admin>) {
         // A request is probably still working on those that were not due at the previous poll.
         let is_overdue = !names.is_disjoint(&earlier);
         earlier = names;
-        if earlier.is_empty() {
-            changes.changed().await.unwrap_or_default();
-        } else if is_overdue && admin.is_responsible().await.unwrap_or(false) {
-            match settle(&admin, None).await {
-                Ok(()) => retry_pause = POLL_INTERVAL,
-                Err(problem) => {
-                    mast_base::warn!(
-                        problem = problem.what,
-                        "failed to update a service's groups; will retry"
-                    );
-                    tokio::time::sleep(retry_pause).await;
-                    retry_pause = (retry_pause * 2).min(MAX_RETRY_PAUSE);
-                }
+        if !is_overdue || !admin.is_responsible().await.unwrap_or(false) {
+            admin.services.set_group_failure(None);
+            if earlier.is_empty() {
+                changes.changed().await.unwrap_or_default();
+            }
+            continue;
+        }
+        let result = settle(&admin, None).await;
+        admin.services.set_group_failure(result.as_ref().err().map(|problem| problem.what.clone()));
+        match result {
+            Ok(()) => retry_pause = POLL_INTERVAL,
+            Err(problem) => {
+                mast_base::warn!(problem = problem.what, "failed to update a service's groups; will retry");
+                tokio::time::sleep(retry_pause).await;
+                retry_pause = (retry_pause * 2).min(MAX_RETRY_PAUSE);
             }
         }
     }

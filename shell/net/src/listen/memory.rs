@@ -15,10 +15,18 @@ const CAPACITY: usize = 128 << 10;
 #[derive(Debug, Default)]
 struct Pipe {
     bytes: BytesMut,
+    /// Replaces [`CAPACITY`].
+    limit: Option<usize>,
     is_finished: bool,
     is_reader_gone: bool,
     reader: Option<Waker>,
     writer: Option<Waker>,
+}
+
+impl Pipe {
+    fn room(&self) -> usize {
+        self.limit.unwrap_or(CAPACITY).saturating_sub(self.bytes.len())
+    }
 }
 
 fn wake(waker: Option<Waker>) {
@@ -39,6 +47,12 @@ impl MemorySocket {
         let near = MemorySocket { input: Arc::default(), output: Arc::default() };
         let far = MemorySocket { input: Arc::clone(&near.output), output: Arc::clone(&near.input) };
         (near, far)
+    }
+
+    /// Makes the other end wait while this many bytes are unread. It must not be 0.
+    #[doc(hidden)]
+    pub fn limit_input(&self, bytes: usize) {
+        lock(&self.input).limit = Some(bytes);
     }
 
     /// Passes at most `max` unread bytes to `take`, which consumes them. Returns their number.
@@ -110,7 +124,7 @@ impl Stream for MemorySocket {
 
     fn poll_writable(&self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         let mut pipe = lock(&self.output);
-        if pipe.is_reader_gone || pipe.bytes.len() < CAPACITY {
+        if pipe.is_reader_gone || pipe.room() > 0 {
             return Poll::Ready(Ok(()));
         }
         pipe.writer = Some(cx.waker().clone());
@@ -134,7 +148,7 @@ impl Stream for MemorySocket {
         if pipe.is_reader_gone || pipe.is_finished {
             return Err(io::ErrorKind::BrokenPipe.into());
         }
-        let room = CAPACITY - pipe.bytes.len();
+        let room = pipe.room();
         if room == 0 {
             return Err(io::ErrorKind::WouldBlock.into());
         }

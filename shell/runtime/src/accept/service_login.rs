@@ -29,7 +29,7 @@ impl Authenticator {
         let candidate = BanCandidate { tenant: None, client_id, user: Some(user), address: ip };
         let mut trail = LoginDiagnostics::default();
         let outcome = if !config.settings().accepts_services(listener) {
-            trail.say(STEP, "this listener does not have services = true");
+            trail.say(STEP, "this listener does not have services = true in the configuration file");
             Err(Denial::NotAuthorized)
         } else if self.state.bans.refuses(&candidate, now.wall).is_some() {
             trail.say("ban", "the client is banned");

@@ -15,6 +15,8 @@ use std::task::{Context, Wake, Waker};
 
 /// Shown as the address of these connections.
 const SOURCE: &str = "service";
+/// What a tenant can leave in a link's socket, where no limit counts it.
+const UNREAD_BYTES: usize = 16 << 10;
 
 /// The links that have to be polled, and the task that does it.
 #[derive(Default)]
@@ -116,6 +118,7 @@ impl Links {
                         relay.link_closed(now, link);
                         continue;
                     };
+                    socket.limit_input(UNREAD_BYTES);
                     let waker = Waker::from(Arc::new(LinkWaker { link, woken: Arc::clone(&self.woken) }));
                     self.all.insert(link, Link { socket, waker });
                     self.transfer(link, relay, buffer, now);

@@ -36,6 +36,7 @@ pub struct Services {
     pub(super) login_lock: Mutex<()>,
     /// Held for each batch of steps, or two callers would work on the same anchor.
     pub(super) step_lock: tokio::sync::Mutex<()>,
+    group_failure: Mutex<Option<String>>,
 }
 
 /// Counts one connection until it is dropped.
@@ -45,6 +46,15 @@ pub(super) struct Registration {
 }
 
 impl Services {
+    /// Why this node's latest attempt to update the groups failed, while that is still to do.
+    pub fn group_failure(&self) -> Option<String> {
+        lock(&self.group_failure).clone()
+    }
+
+    pub(crate) fn set_group_failure(&self, cause: Option<String>) {
+        *lock(&self.group_failure) = cause;
+    }
+
     /// `None` if the service has too many connections.
     pub(super) fn register(&self, service: &str) -> Option<Registration> {
         let counters = Arc::clone(lock(&self.counters).entry(service.to_owned()).or_default());
