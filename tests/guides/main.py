@@ -11,14 +11,14 @@ from concurrent.futures import ThreadPoolExecutor
 
 import machine
 from guide import NOT_RUN, Guide
-from markdown import guide_names
+from markdown import VARIANTS, guide_names
 from pages import TESTS
 
 
 def follow(name: str) -> None:
     assert name in TESTS, f"docs/{name}.md has no test; add one to tests/guides/pages"
     machine.prepare()
-    guide = Guide(name)
+    guide = Guide(VARIANTS.get(name, name))
     try:
         TESTS[name](guide)
         guide.finish()

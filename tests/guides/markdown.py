@@ -7,6 +7,8 @@ from pathlib import Path
 
 ROOT = Path(__file__).resolve().parents[2]
 SECTIONS = ("Start", "Deploy")
+# Further runs of a guide that offers alternatives, and their pages.
+VARIANTS = {"build-a-product-on-a-cluster": "build-a-product"}
 
 BLOCK = re.compile(
     r"^ *(?P<fence>```+|~~~+)(?P<language>[^\n]*)\n(?P<fenced>.*?)^ *(?P=fence)$"
@@ -32,7 +34,7 @@ def guide_names() -> list[str]:
         row = re.search(rf"^\| {section} \|.*", readme, re.MULTILINE)
         assert row, f"README.md has no row {section}"
         names += [Path(link).stem for link in re.findall(r"\]\(([^)#]+)", row[0])]
-    return names
+    return [*names, *VARIANTS]
 
 
 def steps(page: str) -> list[Step]:

@@ -4,10 +4,12 @@ from collections.abc import Callable
 
 from guide import Guide
 
-from . import backup, elsewhere, emqx, getting_started, mosquitto, postgresql, service
+from . import backup, elsewhere, emqx, getting_started, mosquitto, postgresql, product, service
 
 TESTS: dict[str, Callable[[Guide], None]] = {
     "backup": backup.follow,
+    "build-a-product": product.on_a_node,
+    "build-a-product-on-a-cluster": product.on_a_cluster,
     "device-recipes": postgresql.device_recipes,
     "embedding": elsewhere.embedding,
     "getting-started": getting_started.follow,

@@ -37,11 +37,15 @@ def device_recipes(guide: Guide) -> None:
     guide.leave_to("tests/tests/connectors/recipes.rs", "sh", "text")
 
 
-def _set_up(guide: Guide) -> None:
+def create_database(guide: Guide) -> None:
     guide.skip("apt install postgresql", reason="needs the internet; the test creates the package's default cluster")
     run("install -d -o postgres -g postgres /run/postgresql")
     run("pg_createcluster --start $(ls /usr/lib/postgresql | sort -V | tail -n 1) main")
     guide.run("CREATE USER")
+
+
+def _set_up(guide: Guide) -> None:
+    create_database(guide)
     guide.run("mast --data-dir")
     until("readiness", broker.is_ready)
     guide.run("export MAST_TOKEN")
