@@ -3,7 +3,7 @@
 use crate::codec::{self, Connect, Packet, PacketType, Version};
 use crate::conn::acks::AckQueue;
 use crate::conn::alias::{AliasesIn, AliasesOut};
-use crate::conn::extras::Extras;
+use crate::conn::extras::{Extras, Kind};
 use crate::conn::frame::complete_frame;
 use crate::conn::handshake::Admission;
 use crate::conn::origin::ConnOrigin;
@@ -14,7 +14,7 @@ use crate::conn::quota::ConnQuota;
 use crate::conn::timeouts::Activity;
 use crate::field::Added;
 use crate::field::{Sink, Source};
-use crate::identity::{CONNECTOR_PREFIX, CONNECTOR_USER};
+use crate::identity::{CONNECTOR_PREFIX, CONNECTOR_USER, is_shared_session};
 use crate::ids::{ConnId, SessionId, TenantId};
 use crate::message::Message;
 use crate::redaction::parser::Stream;
@@ -276,8 +276,10 @@ impl Conn {
     }
 
     /// Whether it counts as a connected client. A hidden client that acts for a user, such as a caller of the API, does not.
+    /// Neither does one of a shared connector or a service.
     pub fn is_counted(&self) -> bool {
-        !self.is_connector() || self.username().is_none_or(|user| user == CONNECTOR_USER)
+        !self.is_connector()
+            || !self.extras.is_shared() && self.username().is_none_or(|user| user == CONNECTOR_USER)
     }
 
     /// Whether its deliveries get no topic alias, message ID or origin.
@@ -366,7 +368,12 @@ impl Conn {
         self.applicant = Some(Box::new((admission.client_id.clone(), admission.identity.claims.source)));
         let flow_control = connect.props.auth_method().filter(|_| connector).map(Box::from);
         let auth_method = admission.auth_method.clone().or(flow_control);
-        self.extras.assign(Extras::new(admission.identity.expires, bridge, auth_method));
+        let kind = match bridge {
+            true if is_shared_session(&admission.client_id) => Kind::Shared,
+            true => Kind::Bridge,
+            false => Kind::Client,
+        };
+        self.extras.assign(Extras::new(admission.identity.expires, kind, auth_method));
         self.traffic.received(Packet::Connect(*connect).encoded_len(connect.version));
         self.hold.assign(admission.leftover.clone());
     }

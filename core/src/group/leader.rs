@@ -354,8 +354,13 @@ impl Groups {
             shard == member.shard || place.is_some() && place == cx.links.place_of(member.shard)
         };
         let is_leaver = |at: &MemberRef| at.session == member.session && is_same_shard(at.shard);
-        let Some(group) = self.slab.get(id.0, id.1) else { return };
-        let Some(uid) = group.members.iter().find(|m| is_leaver(&m.at)).map(|m| m.at.uid) else { return };
+        let Some(group) = self.slab.get_mut(id.0, id.1) else { return };
+        let Some(leaver) = group.members.iter().find(|m| is_leaver(&m.at)) else { return };
+        let uid = leaver.at.uid;
+        // The anchor is a service group's only persistent member. Without it, no member that could rejoin is owed the backlog.
+        if leaver.persistent && is_service_group(&group.name) {
+            group.inherited = None;
+        }
         self.remove_members(cx, quotas, id, |m| m.at.uid == uid);
     }
 

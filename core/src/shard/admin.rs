@@ -50,7 +50,8 @@ impl Shard {
                 inspect::run(&mut self.cx, &mut self.groups, &mut self.persistence, token, inspection)
             }
             Ask::Connections => {
-                let open = self.cx.clients.conns.iter().flatten().filter(|c| !c.is_closing());
+                let open =
+                    self.cx.clients.conns.iter().flatten().filter(|c| !c.is_closing() && c.is_counted());
                 Some(Answer::Connections(open.count() as u64))
             }
             Ask::Nodes => Some(self.cx.membership.as_ref().map_or(Answer::Missing, |membership| {

@@ -97,7 +97,10 @@ impl Shard {
         let Some(conn) = self.cx.clients.live_conn(id) else { return };
         let was_online = conn.is_online();
         let hold = conn.begin_close();
-        if was_online && let Some(tenant) = self.cx.tenants.state_mut(conn.tenant()) {
+        if was_online
+            && conn.is_counted()
+            && let Some(tenant) = self.cx.tenants.state_mut(conn.tenant())
+        {
             tenant.connections.closed(self.cx.clients.now.mono);
         }
         self.count_unprocessed(id, session, &hold);

@@ -492,7 +492,9 @@ impl Shard {
         }
         if let Some(conn) = self.cx.clients.conn(id) {
             conn.go_online();
-            if let Some(tenant) = self.cx.tenants.state_mut(conn.tenant()) {
+            if conn.is_counted()
+                && let Some(tenant) = self.cx.tenants.state_mut(conn.tenant())
+            {
                 tenant.connections.opened(self.cx.clients.now.mono);
             }
         }

@@ -78,6 +78,21 @@ struct ServiceChange {
     max_size: Option<String>,
     /// A replica that has messages and acknowledges none for this long is disconnected. Default: 30s.
     ack_timeout: Option<String>,
+    // The other fields of a read are ignored, so that it can be written back.
+    #[serde(rename = "name", skip_serializing)]
+    _name: Option<serde_json::Value>,
+    #[serde(rename = "groups", skip_serializing)]
+    _groups: Option<serde_json::Value>,
+    #[serde(rename = "selected", skip_serializing)]
+    _selected: Option<serde_json::Value>,
+    #[serde(rename = "connections", skip_serializing)]
+    _connections: Option<serde_json::Value>,
+    #[serde(rename = "source", skip_serializing)]
+    _source: Option<serde_json::Value>,
+    #[serde(rename = "revision", skip_serializing)]
+    _revision: Option<serde_json::Value>,
+    #[serde(rename = "warnings", skip_serializing)]
+    _warnings: Option<serde_json::Value>,
 }
 
 /// How a request treats the stored service.

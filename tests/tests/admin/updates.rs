@@ -11,7 +11,7 @@ use std::io::{Read, Write};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 /// POST routes that create a new object or perform an action, and never change a stored one.
-const NOT_UPDATES: [&str; 41] = [
+const NOT_UPDATES: [&str; 42] = [
     // These seven have their own tests.
     "/tenants/{tenant}/connectors/{name}/lock",
     "/tenants/{tenant}/connectors/{name}/unlock",
@@ -37,6 +37,7 @@ const NOT_UPDATES: [&str; 41] = [
     "/publish",
     "/recordings",
     "/reload",
+    "/services/{name}/secret",
     "/tenants",
     "/tenants/{tenant}/connectors/{name}/dead-letters/resend",
     "/tenants/{tenant}/connectors/{name}/preview",
@@ -299,6 +300,12 @@ fn table() -> Vec<Row> {
             ("/plans/{name}", &["pro"]),
             "mast plan create pro; mast limit set connections 5 --plan pro; mast stream create s 'kept/#' --plan pro",
             &[change(json!({ "limits": { "connections": { "observe": true } } })), put(), patch()],
+        ),
+        row(
+            "service",
+            ("/services/{name}", &["backend"]),
+            "mast service create backend --tenants 'eu-*' --topics 'tele/#' --publish 'cmd/#' --order none",
+            &[change(json!({ "max_messages": 7 })), put(), patch()],
         ),
         row(
             "receipts",

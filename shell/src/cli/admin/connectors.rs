@@ -452,7 +452,7 @@ pub fn run(args: ConnectorArgs) -> Result<(), Failure> {
             job.change_with("PUT", &at(name), &new.body()?, |created: Value| {
                 let tenants = created["tenants"].as_u64().map(|count| format!(" of {}", counted(count, "tenant")));
                 format!(
-                    "created the {noun} {name} for messages{} from now on; check it with `mast connector test{flag}`",
+                    "created the {noun} {name} for messages{} from now on; check it with `mast connector test {name}{flag}`",
                     tenants.unwrap_or_default()
                 )
             })
