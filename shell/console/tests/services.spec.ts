@@ -48,6 +48,13 @@ test("creates a service, shows its secret once, and rotates and deletes it", asy
   });
   await ui.expectAccessible();
 
+  // Its backlog is a group in each tenant, which cannot be declared there.
+  await page.goto(`${broker.consoleUrl}#/groups?tenant=acme`);
+  await expect(ui.row("tele/#")).toContainText("Managed by the operator");
+  await page.getByRole("link", { name: "Service backend" }).click();
+  await expect(page.getByRole("main").getByRole("button")).toHaveText(["Refresh", "Purge"]);
+
+  await ui.open("Services");
   await ui.press("Rotate");
   await ui.submit();
   await logIn(await copySecret());

@@ -19,6 +19,7 @@ import { covers, useStreamFilters } from "../streams/filters";
 import { RewindField } from "../streams/RewindField";
 import { GroupForm } from "./GroupForm";
 import { describeOrder } from "./order";
+import { groupTitle, serviceOf } from "./service";
 
 const ROUTE = "/tenants/{tenant}/groups/{name}";
 
@@ -29,12 +30,18 @@ const declarationOf = ({ name, settings, revision }: Group): Declaration | undef
 
 function GroupFacts({ group }: { group: Group }) {
   const declared = declarationOf(group);
+  const queue = {
+    Backlog: group.backlog == null ? "Unknown" : formatCount(group.backlog),
+    "In flight": formatCount(group.inflight),
+    "Oldest message": group.oldest ? `${formatAge(group.oldest)} old` : "–",
+  };
+  if (serviceOf(group.name)) {
+    return <Facts facts={{ ...queue, "Topic filter": <Literal>{group.filter}</Literal>, Edge: group.node }} />;
+  }
   return (
     <Facts
       facts={{
-        Backlog: group.backlog == null ? "Unknown" : formatCount(group.backlog),
-        "In flight": formatCount(group.inflight),
-        "Oldest message": group.oldest ? `${formatAge(group.oldest)} old` : "–",
+        ...queue,
         Subscription: <span className="literal wide">{printable(`$share/${group.name}/${group.filter}`)}</span>,
         Order: describeOrder(declared),
         Declared: lockOf(group.owner) ?? (declared ? "Yes" : "No"),
@@ -60,7 +67,7 @@ function Actions({ group }: { group: Group }) {
     api.POST(`${ROUTE}/rewind`, { params: { path, query: { to: form.text("to").trim() } } });
   return (
     <>
-      {!lockOf(group.owner) && (
+      {!lockOf(group.owner) && !serviceOf(name) && (
         <DialogButton label={declared ? "Edit" : "Declare"} feature="Declared groups" variant="default">
           <GroupForm group={declared} name={name} filter={filter} />
         </DialogButton>
@@ -79,7 +86,7 @@ function Actions({ group }: { group: Group }) {
         </DialogButton>
       )}
       <DialogButton label="Purge" color="red" variant="light" needs="operator">
-        <FormDialog danger title={`Purge the backlog of ${name}?`} verb="Purge" submit={purge}>
+        <FormDialog danger title={`Purge the backlog of ${groupTitle(name)}?`} verb="Purge" submit={purge}>
           Messages that no member has received are dropped. Messages in flight stay.
         </FormDialog>
       </DialogButton>
@@ -106,7 +113,7 @@ const Members = ({ members }: Pick<Group, "members">) => (
 
 /** Without `filter`, shows the declared group of this name. */
 export function GroupDetail({ name, filter }: { name: string; filter?: string }) {
-  const { tenant } = useScope();
+  const { tenant, isGlobal } = useScope();
   const params = { path: { tenant, name }, query: { filter } };
   const { data, error, isFetched } = useQuery({
     queryKey: ["group", params],
@@ -116,7 +123,7 @@ export function GroupDetail({ name, filter }: { name: string; filter?: string })
   const group = isGone ? undefined : data;
   return (
     <Page
-      title={name}
+      title={groupTitle(name)}
       summary={
         <Anchor inherit href={href("groups", { tenant })}>
           ← All groups
@@ -125,7 +132,7 @@ export function GroupDetail({ name, filter }: { name: string; filter?: string })
       actions={
         <>
           <RefreshButton />
-          {group && <Actions group={group} />}
+          {group && (isGlobal || !serviceOf(name)) && <Actions group={group} />}
         </>
       }
     >

@@ -4,11 +4,12 @@ import { useScope } from "../../app/scope";
 import { ConfirmButton, RowButton } from "../../ui/dialog";
 import { formatCount } from "../../ui/format";
 import { PagedTable } from "../../ui/PagedTable";
-import { Detail, Literal, lockOf, Status } from "../../ui/values";
+import { Detail, Literal, Locked, lockOf, Status } from "../../ui/values";
 import { settingOf } from "../streams/declaration";
 import { GroupForm } from "./GroupForm";
 import { GroupLink } from "./GroupLink";
 import { describeOrder } from "./order";
+import { groupTitle, serviceOf } from "./service";
 
 type Declared = Schemas["DeclarationView"];
 type Row = Schemas["Ranked_GroupView"]["items"][number] & { declared?: Declared };
@@ -67,12 +68,14 @@ export function GroupTable() {
       columns={{
         Group: ({ name, filter, declared }) => (
           <>
-            <GroupLink name={name} filter={filter} />
-            <Detail>{declared ? "Declared" : "Undeclared"}</Detail>
+            <GroupLink name={name} filter={filter}>
+              {groupTitle(name)}
+            </GroupLink>
+            {!serviceOf(name) && <Detail>{declared ? "Declared" : "Undeclared"}</Detail>}
           </>
         ),
         "Topic filter": ({ filter }) => <Literal>{filter}</Literal>,
-        Order: ({ declared }) => describeOrder(declared),
+        Order: ({ name, declared }) => (serviceOf(name) ? "Set by the service" : describeOrder(declared)),
         "Connected members": ({ connected, members }) => (
           <Status color={connected ? "green" : "yellow"}>
             {formatCount(connected)} of {formatCount(members)}
@@ -81,7 +84,13 @@ export function GroupTable() {
         "In flight": ({ inflight }) => formatCount(inflight),
         Backlog: ({ lag }) => (lag == null ? "Unknown" : formatCount(lag)),
       }}
-      actions={({ declared }) => declared && (lockOf(declared.owner) ?? <Changes group={declared} />)}
+      actions={({ name, declared }) =>
+        serviceOf(name) ? (
+          <Locked by="Managed by the operator" />
+        ) : (
+          declared && (lockOf(declared.owner) ?? <Changes group={declared} />)
+        )
+      }
     />
   );
 }
