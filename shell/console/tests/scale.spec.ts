@@ -33,6 +33,12 @@ test("stays readable with 1,000 tenants and a shared connector, also in an outag
   await expect(cells("Name")).toHaveCount(25);
   await ui.press("Next");
   await expect(ui.row("t024")).toContainText("pro");
+  await page.getByRole("searchbox").fill("PRO");
+  await expect(page.getByText(`${ON_PLAN} in total`)).toBeVisible();
+  await ui.press("Next");
+  await expect(cells("Name")).toHaveText(names.slice(25, ON_PLAN));
+  await page.getByRole("searchbox").fill("t999");
+  await expect(cells("Name")).toHaveText(["t999"]);
   await ui.open("Plans");
   await expect(cells("Tenants")).toHaveText(String(ON_PLAN));
 

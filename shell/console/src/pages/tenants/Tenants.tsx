@@ -1,9 +1,11 @@
-import { Anchor } from "@mantine/core";
+import { Anchor, Group } from "@mantine/core";
 import { useQuery } from "@tanstack/react-query";
 import { api, bodyOf, fieldError, ifMatch, type Schemas } from "../../api/client";
-import { href, navigate } from "../../app/route";
+import { loadPage, type PageLoader } from "../../api/paging";
+import { href, navigate, replaceParams, useRoute } from "../../app/route";
 import { useScope } from "../../app/scope";
 import { ConfirmButton, DialogButton, RowButton } from "../../ui/dialog";
+import { SearchField } from "../../ui/fields";
 import type { FormValues } from "../../ui/form";
 import { TextInput } from "../../ui/inputs";
 import { Page } from "../../ui/Page";
@@ -63,7 +65,23 @@ function TenantActions({ tenant }: { tenant: Tenant }) {
   );
 }
 
+const listTenants: PageLoader<Tenant> = (query) => api.GET("/tenants", { params: { query } });
+
+/** The API cannot search tenants, so this filters the whole list. */
+function searchTenants(search: string): PageLoader<Tenant> {
+  const text = search.trim().toLowerCase();
+  const matches = ({ name, description, plan }: Tenant) =>
+    [name, description, plan].some((value) => value?.toLowerCase().includes(text));
+  return async ({ limit, after = "" }) => {
+    const found = (await loadPage(listTenants, Infinity)).items.filter(matches);
+    const rest = found.filter(({ name }) => name > after);
+    const items = rest.slice(0, limit);
+    return { data: { items, total: found.length, next: rest.length > limit ? items.at(-1)?.name : null } };
+  };
+}
+
 export function Tenants() {
+  const search = useRoute().params.get("search");
   return (
     <Page
       title="Tenants"
@@ -74,10 +92,18 @@ export function Tenants() {
         </DialogButton>
       }
     >
+      <Group>
+        <SearchField
+          label="Name, description or plan"
+          initial={search}
+          onSearch={(search) => replaceParams({ search })}
+        />
+      </Group>
       <PagedTable
         label="Tenants"
-        empty="No tenants."
-        load={(query) => api.GET("/tenants", { params: { query } })}
+        empty="No tenants found."
+        inputs={[search]}
+        load={search ? searchTenants(search) : listTenants}
         rowKey={(tenant) => tenant.name}
         columns={{
           Name: ({ name, state }) => (
