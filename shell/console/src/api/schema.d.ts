@@ -336,6 +336,86 @@ export interface paths {
         patch?: never;
         trace?: never;
     };
+    "/api/v1/connectors": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        get: operations["list_all_connectors"];
+        put?: never;
+        post?: never;
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/api/v1/connectors/{name}": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        get: operations["read_shared_connector"];
+        put: operations["put_shared_connector"];
+        post?: never;
+        delete: operations["delete_shared_connector"];
+        options?: never;
+        head?: never;
+        patch: operations["patch_shared_connector"];
+        trace?: never;
+    };
+    "/api/v1/connectors/{name}/preview": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        get?: never;
+        put?: never;
+        post: operations["preview_shared_connector"];
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/api/v1/connectors/{name}/tenants": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        get: operations["list_connector_tenants"];
+        put?: never;
+        post?: never;
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/api/v1/connectors/{name}/test": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        get?: never;
+        put?: never;
+        post: operations["test_shared_connector"];
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
     "/api/v1/console": {
         parameters: {
             query?: never;
@@ -411,6 +491,70 @@ export interface paths {
         put?: never;
         post: operations["check_drift"];
         delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/api/v1/enrollments": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        get: operations["list_factory_enrollments"];
+        put?: never;
+        post: operations["create_factory_enrollment"];
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/api/v1/enrollments/{name}": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        get: operations["read_factory_enrollment"];
+        put?: never;
+        post?: never;
+        delete: operations["delete_factory_enrollment"];
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/api/v1/enrollments/{name}/assignments": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        get: operations["list_serials"];
+        put?: never;
+        post?: never;
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/api/v1/enrollments/{name}/assignments/{serial}": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        get: operations["read_serial"];
+        put: operations["assign_serial"];
+        post?: never;
+        delete: operations["unassign_serial"];
         options?: never;
         head?: never;
         patch?: never;
@@ -704,6 +848,22 @@ export interface paths {
         patch: operations["patch_plan"];
         trace?: never;
     };
+    "/api/v1/publish": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        get?: never;
+        put?: never;
+        post: operations["publish_batch"];
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
     "/api/v1/recordings": {
         parameters: {
             query?: never;
@@ -762,6 +922,54 @@ export interface paths {
         get: operations["token_scope"];
         put?: never;
         post?: never;
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/api/v1/services": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        get: operations["list_services"];
+        put?: never;
+        post?: never;
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/api/v1/services/{name}": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        get: operations["read_service"];
+        put: operations["put_service"];
+        post?: never;
+        delete: operations["delete_service"];
+        options?: never;
+        head?: never;
+        patch: operations["patch_service"];
+        trace?: never;
+    };
+    "/api/v1/services/{name}/secret": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        get?: never;
+        put?: never;
+        post: operations["replace_service_secret"];
         delete?: never;
         options?: never;
         head?: never;
@@ -1035,6 +1243,38 @@ export interface paths {
         put?: never;
         post?: never;
         delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/api/v1/tenants/{tenant}/enrollments": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        get: operations["list_enrollments"];
+        put?: never;
+        post: operations["create_enrollment"];
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/api/v1/tenants/{tenant}/enrollments/{name}": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        get: operations["read_enrollment"];
+        put?: never;
+        post?: never;
+        delete: operations["delete_enrollment"];
         options?: never;
         head?: never;
         patch?: never;
@@ -1338,6 +1578,22 @@ export interface paths {
         get?: never;
         put?: never;
         post: operations["publish"];
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/api/v1/tenants/{tenant}/receipts": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        get: operations["read_receipts"];
+        put: operations["put_receipts"];
+        post?: never;
         delete?: never;
         options?: never;
         head?: never;
@@ -1828,6 +2084,9 @@ export interface components {
             subject: string;
             tenant?: string | null;
         };
+        AlarmView: components["schemas"]["Alarm"] & {
+            cause?: string | null;
+        };
         Applied: {
             items: components["schemas"]["ResourceOutcome"][];
             warnings?: string[];
@@ -1880,6 +2139,25 @@ export interface components {
             tenant?: string | null;
             until?: number | null;
             user?: string | null;
+        };
+        BatchMessage: {
+            base64?: boolean;
+            content_type?: string | null;
+            expires_in?: number | null;
+            payload?: string;
+            qos?: number | null;
+            response_topic?: string | null;
+            retain?: boolean;
+            tenant?: string | null;
+            topic: string;
+            user_properties?: {
+                [key: string]: string;
+            };
+        };
+        BatchResults: {
+            failed: number;
+            published: number;
+            results: components["schemas"]["MessageResult"][];
         };
         BrandingChange: {
             color?: string | null;
@@ -1945,12 +2223,41 @@ export interface components {
             since: number;
             version: string;
         };
+        ConnectorMember: {
+            backlog?: number | null;
+            dead_lettered: number;
+            dead_letters?: number;
+            delivered: number;
+            dropped: number;
+            duplicates?: number;
+            filtered?: number;
+            last_error?: string | null;
+            last_error_at?: number | null;
+            node?: string | null;
+            oldest?: number | null;
+            received: number;
+            rejecting?: boolean;
+            stalled_since?: number | null;
+            state: components["schemas"]["ConnectorState"];
+            waiting?: number;
+            waiting_for?: string | null;
+        } & {
+            failing: boolean;
+            phase: components["schemas"]["MemberPhase"];
+            tenant: string;
+        };
         ConnectorPreview: {
             body?: string | null;
             ddl?: string | null;
             error?: string | null;
             outcome: components["schemas"]["PreviewOutcome"];
             topic?: string | null;
+        };
+        ConnectorRow: components["schemas"]["ConnectorView"] & {
+            failing_tenants?: number | null;
+            leaving_tenants?: number | null;
+            tenant?: string | null;
+            tenants?: number | null;
         };
         ConnectorSample: {
             client_id?: string | null;
@@ -1978,8 +2285,6 @@ export interface components {
         };
         ConnectorView: {
             backlog?: number | null;
-            client_id: string;
-            ddl?: string | null;
             dead_lettered: number;
             dead_letters?: number;
             delivered: number;
@@ -1988,22 +2293,26 @@ export interface components {
             filtered?: number;
             last_error?: string | null;
             last_error_at?: number | null;
-            locked?: boolean;
-            name: string;
             node?: string | null;
             oldest?: number | null;
-            owner: string;
             received: number;
             rejecting?: boolean;
+            stalled_since?: number | null;
+            state: components["schemas"]["ConnectorState"];
+            waiting?: number;
+            waiting_for?: string | null;
+        } & {
+            client_id: string;
+            ddl?: string | null;
+            locked?: boolean;
+            name: string;
+            owner: string;
             revision: number;
             settings: {
                 [key: string]: unknown;
             };
-            stalled_since?: number | null;
-            state: components["schemas"]["ConnectorState"];
+            shared?: boolean;
             type: string;
-            waiting?: number;
-            waiting_for?: string | null;
             warnings?: string[];
         };
         ConsoleLoginView: {
@@ -2018,6 +2327,9 @@ export interface components {
             branding: components["schemas"]["BrandingObject"];
             oidc: boolean;
             revision: number;
+        };
+        CreatedEnrollment: components["schemas"]["EnrollmentView"] & {
+            code: string;
         };
         Credentials: {
             name?: string | null;
@@ -2159,6 +2471,22 @@ export interface components {
         };
         EndedLogins: {
             ended: number;
+        };
+        EnrollmentState: "open" | "used" | "expired";
+        EnrollmentView: {
+            attributes: {
+                [key: string]: string;
+            };
+            created: number;
+            description: string;
+            expires?: number | null;
+            groups: string[];
+            login: string;
+            name: string;
+            state: components["schemas"]["EnrollmentState"];
+            tenant?: string | null;
+            used: number;
+            uses?: number | null;
         };
         Erasure: {
             client?: string | null;
@@ -2351,6 +2679,7 @@ export interface components {
             token: string;
         };
         Measure: "messages" | "bytes";
+        MemberPhase: "joining" | "active" | "leaving" | "ending";
         MemberView: {
             acknowledged: number;
             client?: string | null;
@@ -2359,6 +2688,13 @@ export interface components {
             inflight: number;
             lag_ms?: number | null;
             waiting: number;
+        };
+        MessageBatch: {
+            messages: components["schemas"]["BatchMessage"][];
+        };
+        MessageResult: {
+            error?: null | components["schemas"]["Problem"];
+            status: number;
         };
         Mistake: {
             key: string;
@@ -2381,6 +2717,16 @@ export interface components {
         };
         NewChain: {
             authenticators: string[];
+        };
+        NewEnrollment: {
+            attributes?: {
+                [key: string]: string;
+            };
+            description?: string;
+            expires_in?: number | null;
+            groups?: string[];
+            name: string;
+            uses?: number | null;
         };
         NewErasure: {
             client?: string | null;
@@ -2432,6 +2778,9 @@ export interface components {
         NewRules: {
             revision?: number | null;
             rules: components["schemas"]["RuleSpec"][];
+        };
+        NewSerialAssignment: {
+            tenant: string;
         };
         NewTenant: {
             description?: string;
@@ -2503,14 +2852,10 @@ export interface components {
             unrouted?: number;
             version: string;
         };
-        Page_Alarm: {
-            items: {
-                critical: boolean;
-                kind: string;
-                message: string;
-                subject: string;
-                tenant?: string | null;
-            }[];
+        Page_AlarmView: {
+            items: (components["schemas"]["Alarm"] & {
+                cause?: string | null;
+            })[];
             next?: string | null;
             total?: number | null;
         };
@@ -2567,11 +2912,9 @@ export interface components {
             next?: string | null;
             total?: number | null;
         };
-        Page_ConnectorView: {
-            items: {
+        Page_ConnectorMember: {
+            items: ({
                 backlog?: number | null;
-                client_id: string;
-                ddl?: string | null;
                 dead_lettered: number;
                 dead_letters?: number;
                 delivered: number;
@@ -2580,24 +2923,65 @@ export interface components {
                 filtered?: number;
                 last_error?: string | null;
                 last_error_at?: number | null;
-                locked?: boolean;
-                name: string;
                 node?: string | null;
                 oldest?: number | null;
-                owner: string;
                 received: number;
                 rejecting?: boolean;
+                stalled_since?: number | null;
+                state: components["schemas"]["ConnectorState"];
+                waiting?: number;
+                waiting_for?: string | null;
+            } & {
+                failing: boolean;
+                phase: components["schemas"]["MemberPhase"];
+                tenant: string;
+            })[];
+            next?: string | null;
+            total?: number | null;
+        };
+        Page_ConnectorRow: {
+            items: (components["schemas"]["ConnectorView"] & {
+                failing_tenants?: number | null;
+                leaving_tenants?: number | null;
+                tenant?: string | null;
+                tenants?: number | null;
+            })[];
+            next?: string | null;
+            total?: number | null;
+        };
+        Page_ConnectorView: {
+            items: ({
+                backlog?: number | null;
+                dead_lettered: number;
+                dead_letters?: number;
+                delivered: number;
+                dropped: number;
+                duplicates?: number;
+                filtered?: number;
+                last_error?: string | null;
+                last_error_at?: number | null;
+                node?: string | null;
+                oldest?: number | null;
+                received: number;
+                rejecting?: boolean;
+                stalled_since?: number | null;
+                state: components["schemas"]["ConnectorState"];
+                waiting?: number;
+                waiting_for?: string | null;
+            } & {
+                client_id: string;
+                ddl?: string | null;
+                locked?: boolean;
+                name: string;
+                owner: string;
                 revision: number;
                 settings: {
                     [key: string]: unknown;
                 };
-                stalled_since?: number | null;
-                state: components["schemas"]["ConnectorState"];
+                shared?: boolean;
                 type: string;
-                waiting?: number;
-                waiting_for?: string | null;
                 warnings?: string[];
-            }[];
+            })[];
             next?: string | null;
             total?: number | null;
         };
@@ -2646,6 +3030,25 @@ export interface components {
                 last: number;
                 topic: string;
                 why: string;
+            }[];
+            next?: string | null;
+            total?: number | null;
+        };
+        Page_EnrollmentView: {
+            items: {
+                attributes: {
+                    [key: string]: string;
+                };
+                created: number;
+                description: string;
+                expires?: number | null;
+                groups: string[];
+                login: string;
+                name: string;
+                state: components["schemas"]["EnrollmentState"];
+                tenant?: string | null;
+                used: number;
+                uses?: number | null;
             }[];
             next?: string | null;
             total?: number | null;
@@ -2768,6 +3171,7 @@ export interface components {
                 };
                 name: string;
                 presence: boolean;
+                receipts: boolean;
                 revision: number;
                 rules?: components["schemas"]["RuleSpec"][] | null;
                 streams: {
@@ -2839,6 +3243,40 @@ export interface components {
             next?: string | null;
             total?: number | null;
         };
+        Page_SerialAssignment: {
+            items: {
+                enrolled: boolean;
+                serial: string;
+                tenant: string;
+            }[];
+            next?: string | null;
+            total?: number | null;
+        };
+        Page_ServiceView: {
+            items: {
+                ack_timeout: string;
+                connections: number;
+                groups: {
+                    [key: string]: string;
+                };
+                max_messages: number;
+                max_size: string;
+                name: string;
+                order: string;
+                plans: string[];
+                publish: string[];
+                revision: number;
+                secret?: string | null;
+                selected: number;
+                source: string;
+                subscribe: string[];
+                tenants: string[];
+                topics: string[];
+                warnings?: string[];
+            }[];
+            next?: string | null;
+            total?: number | null;
+        };
         Page_SessionView: {
             items: {
                 away_since?: number | null;
@@ -2897,6 +3335,7 @@ export interface components {
                 users_locked: boolean;
             } & {
                 plan?: string | null;
+                warnings?: string[];
             })[];
             next?: string | null;
             total?: number | null;
@@ -2990,6 +3429,7 @@ export interface components {
                 [key: string]: components["schemas"]["PlanLimitOrNull"];
             };
             presence?: boolean | null;
+            receipts?: boolean | null;
             rules?: components["schemas"]["RuleSpec"][] | null;
             streams?: {
                 [key: string]: {
@@ -3018,6 +3458,7 @@ export interface components {
             };
             name: string;
             presence: boolean;
+            receipts: boolean;
             revision: number;
             rules?: components["schemas"]["RuleSpec"][] | null;
             streams: {
@@ -3119,6 +3560,13 @@ export interface components {
         Rebalancing: {
             step?: string | null;
         };
+        ReceiptsChange: {
+            enabled: boolean;
+        };
+        ReceiptsView: {
+            enabled: boolean;
+            owner: string;
+        };
         RecordingsView: {
             directory: string;
             items: components["schemas"]["RecordingView"][];
@@ -3159,7 +3607,7 @@ export interface components {
             tenant?: string | null;
         };
         ResourceAction: "none" | "create" | "update" | "delete";
-        ResourceKind: "plan" | "assignment" | "tenant" | "limit" | "presence" | "branding" | "rule" | "ban" | "user" | "operator" | "token" | "authenticator" | "identity" | "stream" | "group" | "listener" | "chain" | "connector" | "sparkplug";
+        ResourceKind: "plan" | "assignment" | "tenant" | "limit" | "presence" | "branding" | "rule" | "ban" | "user" | "operator" | "token" | "authenticator" | "identity" | "stream" | "group" | "listener" | "chain" | "connector" | "sparkplug" | "receipts" | "enrollment" | "shared_connector" | "service";
         ResourceOutcome: {
             action: components["schemas"]["ResourceAction"];
             changes: components["schemas"]["KeyChange"][];
@@ -3259,6 +3707,43 @@ export interface components {
             tenant?: string | null;
             who: string;
         };
+        SerialAssignment: {
+            enrolled: boolean;
+            serial: string;
+            tenant: string;
+        };
+        ServiceChange: {
+            ack_timeout?: string | null;
+            max_messages?: number | null;
+            max_size?: string | null;
+            order?: string | null;
+            plans?: string[] | null;
+            publish?: string[] | null;
+            subscribe?: string[] | null;
+            tenants?: string[] | null;
+            topics?: string[] | null;
+        };
+        ServiceView: {
+            ack_timeout: string;
+            connections: number;
+            groups: {
+                [key: string]: string;
+            };
+            max_messages: number;
+            max_size: string;
+            name: string;
+            order: string;
+            plans: string[];
+            publish: string[];
+            revision: number;
+            secret?: string | null;
+            selected: number;
+            source: string;
+            subscribe: string[];
+            tenants: string[];
+            topics: string[];
+            warnings?: string[];
+        };
         SessionView: {
             away_since?: number | null;
             client: string;
@@ -3282,6 +3767,12 @@ export interface components {
         };
         SetAuthenticator: components["schemas"]["AuthenticatorView"] & {
             warnings: string[];
+        };
+        SharedConnectorView: components["schemas"]["ConnectorView"] & {
+            failing_tenants: number;
+            leaving_tenants: number;
+            missing?: string[] | null;
+            tenants: number;
         };
         Source: "none" | "all_tenants" | "file" | "api";
         Sparkplug: {
@@ -3339,6 +3830,7 @@ export interface components {
             users_locked: boolean;
         } & {
             plan?: string | null;
+            warnings?: string[];
         };
         TlsView: {
             allow_v1_client_certs: boolean;
@@ -3489,6 +3981,15 @@ export interface operations {
         responses: {
             "4XX": {
                 headers: {
+                    "Retry-After"?: string;
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Problem"];
+                };
+            };
+            "5XX": {
+                headers: {
                     [name: string]: unknown;
                 };
                 content: {
@@ -3518,6 +4019,15 @@ export interface operations {
         responses: {
             "4XX": {
                 headers: {
+                    "Retry-After"?: string;
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Problem"];
+                };
+            };
+            "5XX": {
+                headers: {
                     [name: string]: unknown;
                 };
                 content: {
@@ -3529,7 +4039,7 @@ export interface operations {
                     [name: string]: unknown;
                 };
                 content: {
-                    "application/json": components["schemas"]["Page_Alarm"];
+                    "application/json": components["schemas"]["Page_AlarmView"];
                 };
             };
         };
@@ -3537,7 +4047,9 @@ export interface operations {
     apply: {
         parameters: {
             query?: never;
-            header?: never;
+            header?: {
+                "X-CSRF-Token"?: string;
+            };
             path?: never;
             cookie?: never;
         };
@@ -3549,6 +4061,15 @@ export interface operations {
         responses: {
             "4XX": {
                 headers: {
+                    "Retry-After"?: string;
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Problem"];
+                };
+            };
+            "5XX": {
+                headers: {
                     [name: string]: unknown;
                 };
                 content: {
@@ -3557,6 +4078,7 @@ export interface operations {
             };
             200: {
                 headers: {
+                    "Mast-Missing"?: string;
                     [name: string]: unknown;
                 };
                 content: {
@@ -3579,6 +4101,15 @@ export interface operations {
         requestBody?: never;
         responses: {
             "4XX": {
+                headers: {
+                    "Retry-After"?: string;
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Problem"];
+                };
+            };
+            "5XX": {
                 headers: {
                     [name: string]: unknown;
                 };
@@ -3607,6 +4138,15 @@ export interface operations {
         responses: {
             "4XX": {
                 headers: {
+                    "Retry-After"?: string;
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Problem"];
+                };
+            };
+            "5XX": {
+                headers: {
                     [name: string]: unknown;
                 };
                 content: {
@@ -3626,7 +4166,10 @@ export interface operations {
     authenticators_write: {
         parameters: {
             query?: never;
-            header?: never;
+            header?: {
+                "If-Match"?: string;
+                "X-CSRF-Token"?: string;
+            };
             path: {
                 name: string;
             };
@@ -3640,6 +4183,15 @@ export interface operations {
         responses: {
             "4XX": {
                 headers: {
+                    "Retry-After"?: string;
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Problem"];
+                };
+            };
+            "5XX": {
+                headers: {
                     [name: string]: unknown;
                 };
                 content: {
@@ -3648,6 +4200,8 @@ export interface operations {
             };
             200: {
                 headers: {
+                    ETag?: string;
+                    "Mast-Missing"?: string;
                     [name: string]: unknown;
                 };
                 content: {
@@ -3659,7 +4213,10 @@ export interface operations {
     authenticators_delete: {
         parameters: {
             query?: never;
-            header?: never;
+            header?: {
+                "If-Match"?: string;
+                "X-CSRF-Token"?: string;
+            };
             path: {
                 name: string;
             };
@@ -3669,6 +4226,15 @@ export interface operations {
         responses: {
             "4XX": {
                 headers: {
+                    "Retry-After"?: string;
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Problem"];
+                };
+            };
+            "5XX": {
+                headers: {
                     [name: string]: unknown;
                 };
                 content: {
@@ -3677,6 +4243,7 @@ export interface operations {
             };
             204: {
                 headers: {
+                    "Mast-Missing"?: string;
                     [name: string]: unknown;
                 };
                 content?: never;
@@ -3686,7 +4253,10 @@ export interface operations {
     patch_authenticator: {
         parameters: {
             query?: never;
-            header?: never;
+            header?: {
+                "If-Match"?: string;
+                "X-CSRF-Token"?: string;
+            };
             path: {
                 name: string;
             };
@@ -3700,6 +4270,15 @@ export interface operations {
         responses: {
             "4XX": {
                 headers: {
+                    "Retry-After"?: string;
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Problem"];
+                };
+            };
+            "5XX": {
+                headers: {
                     [name: string]: unknown;
                 };
                 content: {
@@ -3708,6 +4287,8 @@ export interface operations {
             };
             200: {
                 headers: {
+                    ETag?: string;
+                    "Mast-Missing"?: string;
                     [name: string]: unknown;
                 };
                 content: {
@@ -3719,7 +4300,9 @@ export interface operations {
     backup: {
         parameters: {
             query?: never;
-            header?: never;
+            header?: {
+                "X-CSRF-Token"?: string;
+            };
             path?: never;
             cookie?: never;
         };
@@ -3731,6 +4314,15 @@ export interface operations {
         responses: {
             "4XX": {
                 headers: {
+                    "Retry-After"?: string;
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Problem"];
+                };
+            };
+            "5XX": {
+                headers: {
                     [name: string]: unknown;
                 };
                 content: {
@@ -3739,6 +4331,7 @@ export interface operations {
             };
             200: {
                 headers: {
+                    "Mast-Missing"?: string;
                     [name: string]: unknown;
                 };
                 content: {
@@ -3757,6 +4350,15 @@ export interface operations {
         requestBody?: never;
         responses: {
             "4XX": {
+                headers: {
+                    "Retry-After"?: string;
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Problem"];
+                };
+            };
+            "5XX": {
                 headers: {
                     [name: string]: unknown;
                 };
@@ -3789,6 +4391,15 @@ export interface operations {
         responses: {
             "4XX": {
                 headers: {
+                    "Retry-After"?: string;
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Problem"];
+                };
+            };
+            "5XX": {
+                headers: {
                     [name: string]: unknown;
                 };
                 content: {
@@ -3808,7 +4419,9 @@ export interface operations {
     bans_create: {
         parameters: {
             query?: never;
-            header?: never;
+            header?: {
+                "X-CSRF-Token"?: string;
+            };
             path?: never;
             cookie?: never;
         };
@@ -3820,6 +4433,15 @@ export interface operations {
         responses: {
             "4XX": {
                 headers: {
+                    "Retry-After"?: string;
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Problem"];
+                };
+            };
+            "5XX": {
+                headers: {
                     [name: string]: unknown;
                 };
                 content: {
@@ -3828,6 +4450,8 @@ export interface operations {
             };
             201: {
                 headers: {
+                    ETag?: string;
+                    "Mast-Missing"?: string;
                     [name: string]: unknown;
                 };
                 content: {
@@ -3849,6 +4473,15 @@ export interface operations {
         responses: {
             "4XX": {
                 headers: {
+                    "Retry-After"?: string;
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Problem"];
+                };
+            };
+            "5XX": {
+                headers: {
                     [name: string]: unknown;
                 };
                 content: {
@@ -3857,6 +4490,7 @@ export interface operations {
             };
             200: {
                 headers: {
+                    ETag?: string;
                     [name: string]: unknown;
                 };
                 content: {
@@ -3868,7 +4502,10 @@ export interface operations {
     bans_delete: {
         parameters: {
             query?: never;
-            header?: never;
+            header?: {
+                "If-Match"?: string;
+                "X-CSRF-Token"?: string;
+            };
             path: {
                 id: string;
             };
@@ -3878,6 +4515,15 @@ export interface operations {
         responses: {
             "4XX": {
                 headers: {
+                    "Retry-After"?: string;
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Problem"];
+                };
+            };
+            "5XX": {
+                headers: {
                     [name: string]: unknown;
                 };
                 content: {
@@ -3886,6 +4532,7 @@ export interface operations {
             };
             204: {
                 headers: {
+                    "Mast-Missing"?: string;
                     [name: string]: unknown;
                 };
                 content?: never;
@@ -3895,7 +4542,10 @@ export interface operations {
     set_branding: {
         parameters: {
             query?: never;
-            header?: never;
+            header?: {
+                "If-Match"?: string;
+                "X-CSRF-Token"?: string;
+            };
             path?: never;
             cookie?: never;
         };
@@ -3907,6 +4557,15 @@ export interface operations {
         responses: {
             "4XX": {
                 headers: {
+                    "Retry-After"?: string;
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Problem"];
+                };
+            };
+            "5XX": {
+                headers: {
                     [name: string]: unknown;
                 };
                 content: {
@@ -3915,6 +4574,8 @@ export interface operations {
             };
             200: {
                 headers: {
+                    ETag?: string;
+                    "Mast-Missing"?: string;
                     [name: string]: unknown;
                 };
                 content: {
@@ -3926,7 +4587,10 @@ export interface operations {
     patch_branding: {
         parameters: {
             query?: never;
-            header?: never;
+            header?: {
+                "If-Match"?: string;
+                "X-CSRF-Token"?: string;
+            };
             path?: never;
             cookie?: never;
         };
@@ -3938,6 +4602,15 @@ export interface operations {
         responses: {
             "4XX": {
                 headers: {
+                    "Retry-After"?: string;
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Problem"];
+                };
+            };
+            "5XX": {
+                headers: {
                     [name: string]: unknown;
                 };
                 content: {
@@ -3946,6 +4619,8 @@ export interface operations {
             };
             200: {
                 headers: {
+                    ETag?: string;
+                    "Mast-Missing"?: string;
                     [name: string]: unknown;
                 };
                 content: {
@@ -3968,6 +4643,15 @@ export interface operations {
         requestBody?: never;
         responses: {
             "4XX": {
+                headers: {
+                    "Retry-After"?: string;
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Problem"];
+                };
+            };
+            "5XX": {
                 headers: {
                     [name: string]: unknown;
                 };
@@ -4000,6 +4684,15 @@ export interface operations {
         responses: {
             "4XX": {
                 headers: {
+                    "Retry-After"?: string;
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Problem"];
+                };
+            };
+            "5XX": {
+                headers: {
                     [name: string]: unknown;
                 };
                 content: {
@@ -4027,6 +4720,15 @@ export interface operations {
         responses: {
             "4XX": {
                 headers: {
+                    "Retry-After"?: string;
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Problem"];
+                };
+            };
+            "5XX": {
+                headers: {
                     [name: string]: unknown;
                 };
                 content: {
@@ -4046,7 +4748,9 @@ export interface operations {
     remove: {
         parameters: {
             query?: never;
-            header?: never;
+            header?: {
+                "X-CSRF-Token"?: string;
+            };
             path: {
                 node: string;
             };
@@ -4056,6 +4760,15 @@ export interface operations {
         responses: {
             "4XX": {
                 headers: {
+                    "Retry-After"?: string;
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Problem"];
+                };
+            };
+            "5XX": {
+                headers: {
                     [name: string]: unknown;
                 };
                 content: {
@@ -4064,6 +4777,7 @@ export interface operations {
             };
             204: {
                 headers: {
+                    "Mast-Missing"?: string;
                     [name: string]: unknown;
                 };
                 content?: never;
@@ -4073,7 +4787,9 @@ export interface operations {
     drain: {
         parameters: {
             query?: never;
-            header?: never;
+            header?: {
+                "X-CSRF-Token"?: string;
+            };
             path: {
                 node: string;
             };
@@ -4087,6 +4803,15 @@ export interface operations {
         responses: {
             "4XX": {
                 headers: {
+                    "Retry-After"?: string;
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Problem"];
+                };
+            };
+            "5XX": {
+                headers: {
                     [name: string]: unknown;
                 };
                 content: {
@@ -4095,6 +4820,7 @@ export interface operations {
             };
             204: {
                 headers: {
+                    "Mast-Missing"?: string;
                     [name: string]: unknown;
                 };
                 content?: never;
@@ -4104,7 +4830,9 @@ export interface operations {
     undo_drain: {
         parameters: {
             query?: never;
-            header?: never;
+            header?: {
+                "X-CSRF-Token"?: string;
+            };
             path: {
                 node: string;
             };
@@ -4114,6 +4842,15 @@ export interface operations {
         responses: {
             "4XX": {
                 headers: {
+                    "Retry-After"?: string;
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Problem"];
+                };
+            };
+            "5XX": {
+                headers: {
                     [name: string]: unknown;
                 };
                 content: {
@@ -4122,6 +4859,7 @@ export interface operations {
             };
             204: {
                 headers: {
+                    "Mast-Missing"?: string;
                     [name: string]: unknown;
                 };
                 content?: never;
@@ -4131,7 +4869,9 @@ export interface operations {
     set_partitions: {
         parameters: {
             query?: never;
-            header?: never;
+            header?: {
+                "X-CSRF-Token"?: string;
+            };
             path?: never;
             cookie?: never;
         };
@@ -4143,6 +4883,15 @@ export interface operations {
         responses: {
             "4XX": {
                 headers: {
+                    "Retry-After"?: string;
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Problem"];
+                };
+            };
+            "5XX": {
+                headers: {
                     [name: string]: unknown;
                 };
                 content: {
@@ -4151,6 +4900,7 @@ export interface operations {
             };
             204: {
                 headers: {
+                    "Mast-Missing"?: string;
                     [name: string]: unknown;
                 };
                 content?: never;
@@ -4160,13 +4910,24 @@ export interface operations {
     rebalance: {
         parameters: {
             query?: never;
-            header?: never;
+            header?: {
+                "X-CSRF-Token"?: string;
+            };
             path?: never;
             cookie?: never;
         };
         requestBody?: never;
         responses: {
             "4XX": {
+                headers: {
+                    "Retry-After"?: string;
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Problem"];
+                };
+            };
+            "5XX": {
                 headers: {
                     [name: string]: unknown;
                 };
@@ -4176,6 +4937,7 @@ export interface operations {
             };
             200: {
                 headers: {
+                    "Mast-Missing"?: string;
                     [name: string]: unknown;
                 };
                 content: {
@@ -4187,13 +4949,24 @@ export interface operations {
     upgrade: {
         parameters: {
             query?: never;
-            header?: never;
+            header?: {
+                "X-CSRF-Token"?: string;
+            };
             path?: never;
             cookie?: never;
         };
         requestBody?: never;
         responses: {
             "4XX": {
+                headers: {
+                    "Retry-After"?: string;
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Problem"];
+                };
+            };
+            "5XX": {
                 headers: {
                     [name: string]: unknown;
                 };
@@ -4203,6 +4976,7 @@ export interface operations {
             };
             200: {
                 headers: {
+                    "Mast-Missing"?: string;
                     [name: string]: unknown;
                 };
                 content: {
@@ -4214,13 +4988,24 @@ export interface operations {
     verify: {
         parameters: {
             query?: never;
-            header?: never;
+            header?: {
+                "X-CSRF-Token"?: string;
+            };
             path?: never;
             cookie?: never;
         };
         requestBody?: never;
         responses: {
             "4XX": {
+                headers: {
+                    "Retry-After"?: string;
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Problem"];
+                };
+            };
+            "5XX": {
                 headers: {
                     [name: string]: unknown;
                 };
@@ -4230,6 +5015,7 @@ export interface operations {
             };
             200: {
                 headers: {
+                    "Mast-Missing"?: string;
                     [name: string]: unknown;
                 };
                 content: {
@@ -4251,6 +5037,15 @@ export interface operations {
         responses: {
             "4XX": {
                 headers: {
+                    "Retry-After"?: string;
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Problem"];
+                };
+            };
+            "5XX": {
+                headers: {
                     [name: string]: unknown;
                 };
                 content: {
@@ -4267,6 +5062,359 @@ export interface operations {
             };
         };
     };
+    list_all_connectors: {
+        parameters: {
+            query?: {
+                after?: string;
+                failing?: boolean;
+                limit?: number;
+                search?: string;
+                shared?: boolean;
+                state?: "standby" | "connecting" | "connected" | "retrying" | "disabled";
+                tenant?: string;
+            };
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            "4XX": {
+                headers: {
+                    "Retry-After"?: string;
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Problem"];
+                };
+            };
+            "5XX": {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Problem"];
+                };
+            };
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Page_ConnectorRow"];
+                };
+            };
+        };
+    };
+    read_shared_connector: {
+        parameters: {
+            query?: never;
+            header?: never;
+            path: {
+                name: string;
+            };
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            "4XX": {
+                headers: {
+                    "Retry-After"?: string;
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Problem"];
+                };
+            };
+            "5XX": {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Problem"];
+                };
+            };
+            200: {
+                headers: {
+                    ETag?: string;
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["SharedConnectorView"];
+                };
+            };
+        };
+    };
+    put_shared_connector: {
+        parameters: {
+            query?: never;
+            header?: {
+                "If-Match"?: string;
+                "X-CSRF-Token"?: string;
+            };
+            path: {
+                name: string;
+            };
+            cookie?: never;
+        };
+        requestBody: {
+            content: {
+                "application/json": components["schemas"]["ConnectorSettings"];
+            };
+        };
+        responses: {
+            "4XX": {
+                headers: {
+                    "Retry-After"?: string;
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Problem"];
+                };
+            };
+            "5XX": {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Problem"];
+                };
+            };
+            200: {
+                headers: {
+                    ETag?: string;
+                    "Mast-Missing"?: string;
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["SharedConnectorView"];
+                };
+            };
+        };
+    };
+    delete_shared_connector: {
+        parameters: {
+            query?: never;
+            header?: {
+                "If-Match"?: string;
+                "X-CSRF-Token"?: string;
+            };
+            path: {
+                name: string;
+            };
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            "4XX": {
+                headers: {
+                    "Retry-After"?: string;
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Problem"];
+                };
+            };
+            "5XX": {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Problem"];
+                };
+            };
+            204: {
+                headers: {
+                    "Mast-Missing"?: string;
+                    [name: string]: unknown;
+                };
+                content?: never;
+            };
+        };
+    };
+    patch_shared_connector: {
+        parameters: {
+            query?: never;
+            header?: {
+                "If-Match"?: string;
+                "X-CSRF-Token"?: string;
+            };
+            path: {
+                name: string;
+            };
+            cookie?: never;
+        };
+        requestBody: {
+            content: {
+                "application/json": components["schemas"]["ConnectorSettings"];
+            };
+        };
+        responses: {
+            "4XX": {
+                headers: {
+                    "Retry-After"?: string;
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Problem"];
+                };
+            };
+            "5XX": {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Problem"];
+                };
+            };
+            200: {
+                headers: {
+                    ETag?: string;
+                    "Mast-Missing"?: string;
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["SharedConnectorView"];
+                };
+            };
+        };
+    };
+    preview_shared_connector: {
+        parameters: {
+            query?: {
+                tenant?: string;
+            };
+            header?: {
+                "X-CSRF-Token"?: string;
+            };
+            path: {
+                name: string;
+            };
+            cookie?: never;
+        };
+        requestBody: {
+            content: {
+                "application/json": components["schemas"]["ConnectorSample"];
+            };
+        };
+        responses: {
+            "4XX": {
+                headers: {
+                    "Retry-After"?: string;
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Problem"];
+                };
+            };
+            "5XX": {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Problem"];
+                };
+            };
+            200: {
+                headers: {
+                    "Mast-Missing"?: string;
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["ConnectorPreview"];
+                };
+            };
+        };
+    };
+    list_connector_tenants: {
+        parameters: {
+            query?: {
+                after?: string;
+                failing?: boolean;
+                limit?: number;
+                search?: string;
+                state?: "standby" | "connecting" | "connected" | "retrying" | "disabled";
+            };
+            header?: never;
+            path: {
+                name: string;
+            };
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            "4XX": {
+                headers: {
+                    "Retry-After"?: string;
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Problem"];
+                };
+            };
+            "5XX": {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Problem"];
+                };
+            };
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Page_ConnectorMember"];
+                };
+            };
+        };
+    };
+    test_shared_connector: {
+        parameters: {
+            query?: {
+                payload?: string;
+                tenant?: string;
+                topic?: string;
+            };
+            header?: {
+                "X-CSRF-Token"?: string;
+            };
+            path: {
+                name: string;
+            };
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            "4XX": {
+                headers: {
+                    "Retry-After"?: string;
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Problem"];
+                };
+            };
+            "5XX": {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Problem"];
+                };
+            };
+            200: {
+                headers: {
+                    "Mast-Missing"?: string;
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["ConnectorTest"];
+                };
+            };
+        };
+    };
     console_settings: {
         parameters: {
             query?: never;
@@ -4277,6 +5425,15 @@ export interface operations {
         requestBody?: never;
         responses: {
             "4XX": {
+                headers: {
+                    "Retry-After"?: string;
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Problem"];
+                };
+            };
+            "5XX": {
                 headers: {
                     [name: string]: unknown;
                 };
@@ -4309,6 +5466,15 @@ export interface operations {
         responses: {
             "4XX": {
                 headers: {
+                    "Retry-After"?: string;
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Problem"];
+                };
+            };
+            "5XX": {
+                headers: {
                     [name: string]: unknown;
                 };
                 content: {
@@ -4328,7 +5494,9 @@ export interface operations {
     end_console_logins: {
         parameters: {
             query?: never;
-            header?: never;
+            header?: {
+                "X-CSRF-Token"?: string;
+            };
             path: {
                 who: string;
             };
@@ -4338,6 +5506,15 @@ export interface operations {
         responses: {
             "4XX": {
                 headers: {
+                    "Retry-After"?: string;
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Problem"];
+                };
+            };
+            "5XX": {
+                headers: {
                     [name: string]: unknown;
                 };
                 content: {
@@ -4346,6 +5523,7 @@ export interface operations {
             };
             200: {
                 headers: {
+                    "Mast-Missing"?: string;
                     [name: string]: unknown;
                 };
                 content: {
@@ -4369,6 +5547,15 @@ export interface operations {
         responses: {
             "4XX": {
                 headers: {
+                    "Retry-After"?: string;
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Problem"];
+                };
+            };
+            "5XX": {
+                headers: {
                     [name: string]: unknown;
                 };
                 content: {
@@ -4389,7 +5576,7 @@ export interface operations {
         parameters: {
             query: {
                 after?: string;
-                kind: "plan" | "assignment" | "tenant" | "limit" | "presence" | "branding" | "rule" | "ban" | "user" | "operator" | "token" | "authenticator" | "identity" | "stream" | "group" | "listener" | "chain" | "connector" | "sparkplug";
+                kind: "plan" | "assignment" | "tenant" | "limit" | "presence" | "branding" | "rule" | "ban" | "user" | "operator" | "token" | "authenticator" | "identity" | "stream" | "group" | "listener" | "chain" | "connector" | "sparkplug" | "receipts" | "enrollment" | "shared_connector" | "service";
                 tenant?: string;
             };
             header?: never;
@@ -4399,6 +5586,15 @@ export interface operations {
         requestBody?: never;
         responses: {
             "4XX": {
+                headers: {
+                    "Retry-After"?: string;
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Problem"];
+                };
+            };
+            "5XX": {
                 headers: {
                     [name: string]: unknown;
                 };
@@ -4419,7 +5615,9 @@ export interface operations {
     check_drift: {
         parameters: {
             query?: never;
-            header?: never;
+            header?: {
+                "X-CSRF-Token"?: string;
+            };
             path?: never;
             cookie?: never;
         };
@@ -4430,6 +5628,55 @@ export interface operations {
         };
         responses: {
             "4XX": {
+                headers: {
+                    "Retry-After"?: string;
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Problem"];
+                };
+            };
+            "5XX": {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Problem"];
+                };
+            };
+            200: {
+                headers: {
+                    "Mast-Missing"?: string;
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Applied"];
+                };
+            };
+        };
+    };
+    list_factory_enrollments: {
+        parameters: {
+            query?: {
+                after?: string;
+                limit?: number;
+            };
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            "4XX": {
+                headers: {
+                    "Retry-After"?: string;
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Problem"];
+                };
+            };
+            "5XX": {
                 headers: {
                     [name: string]: unknown;
                 };
@@ -4442,8 +5689,311 @@ export interface operations {
                     [name: string]: unknown;
                 };
                 content: {
-                    "application/json": components["schemas"]["Applied"];
+                    "application/json": components["schemas"]["Page_EnrollmentView"];
                 };
+            };
+        };
+    };
+    create_factory_enrollment: {
+        parameters: {
+            query?: never;
+            header?: {
+                "X-CSRF-Token"?: string;
+            };
+            path?: never;
+            cookie?: never;
+        };
+        requestBody: {
+            content: {
+                "application/json": components["schemas"]["NewEnrollment"];
+            };
+        };
+        responses: {
+            "4XX": {
+                headers: {
+                    "Retry-After"?: string;
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Problem"];
+                };
+            };
+            "5XX": {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Problem"];
+                };
+            };
+            201: {
+                headers: {
+                    ETag?: string;
+                    "Mast-Missing"?: string;
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["CreatedEnrollment"];
+                };
+            };
+        };
+    };
+    read_factory_enrollment: {
+        parameters: {
+            query?: never;
+            header?: never;
+            path: {
+                name: string;
+            };
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            "4XX": {
+                headers: {
+                    "Retry-After"?: string;
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Problem"];
+                };
+            };
+            "5XX": {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Problem"];
+                };
+            };
+            200: {
+                headers: {
+                    ETag?: string;
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["EnrollmentView"];
+                };
+            };
+        };
+    };
+    delete_factory_enrollment: {
+        parameters: {
+            query?: never;
+            header?: {
+                "If-Match"?: string;
+                "X-CSRF-Token"?: string;
+            };
+            path: {
+                name: string;
+            };
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            "4XX": {
+                headers: {
+                    "Retry-After"?: string;
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Problem"];
+                };
+            };
+            "5XX": {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Problem"];
+                };
+            };
+            204: {
+                headers: {
+                    "Mast-Missing"?: string;
+                    [name: string]: unknown;
+                };
+                content?: never;
+            };
+        };
+    };
+    list_serials: {
+        parameters: {
+            query?: {
+                after?: string;
+                limit?: number;
+            };
+            header?: never;
+            path: {
+                name: string;
+            };
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            "4XX": {
+                headers: {
+                    "Retry-After"?: string;
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Problem"];
+                };
+            };
+            "5XX": {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Problem"];
+                };
+            };
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Page_SerialAssignment"];
+                };
+            };
+        };
+    };
+    read_serial: {
+        parameters: {
+            query?: never;
+            header?: never;
+            path: {
+                name: string;
+                serial: string;
+            };
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            "4XX": {
+                headers: {
+                    "Retry-After"?: string;
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Problem"];
+                };
+            };
+            "5XX": {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Problem"];
+                };
+            };
+            200: {
+                headers: {
+                    ETag?: string;
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["SerialAssignment"];
+                };
+            };
+        };
+    };
+    assign_serial: {
+        parameters: {
+            query?: never;
+            header?: {
+                "If-Match"?: string;
+                "X-CSRF-Token"?: string;
+            };
+            path: {
+                name: string;
+                serial: string;
+            };
+            cookie?: never;
+        };
+        requestBody: {
+            content: {
+                "application/json": components["schemas"]["NewSerialAssignment"];
+            };
+        };
+        responses: {
+            "4XX": {
+                headers: {
+                    "Retry-After"?: string;
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Problem"];
+                };
+            };
+            "5XX": {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Problem"];
+                };
+            };
+            200: {
+                headers: {
+                    ETag?: string;
+                    "Mast-Missing"?: string;
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["SerialAssignment"];
+                };
+            };
+            201: {
+                headers: {
+                    ETag?: string;
+                    "Mast-Missing"?: string;
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["SerialAssignment"];
+                };
+            };
+        };
+    };
+    unassign_serial: {
+        parameters: {
+            query?: never;
+            header?: {
+                "If-Match"?: string;
+                "X-CSRF-Token"?: string;
+            };
+            path: {
+                name: string;
+                serial: string;
+            };
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            "4XX": {
+                headers: {
+                    "Retry-After"?: string;
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Problem"];
+                };
+            };
+            "5XX": {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Problem"];
+                };
+            };
+            204: {
+                headers: {
+                    "Mast-Missing"?: string;
+                    [name: string]: unknown;
+                };
+                content?: never;
             };
         };
     };
@@ -4451,7 +6001,7 @@ export interface operations {
         parameters: {
             query: {
                 after?: string;
-                kind: "plan" | "assignment" | "tenant" | "limit" | "presence" | "branding" | "rule" | "ban" | "user" | "operator" | "token" | "authenticator" | "identity" | "stream" | "group" | "listener" | "chain" | "connector" | "sparkplug";
+                kind: "plan" | "assignment" | "tenant" | "limit" | "presence" | "branding" | "rule" | "ban" | "user" | "operator" | "token" | "authenticator" | "identity" | "stream" | "group" | "listener" | "chain" | "connector" | "sparkplug" | "receipts" | "enrollment" | "shared_connector" | "service";
                 tenant?: string;
             };
             header?: never;
@@ -4461,6 +6011,15 @@ export interface operations {
         requestBody?: never;
         responses: {
             "4XX": {
+                headers: {
+                    "Retry-After"?: string;
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Problem"];
+                };
+            };
+            "5XX": {
                 headers: {
                     [name: string]: unknown;
                 };
@@ -4492,6 +6051,15 @@ export interface operations {
         responses: {
             "4XX": {
                 headers: {
+                    "Retry-After"?: string;
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Problem"];
+                };
+            };
+            "5XX": {
+                headers: {
                     [name: string]: unknown;
                 };
                 content: {
@@ -4511,7 +6079,9 @@ export interface operations {
     delete_host: {
         parameters: {
             query?: never;
-            header?: never;
+            header?: {
+                "X-CSRF-Token"?: string;
+            };
             path: {
                 name: string;
             };
@@ -4521,6 +6091,15 @@ export interface operations {
         responses: {
             "4XX": {
                 headers: {
+                    "Retry-After"?: string;
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Problem"];
+                };
+            };
+            "5XX": {
+                headers: {
                     [name: string]: unknown;
                 };
                 content: {
@@ -4529,6 +6108,7 @@ export interface operations {
             };
             204: {
                 headers: {
+                    "Mast-Missing"?: string;
                     [name: string]: unknown;
                 };
                 content?: never;
@@ -4538,7 +6118,9 @@ export interface operations {
     approve_host: {
         parameters: {
             query?: never;
-            header?: never;
+            header?: {
+                "X-CSRF-Token"?: string;
+            };
             path: {
                 name: string;
             };
@@ -4552,6 +6134,15 @@ export interface operations {
         responses: {
             "4XX": {
                 headers: {
+                    "Retry-After"?: string;
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Problem"];
+                };
+            };
+            "5XX": {
+                headers: {
                     [name: string]: unknown;
                 };
                 content: {
@@ -4560,6 +6151,7 @@ export interface operations {
             };
             200: {
                 headers: {
+                    "Mast-Missing"?: string;
                     [name: string]: unknown;
                 };
                 content: {
@@ -4582,6 +6174,15 @@ export interface operations {
         responses: {
             "4XX": {
                 headers: {
+                    "Retry-After"?: string;
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Problem"];
+                };
+            };
+            "5XX": {
+                headers: {
                     [name: string]: unknown;
                 };
                 content: {
@@ -4601,7 +6202,9 @@ export interface operations {
     listeners_create: {
         parameters: {
             query?: never;
-            header?: never;
+            header?: {
+                "X-CSRF-Token"?: string;
+            };
             path?: never;
             cookie?: never;
         };
@@ -4613,6 +6216,15 @@ export interface operations {
         responses: {
             "4XX": {
                 headers: {
+                    "Retry-After"?: string;
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Problem"];
+                };
+            };
+            "5XX": {
+                headers: {
                     [name: string]: unknown;
                 };
                 content: {
@@ -4621,6 +6233,8 @@ export interface operations {
             };
             201: {
                 headers: {
+                    ETag?: string;
+                    "Mast-Missing"?: string;
                     [name: string]: unknown;
                 };
                 content: {
@@ -4642,6 +6256,15 @@ export interface operations {
         responses: {
             "4XX": {
                 headers: {
+                    "Retry-After"?: string;
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Problem"];
+                };
+            };
+            "5XX": {
+                headers: {
                     [name: string]: unknown;
                 };
                 content: {
@@ -4650,6 +6273,7 @@ export interface operations {
             };
             200: {
                 headers: {
+                    ETag?: string;
                     [name: string]: unknown;
                 };
                 content: {
@@ -4661,7 +6285,10 @@ export interface operations {
     listeners_delete: {
         parameters: {
             query?: never;
-            header?: never;
+            header?: {
+                "If-Match"?: string;
+                "X-CSRF-Token"?: string;
+            };
             path: {
                 name: string;
             };
@@ -4671,6 +6298,15 @@ export interface operations {
         responses: {
             "4XX": {
                 headers: {
+                    "Retry-After"?: string;
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Problem"];
+                };
+            };
+            "5XX": {
+                headers: {
                     [name: string]: unknown;
                 };
                 content: {
@@ -4679,6 +6315,7 @@ export interface operations {
             };
             204: {
                 headers: {
+                    "Mast-Missing"?: string;
                     [name: string]: unknown;
                 };
                 content?: never;
@@ -4688,7 +6325,10 @@ export interface operations {
     listeners_update: {
         parameters: {
             query?: never;
-            header?: never;
+            header?: {
+                "If-Match"?: string;
+                "X-CSRF-Token"?: string;
+            };
             path: {
                 name: string;
             };
@@ -4702,6 +6342,15 @@ export interface operations {
         responses: {
             "4XX": {
                 headers: {
+                    "Retry-After"?: string;
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Problem"];
+                };
+            };
+            "5XX": {
+                headers: {
                     [name: string]: unknown;
                 };
                 content: {
@@ -4710,6 +6359,8 @@ export interface operations {
             };
             200: {
                 headers: {
+                    ETag?: string;
+                    "Mast-Missing"?: string;
                     [name: string]: unknown;
                 };
                 content: {
@@ -4731,6 +6382,15 @@ export interface operations {
         responses: {
             "4XX": {
                 headers: {
+                    "Retry-After"?: string;
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Problem"];
+                };
+            };
+            "5XX": {
+                headers: {
                     [name: string]: unknown;
                 };
                 content: {
@@ -4739,6 +6399,7 @@ export interface operations {
             };
             200: {
                 headers: {
+                    ETag?: string;
                     [name: string]: unknown;
                 };
                 content: {
@@ -4750,7 +6411,10 @@ export interface operations {
     chain: {
         parameters: {
             query?: never;
-            header?: never;
+            header?: {
+                "If-Match"?: string;
+                "X-CSRF-Token"?: string;
+            };
             path: {
                 name: string;
             };
@@ -4764,6 +6428,15 @@ export interface operations {
         responses: {
             "4XX": {
                 headers: {
+                    "Retry-After"?: string;
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Problem"];
+                };
+            };
+            "5XX": {
+                headers: {
                     [name: string]: unknown;
                 };
                 content: {
@@ -4772,6 +6445,8 @@ export interface operations {
             };
             200: {
                 headers: {
+                    ETag?: string;
+                    "Mast-Missing"?: string;
                     [name: string]: unknown;
                 };
                 content: {
@@ -4783,7 +6458,10 @@ export interface operations {
     certificate: {
         parameters: {
             query?: never;
-            header?: never;
+            header?: {
+                "If-Match"?: string;
+                "X-CSRF-Token"?: string;
+            };
             path: {
                 name: string;
             };
@@ -4797,6 +6475,15 @@ export interface operations {
         responses: {
             "4XX": {
                 headers: {
+                    "Retry-After"?: string;
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Problem"];
+                };
+            };
+            "5XX": {
+                headers: {
                     [name: string]: unknown;
                 };
                 content: {
@@ -4805,6 +6492,8 @@ export interface operations {
             };
             200: {
                 headers: {
+                    ETag?: string;
+                    "Mast-Missing"?: string;
                     [name: string]: unknown;
                 };
                 content: {
@@ -4828,6 +6517,15 @@ export interface operations {
         responses: {
             "4XX": {
                 headers: {
+                    "Retry-After"?: string;
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Problem"];
+                };
+            };
+            "5XX": {
+                headers: {
                     [name: string]: unknown;
                 };
                 content: {
@@ -4836,6 +6534,7 @@ export interface operations {
             };
             200: {
                 headers: {
+                    "Mast-Missing"?: string;
                     [name: string]: unknown;
                 };
                 content: {
@@ -4847,13 +6546,24 @@ export interface operations {
     log_out: {
         parameters: {
             query?: never;
-            header?: never;
+            header?: {
+                "X-CSRF-Token"?: string;
+            };
             path?: never;
             cookie?: never;
         };
         requestBody?: never;
         responses: {
             "4XX": {
+                headers: {
+                    "Retry-After"?: string;
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Problem"];
+                };
+            };
+            "5XX": {
                 headers: {
                     [name: string]: unknown;
                 };
@@ -4863,6 +6573,7 @@ export interface operations {
             };
             204: {
                 headers: {
+                    "Mast-Missing"?: string;
                     [name: string]: unknown;
                 };
                 content?: never;
@@ -4879,6 +6590,15 @@ export interface operations {
         requestBody?: never;
         responses: {
             "4XX": {
+                headers: {
+                    "Retry-After"?: string;
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Problem"];
+                };
+            };
+            "5XX": {
                 headers: {
                     [name: string]: unknown;
                 };
@@ -4912,6 +6632,15 @@ export interface operations {
         responses: {
             "4XX": {
                 headers: {
+                    "Retry-After"?: string;
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Problem"];
+                };
+            };
+            "5XX": {
+                headers: {
                     [name: string]: unknown;
                 };
                 content: {
@@ -4936,6 +6665,15 @@ export interface operations {
         requestBody?: never;
         responses: {
             "4XX": {
+                headers: {
+                    "Retry-After"?: string;
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Problem"];
+                };
+            };
+            "5XX": {
                 headers: {
                     [name: string]: unknown;
                 };
@@ -4966,6 +6704,15 @@ export interface operations {
         responses: {
             "4XX": {
                 headers: {
+                    "Retry-After"?: string;
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Problem"];
+                };
+            };
+            "5XX": {
+                headers: {
                     [name: string]: unknown;
                 };
                 content: {
@@ -4985,7 +6732,9 @@ export interface operations {
     create_operator: {
         parameters: {
             query?: never;
-            header?: never;
+            header?: {
+                "X-CSRF-Token"?: string;
+            };
             path?: never;
             cookie?: never;
         };
@@ -4997,6 +6746,15 @@ export interface operations {
         responses: {
             "4XX": {
                 headers: {
+                    "Retry-After"?: string;
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Problem"];
+                };
+            };
+            "5XX": {
+                headers: {
                     [name: string]: unknown;
                 };
                 content: {
@@ -5005,6 +6763,8 @@ export interface operations {
             };
             201: {
                 headers: {
+                    ETag?: string;
+                    "Mast-Missing"?: string;
                     [name: string]: unknown;
                 };
                 content: {
@@ -5016,7 +6776,10 @@ export interface operations {
     delete_operator: {
         parameters: {
             query?: never;
-            header?: never;
+            header?: {
+                "If-Match"?: string;
+                "X-CSRF-Token"?: string;
+            };
             path: {
                 id: string;
             };
@@ -5026,6 +6789,15 @@ export interface operations {
         responses: {
             "4XX": {
                 headers: {
+                    "Retry-After"?: string;
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Problem"];
+                };
+            };
+            "5XX": {
+                headers: {
                     [name: string]: unknown;
                 };
                 content: {
@@ -5034,6 +6806,7 @@ export interface operations {
             };
             204: {
                 headers: {
+                    "Mast-Missing"?: string;
                     [name: string]: unknown;
                 };
                 content?: never;
@@ -5043,7 +6816,10 @@ export interface operations {
     change_operator: {
         parameters: {
             query?: never;
-            header?: never;
+            header?: {
+                "If-Match"?: string;
+                "X-CSRF-Token"?: string;
+            };
             path: {
                 id: string;
             };
@@ -5057,6 +6833,15 @@ export interface operations {
         responses: {
             "4XX": {
                 headers: {
+                    "Retry-After"?: string;
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Problem"];
+                };
+            };
+            "5XX": {
+                headers: {
                     [name: string]: unknown;
                 };
                 content: {
@@ -5065,6 +6850,8 @@ export interface operations {
             };
             200: {
                 headers: {
+                    ETag?: string;
+                    "Mast-Missing"?: string;
                     [name: string]: unknown;
                 };
                 content: {
@@ -5086,6 +6873,15 @@ export interface operations {
         responses: {
             "4XX": {
                 headers: {
+                    "Retry-After"?: string;
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Problem"];
+                };
+            };
+            "5XX": {
+                headers: {
                     [name: string]: unknown;
                 };
                 content: {
@@ -5105,7 +6901,9 @@ export interface operations {
     change_password: {
         parameters: {
             query?: never;
-            header?: never;
+            header?: {
+                "X-CSRF-Token"?: string;
+            };
             path?: never;
             cookie?: never;
         };
@@ -5117,6 +6915,15 @@ export interface operations {
         responses: {
             "4XX": {
                 headers: {
+                    "Retry-After"?: string;
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Problem"];
+                };
+            };
+            "5XX": {
+                headers: {
                     [name: string]: unknown;
                 };
                 content: {
@@ -5125,6 +6932,7 @@ export interface operations {
             };
             200: {
                 headers: {
+                    "Mast-Missing"?: string;
                     [name: string]: unknown;
                 };
                 content: {
@@ -5147,6 +6955,15 @@ export interface operations {
         responses: {
             "4XX": {
                 headers: {
+                    "Retry-After"?: string;
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Problem"];
+                };
+            };
+            "5XX": {
+                headers: {
                     [name: string]: unknown;
                 };
                 content: {
@@ -5166,7 +6983,9 @@ export interface operations {
     create_plan: {
         parameters: {
             query?: never;
-            header?: never;
+            header?: {
+                "X-CSRF-Token"?: string;
+            };
             path?: never;
             cookie?: never;
         };
@@ -5178,6 +6997,15 @@ export interface operations {
         responses: {
             "4XX": {
                 headers: {
+                    "Retry-After"?: string;
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Problem"];
+                };
+            };
+            "5XX": {
+                headers: {
                     [name: string]: unknown;
                 };
                 content: {
@@ -5186,6 +7014,8 @@ export interface operations {
             };
             201: {
                 headers: {
+                    ETag?: string;
+                    "Mast-Missing"?: string;
                     [name: string]: unknown;
                 };
                 content: {
@@ -5207,6 +7037,15 @@ export interface operations {
         responses: {
             "4XX": {
                 headers: {
+                    "Retry-After"?: string;
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Problem"];
+                };
+            };
+            "5XX": {
+                headers: {
                     [name: string]: unknown;
                 };
                 content: {
@@ -5215,6 +7054,7 @@ export interface operations {
             };
             200: {
                 headers: {
+                    ETag?: string;
                     [name: string]: unknown;
                 };
                 content: {
@@ -5226,7 +7066,10 @@ export interface operations {
     put_plan: {
         parameters: {
             query?: never;
-            header?: never;
+            header?: {
+                "If-Match"?: string;
+                "X-CSRF-Token"?: string;
+            };
             path: {
                 name: string;
             };
@@ -5240,6 +7083,15 @@ export interface operations {
         responses: {
             "4XX": {
                 headers: {
+                    "Retry-After"?: string;
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Problem"];
+                };
+            };
+            "5XX": {
+                headers: {
                     [name: string]: unknown;
                 };
                 content: {
@@ -5248,6 +7100,8 @@ export interface operations {
             };
             200: {
                 headers: {
+                    ETag?: string;
+                    "Mast-Missing"?: string;
                     [name: string]: unknown;
                 };
                 content: {
@@ -5259,7 +7113,10 @@ export interface operations {
     delete_plan: {
         parameters: {
             query?: never;
-            header?: never;
+            header?: {
+                "If-Match"?: string;
+                "X-CSRF-Token"?: string;
+            };
             path: {
                 name: string;
             };
@@ -5269,6 +7126,15 @@ export interface operations {
         responses: {
             "4XX": {
                 headers: {
+                    "Retry-After"?: string;
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Problem"];
+                };
+            };
+            "5XX": {
+                headers: {
                     [name: string]: unknown;
                 };
                 content: {
@@ -5277,6 +7143,7 @@ export interface operations {
             };
             204: {
                 headers: {
+                    "Mast-Missing"?: string;
                     [name: string]: unknown;
                 };
                 content?: never;
@@ -5286,7 +7153,10 @@ export interface operations {
     patch_plan: {
         parameters: {
             query?: never;
-            header?: never;
+            header?: {
+                "If-Match"?: string;
+                "X-CSRF-Token"?: string;
+            };
             path: {
                 name: string;
             };
@@ -5300,6 +7170,15 @@ export interface operations {
         responses: {
             "4XX": {
                 headers: {
+                    "Retry-After"?: string;
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Problem"];
+                };
+            };
+            "5XX": {
+                headers: {
                     [name: string]: unknown;
                 };
                 content: {
@@ -5308,10 +7187,55 @@ export interface operations {
             };
             200: {
                 headers: {
+                    ETag?: string;
+                    "Mast-Missing"?: string;
                     [name: string]: unknown;
                 };
                 content: {
                     "application/json": components["schemas"]["PlanView"];
+                };
+            };
+        };
+    };
+    publish_batch: {
+        parameters: {
+            query?: never;
+            header?: {
+                "X-CSRF-Token"?: string;
+            };
+            path?: never;
+            cookie?: never;
+        };
+        requestBody: {
+            content: {
+                "application/json": components["schemas"]["MessageBatch"];
+            };
+        };
+        responses: {
+            "4XX": {
+                headers: {
+                    "Retry-After"?: string;
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Problem"];
+                };
+            };
+            "5XX": {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Problem"];
+                };
+            };
+            200: {
+                headers: {
+                    "Mast-Missing"?: string;
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["BatchResults"];
                 };
             };
         };
@@ -5326,6 +7250,15 @@ export interface operations {
         requestBody?: never;
         responses: {
             "4XX": {
+                headers: {
+                    "Retry-After"?: string;
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Problem"];
+                };
+            };
+            "5XX": {
                 headers: {
                     [name: string]: unknown;
                 };
@@ -5346,7 +7279,9 @@ export interface operations {
     begin: {
         parameters: {
             query?: never;
-            header?: never;
+            header?: {
+                "X-CSRF-Token"?: string;
+            };
             path?: never;
             cookie?: never;
         };
@@ -5358,6 +7293,15 @@ export interface operations {
         responses: {
             "4XX": {
                 headers: {
+                    "Retry-After"?: string;
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Problem"];
+                };
+            };
+            "5XX": {
+                headers: {
                     [name: string]: unknown;
                 };
                 content: {
@@ -5366,6 +7310,8 @@ export interface operations {
             };
             201: {
                 headers: {
+                    ETag?: string;
+                    "Mast-Missing"?: string;
                     [name: string]: unknown;
                 };
                 content: {
@@ -5377,13 +7323,24 @@ export interface operations {
     end: {
         parameters: {
             query?: never;
-            header?: never;
+            header?: {
+                "X-CSRF-Token"?: string;
+            };
             path?: never;
             cookie?: never;
         };
         requestBody?: never;
         responses: {
             "4XX": {
+                headers: {
+                    "Retry-After"?: string;
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Problem"];
+                };
+            };
+            "5XX": {
                 headers: {
                     [name: string]: unknown;
                 };
@@ -5393,6 +7350,7 @@ export interface operations {
             };
             204: {
                 headers: {
+                    "Mast-Missing"?: string;
                     [name: string]: unknown;
                 };
                 content?: never;
@@ -5402,13 +7360,24 @@ export interface operations {
     reload: {
         parameters: {
             query?: never;
-            header?: never;
+            header?: {
+                "X-CSRF-Token"?: string;
+            };
             path?: never;
             cookie?: never;
         };
         requestBody?: never;
         responses: {
             "4XX": {
+                headers: {
+                    "Retry-After"?: string;
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Problem"];
+                };
+            };
+            "5XX": {
                 headers: {
                     [name: string]: unknown;
                 };
@@ -5418,6 +7387,7 @@ export interface operations {
             };
             200: {
                 headers: {
+                    "Mast-Missing"?: string;
                     [name: string]: unknown;
                 };
                 content: {
@@ -5437,6 +7407,15 @@ export interface operations {
         responses: {
             "4XX": {
                 headers: {
+                    "Retry-After"?: string;
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Problem"];
+                };
+            };
+            "5XX": {
+                headers: {
                     [name: string]: unknown;
                 };
                 content: {
@@ -5445,6 +7424,7 @@ export interface operations {
             };
             200: {
                 headers: {
+                    ETag?: string;
                     [name: string]: unknown;
                 };
                 content: {
@@ -5456,7 +7436,10 @@ export interface operations {
     write_node: {
         parameters: {
             query?: never;
-            header?: never;
+            header?: {
+                "If-Match"?: string;
+                "X-CSRF-Token"?: string;
+            };
             path?: never;
             cookie?: never;
         };
@@ -5468,6 +7451,15 @@ export interface operations {
         responses: {
             "4XX": {
                 headers: {
+                    "Retry-After"?: string;
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Problem"];
+                };
+            };
+            "5XX": {
+                headers: {
                     [name: string]: unknown;
                 };
                 content: {
@@ -5476,6 +7468,8 @@ export interface operations {
             };
             200: {
                 headers: {
+                    ETag?: string;
+                    "Mast-Missing"?: string;
                     [name: string]: unknown;
                 };
                 content: {
@@ -5487,13 +7481,25 @@ export interface operations {
     delete_node: {
         parameters: {
             query?: never;
-            header?: never;
+            header?: {
+                "If-Match"?: string;
+                "X-CSRF-Token"?: string;
+            };
             path?: never;
             cookie?: never;
         };
         requestBody?: never;
         responses: {
             "4XX": {
+                headers: {
+                    "Retry-After"?: string;
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Problem"];
+                };
+            };
+            "5XX": {
                 headers: {
                     [name: string]: unknown;
                 };
@@ -5503,6 +7509,7 @@ export interface operations {
             };
             204: {
                 headers: {
+                    "Mast-Missing"?: string;
                     [name: string]: unknown;
                 };
                 content?: never;
@@ -5520,6 +7527,15 @@ export interface operations {
         responses: {
             "4XX": {
                 headers: {
+                    "Retry-After"?: string;
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Problem"];
+                };
+            };
+            "5XX": {
+                headers: {
                     [name: string]: unknown;
                 };
                 content: {
@@ -5532,6 +7548,259 @@ export interface operations {
                 };
                 content: {
                     "application/json": components["schemas"]["Scope"];
+                };
+            };
+        };
+    };
+    list_services: {
+        parameters: {
+            query?: {
+                after?: string;
+                limit?: number;
+            };
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            "4XX": {
+                headers: {
+                    "Retry-After"?: string;
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Problem"];
+                };
+            };
+            "5XX": {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Problem"];
+                };
+            };
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Page_ServiceView"];
+                };
+            };
+        };
+    };
+    read_service: {
+        parameters: {
+            query?: never;
+            header?: never;
+            path: {
+                name: string;
+            };
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            "4XX": {
+                headers: {
+                    "Retry-After"?: string;
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Problem"];
+                };
+            };
+            "5XX": {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Problem"];
+                };
+            };
+            200: {
+                headers: {
+                    ETag?: string;
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["ServiceView"];
+                };
+            };
+        };
+    };
+    put_service: {
+        parameters: {
+            query?: never;
+            header?: {
+                "If-Match"?: string;
+                "X-CSRF-Token"?: string;
+            };
+            path: {
+                name: string;
+            };
+            cookie?: never;
+        };
+        requestBody: {
+            content: {
+                "application/json": components["schemas"]["ServiceChange"];
+            };
+        };
+        responses: {
+            "4XX": {
+                headers: {
+                    "Retry-After"?: string;
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Problem"];
+                };
+            };
+            "5XX": {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Problem"];
+                };
+            };
+            200: {
+                headers: {
+                    ETag?: string;
+                    "Mast-Missing"?: string;
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["ServiceView"];
+                };
+            };
+        };
+    };
+    delete_service: {
+        parameters: {
+            query?: never;
+            header?: {
+                "If-Match"?: string;
+                "X-CSRF-Token"?: string;
+            };
+            path: {
+                name: string;
+            };
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            "4XX": {
+                headers: {
+                    "Retry-After"?: string;
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Problem"];
+                };
+            };
+            "5XX": {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Problem"];
+                };
+            };
+            204: {
+                headers: {
+                    "Mast-Missing"?: string;
+                    [name: string]: unknown;
+                };
+                content?: never;
+            };
+        };
+    };
+    patch_service: {
+        parameters: {
+            query?: never;
+            header?: {
+                "If-Match"?: string;
+                "X-CSRF-Token"?: string;
+            };
+            path: {
+                name: string;
+            };
+            cookie?: never;
+        };
+        requestBody: {
+            content: {
+                "application/json": components["schemas"]["ServiceChange"];
+            };
+        };
+        responses: {
+            "4XX": {
+                headers: {
+                    "Retry-After"?: string;
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Problem"];
+                };
+            };
+            "5XX": {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Problem"];
+                };
+            };
+            200: {
+                headers: {
+                    ETag?: string;
+                    "Mast-Missing"?: string;
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["ServiceView"];
+                };
+            };
+        };
+    };
+    replace_service_secret: {
+        parameters: {
+            query?: never;
+            header?: {
+                "X-CSRF-Token"?: string;
+            };
+            path: {
+                name: string;
+            };
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            "4XX": {
+                headers: {
+                    "Retry-After"?: string;
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Problem"];
+                };
+            };
+            "5XX": {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Problem"];
+                };
+            };
+            200: {
+                headers: {
+                    "Mast-Missing"?: string;
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["ServiceView"];
                 };
             };
         };
@@ -5549,6 +7818,15 @@ export interface operations {
         requestBody?: never;
         responses: {
             "4XX": {
+                headers: {
+                    "Retry-After"?: string;
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Problem"];
+                };
+            };
+            "5XX": {
                 headers: {
                     [name: string]: unknown;
                 };
@@ -5569,7 +7847,9 @@ export interface operations {
     tenants_create: {
         parameters: {
             query?: never;
-            header?: never;
+            header?: {
+                "X-CSRF-Token"?: string;
+            };
             path?: never;
             cookie?: never;
         };
@@ -5581,6 +7861,15 @@ export interface operations {
         responses: {
             "4XX": {
                 headers: {
+                    "Retry-After"?: string;
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Problem"];
+                };
+            };
+            "5XX": {
+                headers: {
                     [name: string]: unknown;
                 };
                 content: {
@@ -5589,6 +7878,8 @@ export interface operations {
             };
             201: {
                 headers: {
+                    ETag?: string;
+                    "Mast-Missing"?: string;
                     [name: string]: unknown;
                 };
                 content: {
@@ -5610,6 +7901,15 @@ export interface operations {
         responses: {
             "4XX": {
                 headers: {
+                    "Retry-After"?: string;
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Problem"];
+                };
+            };
+            "5XX": {
+                headers: {
                     [name: string]: unknown;
                 };
                 content: {
@@ -5618,6 +7918,7 @@ export interface operations {
             };
             200: {
                 headers: {
+                    ETag?: string;
                     [name: string]: unknown;
                 };
                 content: {
@@ -5629,7 +7930,10 @@ export interface operations {
     tenants_delete: {
         parameters: {
             query?: never;
-            header?: never;
+            header?: {
+                "If-Match"?: string;
+                "X-CSRF-Token"?: string;
+            };
             path: {
                 tenant: string;
             };
@@ -5639,6 +7943,15 @@ export interface operations {
         responses: {
             "4XX": {
                 headers: {
+                    "Retry-After"?: string;
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Problem"];
+                };
+            };
+            "5XX": {
+                headers: {
                     [name: string]: unknown;
                 };
                 content: {
@@ -5647,6 +7960,8 @@ export interface operations {
             };
             202: {
                 headers: {
+                    ETag?: string;
+                    "Mast-Missing"?: string;
                     [name: string]: unknown;
                 };
                 content: {
@@ -5658,7 +7973,10 @@ export interface operations {
     tenants_change: {
         parameters: {
             query?: never;
-            header?: never;
+            header?: {
+                "If-Match"?: string;
+                "X-CSRF-Token"?: string;
+            };
             path: {
                 tenant: string;
             };
@@ -5672,6 +7990,15 @@ export interface operations {
         responses: {
             "4XX": {
                 headers: {
+                    "Retry-After"?: string;
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Problem"];
+                };
+            };
+            "5XX": {
+                headers: {
                     [name: string]: unknown;
                 };
                 content: {
@@ -5680,6 +8007,8 @@ export interface operations {
             };
             200: {
                 headers: {
+                    ETag?: string;
+                    "Mast-Missing"?: string;
                     [name: string]: unknown;
                 };
                 content: {
@@ -5711,6 +8040,15 @@ export interface operations {
         requestBody?: never;
         responses: {
             "4XX": {
+                headers: {
+                    "Retry-After"?: string;
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Problem"];
+                };
+            };
+            "5XX": {
                 headers: {
                     [name: string]: unknown;
                 };
@@ -5744,6 +8082,15 @@ export interface operations {
         responses: {
             "4XX": {
                 headers: {
+                    "Retry-After"?: string;
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Problem"];
+                };
+            };
+            "5XX": {
+                headers: {
                     [name: string]: unknown;
                 };
                 content: {
@@ -5774,6 +8121,15 @@ export interface operations {
         responses: {
             "4XX": {
                 headers: {
+                    "Retry-After"?: string;
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Problem"];
+                };
+            };
+            "5XX": {
+                headers: {
                     [name: string]: unknown;
                 };
                 content: {
@@ -5782,6 +8138,7 @@ export interface operations {
             };
             200: {
                 headers: {
+                    ETag?: string;
                     [name: string]: unknown;
                 };
                 content: {
@@ -5793,7 +8150,10 @@ export interface operations {
     put_connector: {
         parameters: {
             query?: never;
-            header?: never;
+            header?: {
+                "If-Match"?: string;
+                "X-CSRF-Token"?: string;
+            };
             path: {
                 name: string;
                 tenant: string;
@@ -5808,6 +8168,15 @@ export interface operations {
         responses: {
             "4XX": {
                 headers: {
+                    "Retry-After"?: string;
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Problem"];
+                };
+            };
+            "5XX": {
+                headers: {
                     [name: string]: unknown;
                 };
                 content: {
@@ -5816,6 +8185,8 @@ export interface operations {
             };
             200: {
                 headers: {
+                    ETag?: string;
+                    "Mast-Missing"?: string;
                     [name: string]: unknown;
                 };
                 content: {
@@ -5827,7 +8198,10 @@ export interface operations {
     delete_connector: {
         parameters: {
             query?: never;
-            header?: never;
+            header?: {
+                "If-Match"?: string;
+                "X-CSRF-Token"?: string;
+            };
             path: {
                 name: string;
                 tenant: string;
@@ -5838,6 +8212,15 @@ export interface operations {
         responses: {
             "4XX": {
                 headers: {
+                    "Retry-After"?: string;
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Problem"];
+                };
+            };
+            "5XX": {
+                headers: {
                     [name: string]: unknown;
                 };
                 content: {
@@ -5846,6 +8229,7 @@ export interface operations {
             };
             204: {
                 headers: {
+                    "Mast-Missing"?: string;
                     [name: string]: unknown;
                 };
                 content?: never;
@@ -5855,7 +8239,10 @@ export interface operations {
     patch_connector: {
         parameters: {
             query?: never;
-            header?: never;
+            header?: {
+                "If-Match"?: string;
+                "X-CSRF-Token"?: string;
+            };
             path: {
                 name: string;
                 tenant: string;
@@ -5870,6 +8257,15 @@ export interface operations {
         responses: {
             "4XX": {
                 headers: {
+                    "Retry-After"?: string;
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Problem"];
+                };
+            };
+            "5XX": {
+                headers: {
                     [name: string]: unknown;
                 };
                 content: {
@@ -5878,6 +8274,8 @@ export interface operations {
             };
             200: {
                 headers: {
+                    ETag?: string;
+                    "Mast-Missing"?: string;
                     [name: string]: unknown;
                 };
                 content: {
@@ -5899,6 +8297,15 @@ export interface operations {
         requestBody?: never;
         responses: {
             "4XX": {
+                headers: {
+                    "Retry-After"?: string;
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Problem"];
+                };
+            };
+            "5XX": {
                 headers: {
                     [name: string]: unknown;
                 };
@@ -5922,7 +8329,9 @@ export interface operations {
                 count?: number;
                 id?: string;
             };
-            header?: never;
+            header?: {
+                "X-CSRF-Token"?: string;
+            };
             path: {
                 name: string;
                 tenant: string;
@@ -5933,6 +8342,15 @@ export interface operations {
         responses: {
             "4XX": {
                 headers: {
+                    "Retry-After"?: string;
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Problem"];
+                };
+            };
+            "5XX": {
+                headers: {
                     [name: string]: unknown;
                 };
                 content: {
@@ -5941,6 +8359,7 @@ export interface operations {
             };
             200: {
                 headers: {
+                    "Mast-Missing"?: string;
                     [name: string]: unknown;
                 };
                 content: {
@@ -5955,7 +8374,9 @@ export interface operations {
                 count?: number;
                 id?: string;
             };
-            header?: never;
+            header?: {
+                "X-CSRF-Token"?: string;
+            };
             path: {
                 name: string;
                 tenant: string;
@@ -5966,6 +8387,15 @@ export interface operations {
         responses: {
             "4XX": {
                 headers: {
+                    "Retry-After"?: string;
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Problem"];
+                };
+            };
+            "5XX": {
+                headers: {
                     [name: string]: unknown;
                 };
                 content: {
@@ -5974,6 +8404,7 @@ export interface operations {
             };
             200: {
                 headers: {
+                    "Mast-Missing"?: string;
                     [name: string]: unknown;
                 };
                 content: {
@@ -5985,7 +8416,10 @@ export interface operations {
     lock_connector: {
         parameters: {
             query?: never;
-            header?: never;
+            header?: {
+                "If-Match"?: string;
+                "X-CSRF-Token"?: string;
+            };
             path: {
                 name: string;
                 tenant: string;
@@ -5996,6 +8430,15 @@ export interface operations {
         responses: {
             "4XX": {
                 headers: {
+                    "Retry-After"?: string;
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Problem"];
+                };
+            };
+            "5XX": {
+                headers: {
                     [name: string]: unknown;
                 };
                 content: {
@@ -6004,6 +8447,7 @@ export interface operations {
             };
             204: {
                 headers: {
+                    "Mast-Missing"?: string;
                     [name: string]: unknown;
                 };
                 content?: never;
@@ -6013,7 +8457,9 @@ export interface operations {
     preview_connector: {
         parameters: {
             query?: never;
-            header?: never;
+            header?: {
+                "X-CSRF-Token"?: string;
+            };
             path: {
                 name: string;
                 tenant: string;
@@ -6028,6 +8474,15 @@ export interface operations {
         responses: {
             "4XX": {
                 headers: {
+                    "Retry-After"?: string;
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Problem"];
+                };
+            };
+            "5XX": {
+                headers: {
                     [name: string]: unknown;
                 };
                 content: {
@@ -6036,6 +8491,7 @@ export interface operations {
             };
             200: {
                 headers: {
+                    "Mast-Missing"?: string;
                     [name: string]: unknown;
                 };
                 content: {
@@ -6050,7 +8506,9 @@ export interface operations {
                 after?: string;
                 to: string;
             };
-            header?: never;
+            header?: {
+                "X-CSRF-Token"?: string;
+            };
             path: {
                 name: string;
                 tenant: string;
@@ -6061,6 +8519,15 @@ export interface operations {
         responses: {
             "4XX": {
                 headers: {
+                    "Retry-After"?: string;
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Problem"];
+                };
+            };
+            "5XX": {
+                headers: {
                     [name: string]: unknown;
                 };
                 content: {
@@ -6069,6 +8536,7 @@ export interface operations {
             };
             200: {
                 headers: {
+                    "Mast-Missing"?: string;
                     [name: string]: unknown;
                 };
                 content: {
@@ -6083,7 +8551,9 @@ export interface operations {
                 payload?: string;
                 topic?: string;
             };
-            header?: never;
+            header?: {
+                "X-CSRF-Token"?: string;
+            };
             path: {
                 name: string;
                 tenant: string;
@@ -6094,6 +8564,15 @@ export interface operations {
         responses: {
             "4XX": {
                 headers: {
+                    "Retry-After"?: string;
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Problem"];
+                };
+            };
+            "5XX": {
+                headers: {
                     [name: string]: unknown;
                 };
                 content: {
@@ -6102,6 +8581,7 @@ export interface operations {
             };
             200: {
                 headers: {
+                    "Mast-Missing"?: string;
                     [name: string]: unknown;
                 };
                 content: {
@@ -6113,7 +8593,10 @@ export interface operations {
     unlock_connector: {
         parameters: {
             query?: never;
-            header?: never;
+            header?: {
+                "If-Match"?: string;
+                "X-CSRF-Token"?: string;
+            };
             path: {
                 name: string;
                 tenant: string;
@@ -6124,6 +8607,15 @@ export interface operations {
         responses: {
             "4XX": {
                 headers: {
+                    "Retry-After"?: string;
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Problem"];
+                };
+            };
+            "5XX": {
+                headers: {
                     [name: string]: unknown;
                 };
                 content: {
@@ -6132,6 +8624,7 @@ export interface operations {
             };
             204: {
                 headers: {
+                    "Mast-Missing"?: string;
                     [name: string]: unknown;
                 };
                 content?: never;
@@ -6153,6 +8646,15 @@ export interface operations {
         requestBody?: never;
         responses: {
             "4XX": {
+                headers: {
+                    "Retry-After"?: string;
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Problem"];
+                };
+            };
+            "5XX": {
                 headers: {
                     [name: string]: unknown;
                 };
@@ -6186,6 +8688,15 @@ export interface operations {
         responses: {
             "4XX": {
                 headers: {
+                    "Retry-After"?: string;
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Problem"];
+                };
+            };
+            "5XX": {
+                headers: {
                     [name: string]: unknown;
                 };
                 content: {
@@ -6216,6 +8727,15 @@ export interface operations {
         responses: {
             "4XX": {
                 headers: {
+                    "Retry-After"?: string;
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Problem"];
+                };
+            };
+            "5XX": {
+                headers: {
                     [name: string]: unknown;
                 };
                 content: {
@@ -6235,7 +8755,9 @@ export interface operations {
     revoke_device: {
         parameters: {
             query?: never;
-            header?: never;
+            header?: {
+                "X-CSRF-Token"?: string;
+            };
             path: {
                 client: string;
                 tenant: string;
@@ -6250,6 +8772,15 @@ export interface operations {
         responses: {
             "4XX": {
                 headers: {
+                    "Retry-After"?: string;
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Problem"];
+                };
+            };
+            "5XX": {
+                headers: {
                     [name: string]: unknown;
                 };
                 content: {
@@ -6258,6 +8789,7 @@ export interface operations {
             };
             200: {
                 headers: {
+                    "Mast-Missing"?: string;
                     [name: string]: unknown;
                 };
                 content: {
@@ -6286,6 +8818,15 @@ export interface operations {
         responses: {
             "4XX": {
                 headers: {
+                    "Retry-After"?: string;
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Problem"];
+                };
+            };
+            "5XX": {
+                headers: {
                     [name: string]: unknown;
                 };
                 content: {
@@ -6299,6 +8840,174 @@ export interface operations {
                 content: {
                     "application/json": components["schemas"]["DropsView"];
                 };
+            };
+        };
+    };
+    list_enrollments: {
+        parameters: {
+            query?: {
+                after?: string;
+                limit?: number;
+            };
+            header?: never;
+            path: {
+                tenant: string;
+            };
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            "4XX": {
+                headers: {
+                    "Retry-After"?: string;
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Problem"];
+                };
+            };
+            "5XX": {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Problem"];
+                };
+            };
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Page_EnrollmentView"];
+                };
+            };
+        };
+    };
+    create_enrollment: {
+        parameters: {
+            query?: never;
+            header?: {
+                "X-CSRF-Token"?: string;
+            };
+            path: {
+                tenant: string;
+            };
+            cookie?: never;
+        };
+        requestBody: {
+            content: {
+                "application/json": components["schemas"]["NewEnrollment"];
+            };
+        };
+        responses: {
+            "4XX": {
+                headers: {
+                    "Retry-After"?: string;
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Problem"];
+                };
+            };
+            "5XX": {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Problem"];
+                };
+            };
+            201: {
+                headers: {
+                    ETag?: string;
+                    "Mast-Missing"?: string;
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["CreatedEnrollment"];
+                };
+            };
+        };
+    };
+    read_enrollment: {
+        parameters: {
+            query?: never;
+            header?: never;
+            path: {
+                name: string;
+                tenant: string;
+            };
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            "4XX": {
+                headers: {
+                    "Retry-After"?: string;
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Problem"];
+                };
+            };
+            "5XX": {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Problem"];
+                };
+            };
+            200: {
+                headers: {
+                    ETag?: string;
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["EnrollmentView"];
+                };
+            };
+        };
+    };
+    delete_enrollment: {
+        parameters: {
+            query?: never;
+            header?: {
+                "If-Match"?: string;
+                "X-CSRF-Token"?: string;
+            };
+            path: {
+                name: string;
+                tenant: string;
+            };
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            "4XX": {
+                headers: {
+                    "Retry-After"?: string;
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Problem"];
+                };
+            };
+            "5XX": {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Problem"];
+                };
+            };
+            204: {
+                headers: {
+                    "Mast-Missing"?: string;
+                    [name: string]: unknown;
+                };
+                content?: never;
             };
         };
     };
@@ -6317,6 +9026,15 @@ export interface operations {
         requestBody?: never;
         responses: {
             "4XX": {
+                headers: {
+                    "Retry-After"?: string;
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Problem"];
+                };
+            };
+            "5XX": {
                 headers: {
                     [name: string]: unknown;
                 };
@@ -6337,7 +9055,9 @@ export interface operations {
     erase: {
         parameters: {
             query?: never;
-            header?: never;
+            header?: {
+                "X-CSRF-Token"?: string;
+            };
             path: {
                 tenant: string;
             };
@@ -6351,6 +9071,15 @@ export interface operations {
         responses: {
             "4XX": {
                 headers: {
+                    "Retry-After"?: string;
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Problem"];
+                };
+            };
+            "5XX": {
+                headers: {
                     [name: string]: unknown;
                 };
                 content: {
@@ -6359,6 +9088,7 @@ export interface operations {
             };
             200: {
                 headers: {
+                    "Mast-Missing"?: string;
                     [name: string]: unknown;
                 };
                 content: {
@@ -6370,7 +9100,9 @@ export interface operations {
     explain: {
         parameters: {
             query?: never;
-            header?: never;
+            header?: {
+                "X-CSRF-Token"?: string;
+            };
             path: {
                 tenant: string;
             };
@@ -6384,6 +9116,15 @@ export interface operations {
         responses: {
             "4XX": {
                 headers: {
+                    "Retry-After"?: string;
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Problem"];
+                };
+            };
+            "5XX": {
+                headers: {
                     [name: string]: unknown;
                 };
                 content: {
@@ -6392,6 +9133,7 @@ export interface operations {
             };
             200: {
                 headers: {
+                    "Mast-Missing"?: string;
                     [name: string]: unknown;
                 };
                 content: {
@@ -6416,6 +9158,15 @@ export interface operations {
         requestBody?: never;
         responses: {
             "4XX": {
+                headers: {
+                    "Retry-After"?: string;
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Problem"];
+                };
+            };
+            "5XX": {
                 headers: {
                     [name: string]: unknown;
                 };
@@ -6449,6 +9200,15 @@ export interface operations {
         responses: {
             "4XX": {
                 headers: {
+                    "Retry-After"?: string;
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Problem"];
+                };
+            };
+            "5XX": {
+                headers: {
                     [name: string]: unknown;
                 };
                 content: {
@@ -6481,6 +9241,15 @@ export interface operations {
         responses: {
             "4XX": {
                 headers: {
+                    "Retry-After"?: string;
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Problem"];
+                };
+            };
+            "5XX": {
+                headers: {
                     [name: string]: unknown;
                 };
                 content: {
@@ -6489,6 +9258,7 @@ export interface operations {
             };
             200: {
                 headers: {
+                    ETag?: string;
                     [name: string]: unknown;
                 };
                 content: {
@@ -6500,7 +9270,10 @@ export interface operations {
     put_group: {
         parameters: {
             query?: never;
-            header?: never;
+            header?: {
+                "If-Match"?: string;
+                "X-CSRF-Token"?: string;
+            };
             path: {
                 name: string;
                 tenant: string;
@@ -6515,6 +9288,15 @@ export interface operations {
         responses: {
             "4XX": {
                 headers: {
+                    "Retry-After"?: string;
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Problem"];
+                };
+            };
+            "5XX": {
+                headers: {
                     [name: string]: unknown;
                 };
                 content: {
@@ -6523,6 +9305,8 @@ export interface operations {
             };
             200: {
                 headers: {
+                    ETag?: string;
+                    "Mast-Missing"?: string;
                     [name: string]: unknown;
                 };
                 content: {
@@ -6534,7 +9318,10 @@ export interface operations {
     delete_group: {
         parameters: {
             query?: never;
-            header?: never;
+            header?: {
+                "If-Match"?: string;
+                "X-CSRF-Token"?: string;
+            };
             path: {
                 name: string;
                 tenant: string;
@@ -6545,6 +9332,15 @@ export interface operations {
         responses: {
             "4XX": {
                 headers: {
+                    "Retry-After"?: string;
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Problem"];
+                };
+            };
+            "5XX": {
+                headers: {
                     [name: string]: unknown;
                 };
                 content: {
@@ -6553,6 +9349,7 @@ export interface operations {
             };
             204: {
                 headers: {
+                    "Mast-Missing"?: string;
                     [name: string]: unknown;
                 };
                 content?: never;
@@ -6562,7 +9359,10 @@ export interface operations {
     patch_group: {
         parameters: {
             query?: never;
-            header?: never;
+            header?: {
+                "If-Match"?: string;
+                "X-CSRF-Token"?: string;
+            };
             path: {
                 name: string;
                 tenant: string;
@@ -6577,6 +9377,15 @@ export interface operations {
         responses: {
             "4XX": {
                 headers: {
+                    "Retry-After"?: string;
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Problem"];
+                };
+            };
+            "5XX": {
+                headers: {
                     [name: string]: unknown;
                 };
                 content: {
@@ -6585,6 +9394,8 @@ export interface operations {
             };
             200: {
                 headers: {
+                    ETag?: string;
+                    "Mast-Missing"?: string;
                     [name: string]: unknown;
                 };
                 content: {
@@ -6609,6 +9420,15 @@ export interface operations {
         responses: {
             "4XX": {
                 headers: {
+                    "Retry-After"?: string;
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Problem"];
+                };
+            };
+            "5XX": {
+                headers: {
                     [name: string]: unknown;
                 };
                 content: {
@@ -6630,7 +9450,9 @@ export interface operations {
             query?: {
                 filter?: string;
             };
-            header?: never;
+            header?: {
+                "X-CSRF-Token"?: string;
+            };
             path: {
                 name: string;
                 tenant: string;
@@ -6641,6 +9463,15 @@ export interface operations {
         responses: {
             "4XX": {
                 headers: {
+                    "Retry-After"?: string;
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Problem"];
+                };
+            };
+            "5XX": {
+                headers: {
                     [name: string]: unknown;
                 };
                 content: {
@@ -6649,6 +9480,7 @@ export interface operations {
             };
             200: {
                 headers: {
+                    "Mast-Missing"?: string;
                     [name: string]: unknown;
                 };
                 content: {
@@ -6662,7 +9494,9 @@ export interface operations {
             query: {
                 to: string;
             };
-            header?: never;
+            header?: {
+                "X-CSRF-Token"?: string;
+            };
             path: {
                 name: string;
                 tenant: string;
@@ -6673,6 +9507,15 @@ export interface operations {
         responses: {
             "4XX": {
                 headers: {
+                    "Retry-After"?: string;
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Problem"];
+                };
+            };
+            "5XX": {
+                headers: {
                     [name: string]: unknown;
                 };
                 content: {
@@ -6681,6 +9524,7 @@ export interface operations {
             };
             204: {
                 headers: {
+                    "Mast-Missing"?: string;
                     [name: string]: unknown;
                 };
                 content?: never;
@@ -6705,6 +9549,15 @@ export interface operations {
         requestBody?: never;
         responses: {
             "4XX": {
+                headers: {
+                    "Retry-After"?: string;
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Problem"];
+                };
+            };
+            "5XX": {
                 headers: {
                     [name: string]: unknown;
                 };
@@ -6738,6 +9591,15 @@ export interface operations {
         responses: {
             "4XX": {
                 headers: {
+                    "Retry-After"?: string;
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Problem"];
+                };
+            };
+            "5XX": {
+                headers: {
                     [name: string]: unknown;
                 };
                 content: {
@@ -6768,6 +9630,15 @@ export interface operations {
         responses: {
             "4XX": {
                 headers: {
+                    "Retry-After"?: string;
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Problem"];
+                };
+            };
+            "5XX": {
+                headers: {
                     [name: string]: unknown;
                 };
                 content: {
@@ -6776,6 +9647,7 @@ export interface operations {
             };
             200: {
                 headers: {
+                    ETag?: string;
                     [name: string]: unknown;
                 };
                 content: {
@@ -6787,7 +9659,10 @@ export interface operations {
     put_identity: {
         parameters: {
             query?: never;
-            header?: never;
+            header?: {
+                "If-Match"?: string;
+                "X-CSRF-Token"?: string;
+            };
             path: {
                 name: string;
                 tenant: string;
@@ -6802,6 +9677,15 @@ export interface operations {
         responses: {
             "4XX": {
                 headers: {
+                    "Retry-After"?: string;
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Problem"];
+                };
+            };
+            "5XX": {
+                headers: {
                     [name: string]: unknown;
                 };
                 content: {
@@ -6810,6 +9694,8 @@ export interface operations {
             };
             200: {
                 headers: {
+                    ETag?: string;
+                    "Mast-Missing"?: string;
                     [name: string]: unknown;
                 };
                 content: {
@@ -6821,7 +9707,10 @@ export interface operations {
     delete_identity: {
         parameters: {
             query?: never;
-            header?: never;
+            header?: {
+                "If-Match"?: string;
+                "X-CSRF-Token"?: string;
+            };
             path: {
                 name: string;
                 tenant: string;
@@ -6832,6 +9721,15 @@ export interface operations {
         responses: {
             "4XX": {
                 headers: {
+                    "Retry-After"?: string;
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Problem"];
+                };
+            };
+            "5XX": {
+                headers: {
                     [name: string]: unknown;
                 };
                 content: {
@@ -6840,6 +9738,7 @@ export interface operations {
             };
             204: {
                 headers: {
+                    "Mast-Missing"?: string;
                     [name: string]: unknown;
                 };
                 content?: never;
@@ -6849,7 +9748,10 @@ export interface operations {
     patch_identity: {
         parameters: {
             query?: never;
-            header?: never;
+            header?: {
+                "If-Match"?: string;
+                "X-CSRF-Token"?: string;
+            };
             path: {
                 name: string;
                 tenant: string;
@@ -6864,6 +9766,15 @@ export interface operations {
         responses: {
             "4XX": {
                 headers: {
+                    "Retry-After"?: string;
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Problem"];
+                };
+            };
+            "5XX": {
+                headers: {
                     [name: string]: unknown;
                 };
                 content: {
@@ -6872,6 +9783,8 @@ export interface operations {
             };
             200: {
                 headers: {
+                    ETag?: string;
+                    "Mast-Missing"?: string;
                     [name: string]: unknown;
                 };
                 content: {
@@ -6883,7 +9796,10 @@ export interface operations {
     lock_identity: {
         parameters: {
             query?: never;
-            header?: never;
+            header?: {
+                "If-Match"?: string;
+                "X-CSRF-Token"?: string;
+            };
             path: {
                 name: string;
                 tenant: string;
@@ -6894,6 +9810,15 @@ export interface operations {
         responses: {
             "4XX": {
                 headers: {
+                    "Retry-After"?: string;
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Problem"];
+                };
+            };
+            "5XX": {
+                headers: {
                     [name: string]: unknown;
                 };
                 content: {
@@ -6902,6 +9827,7 @@ export interface operations {
             };
             204: {
                 headers: {
+                    "Mast-Missing"?: string;
                     [name: string]: unknown;
                 };
                 content?: never;
@@ -6911,7 +9837,10 @@ export interface operations {
     unlock_identity: {
         parameters: {
             query?: never;
-            header?: never;
+            header?: {
+                "If-Match"?: string;
+                "X-CSRF-Token"?: string;
+            };
             path: {
                 name: string;
                 tenant: string;
@@ -6922,6 +9851,15 @@ export interface operations {
         responses: {
             "4XX": {
                 headers: {
+                    "Retry-After"?: string;
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Problem"];
+                };
+            };
+            "5XX": {
+                headers: {
                     [name: string]: unknown;
                 };
                 content: {
@@ -6930,6 +9868,7 @@ export interface operations {
             };
             204: {
                 headers: {
+                    "Mast-Missing"?: string;
                     [name: string]: unknown;
                 };
                 content?: never;
@@ -6948,6 +9887,15 @@ export interface operations {
         requestBody?: never;
         responses: {
             "4XX": {
+                headers: {
+                    "Retry-After"?: string;
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Problem"];
+                };
+            };
+            "5XX": {
                 headers: {
                     [name: string]: unknown;
                 };
@@ -6979,6 +9927,15 @@ export interface operations {
         responses: {
             "4XX": {
                 headers: {
+                    "Retry-After"?: string;
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Problem"];
+                };
+            };
+            "5XX": {
+                headers: {
                     [name: string]: unknown;
                 };
                 content: {
@@ -6987,6 +9944,7 @@ export interface operations {
             };
             200: {
                 headers: {
+                    ETag?: string;
                     [name: string]: unknown;
                 };
                 content: {
@@ -6998,7 +9956,10 @@ export interface operations {
     limits_write: {
         parameters: {
             query?: never;
-            header?: never;
+            header?: {
+                "If-Match"?: string;
+                "X-CSRF-Token"?: string;
+            };
             path: {
                 name: string;
                 tenant: string;
@@ -7013,6 +9974,15 @@ export interface operations {
         responses: {
             "4XX": {
                 headers: {
+                    "Retry-After"?: string;
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Problem"];
+                };
+            };
+            "5XX": {
+                headers: {
                     [name: string]: unknown;
                 };
                 content: {
@@ -7021,6 +9991,8 @@ export interface operations {
             };
             200: {
                 headers: {
+                    ETag?: string;
+                    "Mast-Missing"?: string;
                     [name: string]: unknown;
                 };
                 content: {
@@ -7032,7 +10004,10 @@ export interface operations {
     limits_delete: {
         parameters: {
             query?: never;
-            header?: never;
+            header?: {
+                "If-Match"?: string;
+                "X-CSRF-Token"?: string;
+            };
             path: {
                 name: string;
                 tenant: string;
@@ -7043,6 +10018,15 @@ export interface operations {
         responses: {
             "4XX": {
                 headers: {
+                    "Retry-After"?: string;
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Problem"];
+                };
+            };
+            "5XX": {
+                headers: {
                     [name: string]: unknown;
                 };
                 content: {
@@ -7051,6 +10035,7 @@ export interface operations {
             };
             204: {
                 headers: {
+                    "Mast-Missing"?: string;
                     [name: string]: unknown;
                 };
                 content?: never;
@@ -7060,7 +10045,10 @@ export interface operations {
     patch_limit: {
         parameters: {
             query?: never;
-            header?: never;
+            header?: {
+                "If-Match"?: string;
+                "X-CSRF-Token"?: string;
+            };
             path: {
                 name: string;
                 tenant: string;
@@ -7075,6 +10063,15 @@ export interface operations {
         responses: {
             "4XX": {
                 headers: {
+                    "Retry-After"?: string;
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Problem"];
+                };
+            };
+            "5XX": {
+                headers: {
                     [name: string]: unknown;
                 };
                 content: {
@@ -7083,6 +10080,8 @@ export interface operations {
             };
             200: {
                 headers: {
+                    ETag?: string;
+                    "Mast-Missing"?: string;
                     [name: string]: unknown;
                 };
                 content: {
@@ -7107,6 +10106,15 @@ export interface operations {
         requestBody?: never;
         responses: {
             "4XX": {
+                headers: {
+                    "Retry-After"?: string;
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Problem"];
+                };
+            };
+            "5XX": {
                 headers: {
                     [name: string]: unknown;
                 };
@@ -7137,6 +10145,15 @@ export interface operations {
         responses: {
             "4XX": {
                 headers: {
+                    "Retry-After"?: string;
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Problem"];
+                };
+            };
+            "5XX": {
+                headers: {
                     [name: string]: unknown;
                 };
                 content: {
@@ -7166,6 +10183,15 @@ export interface operations {
         responses: {
             "4XX": {
                 headers: {
+                    "Retry-After"?: string;
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Problem"];
+                };
+            };
+            "5XX": {
+                headers: {
                     [name: string]: unknown;
                 };
                 content: {
@@ -7193,6 +10219,15 @@ export interface operations {
         responses: {
             "4XX": {
                 headers: {
+                    "Retry-After"?: string;
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Problem"];
+                };
+            };
+            "5XX": {
+                headers: {
                     [name: string]: unknown;
                 };
                 content: {
@@ -7212,7 +10247,9 @@ export interface operations {
     put_presence: {
         parameters: {
             query?: never;
-            header?: never;
+            header?: {
+                "X-CSRF-Token"?: string;
+            };
             path: {
                 tenant: string;
             };
@@ -7226,6 +10263,15 @@ export interface operations {
         responses: {
             "4XX": {
                 headers: {
+                    "Retry-After"?: string;
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Problem"];
+                };
+            };
+            "5XX": {
+                headers: {
                     [name: string]: unknown;
                 };
                 content: {
@@ -7234,6 +10280,7 @@ export interface operations {
             };
             200: {
                 headers: {
+                    "Mast-Missing"?: string;
                     [name: string]: unknown;
                 };
                 content: {
@@ -7245,7 +10292,9 @@ export interface operations {
     publish: {
         parameters: {
             query?: never;
-            header?: never;
+            header?: {
+                "X-CSRF-Token"?: string;
+            };
             path: {
                 tenant: string;
             };
@@ -7258,6 +10307,15 @@ export interface operations {
         };
         responses: {
             "4XX": {
+                headers: {
+                    "Retry-After"?: string;
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Problem"];
+                };
+            };
+            "5XX": {
                 headers: {
                     [name: string]: unknown;
                 };
@@ -7267,9 +10325,96 @@ export interface operations {
             };
             204: {
                 headers: {
+                    "Mast-Missing"?: string;
                     [name: string]: unknown;
                 };
                 content?: never;
+            };
+        };
+    };
+    read_receipts: {
+        parameters: {
+            query?: never;
+            header?: never;
+            path: {
+                tenant: string;
+            };
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            "4XX": {
+                headers: {
+                    "Retry-After"?: string;
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Problem"];
+                };
+            };
+            "5XX": {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Problem"];
+                };
+            };
+            200: {
+                headers: {
+                    ETag?: string;
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["ReceiptsView"];
+                };
+            };
+        };
+    };
+    put_receipts: {
+        parameters: {
+            query?: never;
+            header?: {
+                "If-Match"?: string;
+                "X-CSRF-Token"?: string;
+            };
+            path: {
+                tenant: string;
+            };
+            cookie?: never;
+        };
+        requestBody: {
+            content: {
+                "application/json": components["schemas"]["ReceiptsChange"];
+            };
+        };
+        responses: {
+            "4XX": {
+                headers: {
+                    "Retry-After"?: string;
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Problem"];
+                };
+            };
+            "5XX": {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Problem"];
+                };
+            };
+            200: {
+                headers: {
+                    ETag?: string;
+                    "Mast-Missing"?: string;
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["ReceiptsView"];
+                };
             };
         };
     };
@@ -7279,7 +10424,9 @@ export interface operations {
                 timeout?: number;
                 uncorrelated?: boolean;
             };
-            header?: never;
+            header?: {
+                "X-CSRF-Token"?: string;
+            };
             path: {
                 tenant: string;
             };
@@ -7293,6 +10440,15 @@ export interface operations {
         responses: {
             "4XX": {
                 headers: {
+                    "Retry-After"?: string;
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Problem"];
+                };
+            };
+            "5XX": {
+                headers: {
                     [name: string]: unknown;
                 };
                 content: {
@@ -7301,6 +10457,7 @@ export interface operations {
             };
             200: {
                 headers: {
+                    "Mast-Missing"?: string;
                     [name: string]: unknown;
                 };
                 content: {
@@ -7325,6 +10482,15 @@ export interface operations {
         requestBody?: never;
         responses: {
             "4XX": {
+                headers: {
+                    "Retry-After"?: string;
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Problem"];
+                };
+            };
+            "5XX": {
                 headers: {
                     [name: string]: unknown;
                 };
@@ -7357,6 +10523,15 @@ export interface operations {
         responses: {
             "4XX": {
                 headers: {
+                    "Retry-After"?: string;
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Problem"];
+                };
+            };
+            "5XX": {
+                headers: {
                     [name: string]: unknown;
                 };
                 content: {
@@ -7378,7 +10553,9 @@ export interface operations {
             query: {
                 topic: string;
             };
-            header?: never;
+            header?: {
+                "X-CSRF-Token"?: string;
+            };
             path: {
                 tenant: string;
             };
@@ -7388,6 +10565,15 @@ export interface operations {
         responses: {
             "4XX": {
                 headers: {
+                    "Retry-After"?: string;
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Problem"];
+                };
+            };
+            "5XX": {
+                headers: {
                     [name: string]: unknown;
                 };
                 content: {
@@ -7396,6 +10582,7 @@ export interface operations {
             };
             204: {
                 headers: {
+                    "Mast-Missing"?: string;
                     [name: string]: unknown;
                 };
                 content?: never;
@@ -7416,6 +10603,15 @@ export interface operations {
         requestBody?: never;
         responses: {
             "4XX": {
+                headers: {
+                    "Retry-After"?: string;
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Problem"];
+                };
+            };
+            "5XX": {
                 headers: {
                     [name: string]: unknown;
                 };
@@ -7446,6 +10642,15 @@ export interface operations {
         responses: {
             "4XX": {
                 headers: {
+                    "Retry-After"?: string;
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Problem"];
+                };
+            };
+            "5XX": {
+                headers: {
                     [name: string]: unknown;
                 };
                 content: {
@@ -7454,6 +10659,7 @@ export interface operations {
             };
             200: {
                 headers: {
+                    ETag?: string;
                     [name: string]: unknown;
                 };
                 content: {
@@ -7465,7 +10671,10 @@ export interface operations {
     rules_write: {
         parameters: {
             query?: never;
-            header?: never;
+            header?: {
+                "If-Match"?: string;
+                "X-CSRF-Token"?: string;
+            };
             path: {
                 tenant: string;
             };
@@ -7479,6 +10688,15 @@ export interface operations {
         responses: {
             "4XX": {
                 headers: {
+                    "Retry-After"?: string;
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Problem"];
+                };
+            };
+            "5XX": {
+                headers: {
                     [name: string]: unknown;
                 };
                 content: {
@@ -7487,6 +10705,8 @@ export interface operations {
             };
             200: {
                 headers: {
+                    ETag?: string;
+                    "Mast-Missing"?: string;
                     [name: string]: unknown;
                 };
                 content: {
@@ -7498,7 +10718,10 @@ export interface operations {
     rules_delete: {
         parameters: {
             query?: never;
-            header?: never;
+            header?: {
+                "If-Match"?: string;
+                "X-CSRF-Token"?: string;
+            };
             path: {
                 tenant: string;
             };
@@ -7508,6 +10731,15 @@ export interface operations {
         responses: {
             "4XX": {
                 headers: {
+                    "Retry-After"?: string;
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Problem"];
+                };
+            };
+            "5XX": {
+                headers: {
                     [name: string]: unknown;
                 };
                 content: {
@@ -7516,6 +10748,7 @@ export interface operations {
             };
             204: {
                 headers: {
+                    "Mast-Missing"?: string;
                     [name: string]: unknown;
                 };
                 content?: never;
@@ -7540,6 +10773,15 @@ export interface operations {
         requestBody?: never;
         responses: {
             "4XX": {
+                headers: {
+                    "Retry-After"?: string;
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Problem"];
+                };
+            };
+            "5XX": {
                 headers: {
                     [name: string]: unknown;
                 };
@@ -7571,6 +10813,15 @@ export interface operations {
         responses: {
             "4XX": {
                 headers: {
+                    "Retry-After"?: string;
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Problem"];
+                };
+            };
+            "5XX": {
+                headers: {
                     [name: string]: unknown;
                 };
                 content: {
@@ -7590,7 +10841,9 @@ export interface operations {
     sessions_delete: {
         parameters: {
             query?: never;
-            header?: never;
+            header?: {
+                "X-CSRF-Token"?: string;
+            };
             path: {
                 client: string;
                 tenant: string;
@@ -7601,6 +10854,15 @@ export interface operations {
         responses: {
             "4XX": {
                 headers: {
+                    "Retry-After"?: string;
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Problem"];
+                };
+            };
+            "5XX": {
+                headers: {
                     [name: string]: unknown;
                 };
                 content: {
@@ -7609,6 +10871,7 @@ export interface operations {
             };
             204: {
                 headers: {
+                    "Mast-Missing"?: string;
                     [name: string]: unknown;
                 };
                 content?: never;
@@ -7618,7 +10881,9 @@ export interface operations {
     disconnect: {
         parameters: {
             query?: never;
-            header?: never;
+            header?: {
+                "X-CSRF-Token"?: string;
+            };
             path: {
                 client: string;
                 tenant: string;
@@ -7629,6 +10894,15 @@ export interface operations {
         responses: {
             "4XX": {
                 headers: {
+                    "Retry-After"?: string;
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Problem"];
+                };
+            };
+            "5XX": {
+                headers: {
                     [name: string]: unknown;
                 };
                 content: {
@@ -7637,6 +10911,7 @@ export interface operations {
             };
             204: {
                 headers: {
+                    "Mast-Missing"?: string;
                     [name: string]: unknown;
                 };
                 content?: never;
@@ -7657,6 +10932,15 @@ export interface operations {
         responses: {
             "4XX": {
                 headers: {
+                    "Retry-After"?: string;
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Problem"];
+                };
+            };
+            "5XX": {
+                headers: {
                     [name: string]: unknown;
                 };
                 content: {
@@ -7676,7 +10960,9 @@ export interface operations {
     purge_queue: {
         parameters: {
             query?: never;
-            header?: never;
+            header?: {
+                "X-CSRF-Token"?: string;
+            };
             path: {
                 client: string;
                 tenant: string;
@@ -7687,6 +10973,15 @@ export interface operations {
         responses: {
             "4XX": {
                 headers: {
+                    "Retry-After"?: string;
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Problem"];
+                };
+            };
+            "5XX": {
+                headers: {
                     [name: string]: unknown;
                 };
                 content: {
@@ -7695,6 +10990,7 @@ export interface operations {
             };
             200: {
                 headers: {
+                    "Mast-Missing"?: string;
                     [name: string]: unknown;
                 };
                 content: {
@@ -7719,6 +11015,15 @@ export interface operations {
         requestBody?: never;
         responses: {
             "4XX": {
+                headers: {
+                    "Retry-After"?: string;
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Problem"];
+                };
+            };
+            "5XX": {
                 headers: {
                     [name: string]: unknown;
                 };
@@ -7749,6 +11054,15 @@ export interface operations {
         responses: {
             "4XX": {
                 headers: {
+                    "Retry-After"?: string;
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Problem"];
+                };
+            };
+            "5XX": {
+                headers: {
                     [name: string]: unknown;
                 };
                 content: {
@@ -7768,7 +11082,9 @@ export interface operations {
     put_sparkplug: {
         parameters: {
             query?: never;
-            header?: never;
+            header?: {
+                "X-CSRF-Token"?: string;
+            };
             path: {
                 tenant: string;
             };
@@ -7782,6 +11098,15 @@ export interface operations {
         responses: {
             "4XX": {
                 headers: {
+                    "Retry-After"?: string;
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Problem"];
+                };
+            };
+            "5XX": {
+                headers: {
                     [name: string]: unknown;
                 };
                 content: {
@@ -7790,6 +11115,7 @@ export interface operations {
             };
             200: {
                 headers: {
+                    "Mast-Missing"?: string;
                     [name: string]: unknown;
                 };
                 content: {
@@ -7813,6 +11139,15 @@ export interface operations {
         requestBody?: never;
         responses: {
             "4XX": {
+                headers: {
+                    "Retry-After"?: string;
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Problem"];
+                };
+            };
+            "5XX": {
                 headers: {
                     [name: string]: unknown;
                 };
@@ -7844,6 +11179,15 @@ export interface operations {
         responses: {
             "4XX": {
                 headers: {
+                    "Retry-After"?: string;
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Problem"];
+                };
+            };
+            "5XX": {
+                headers: {
                     [name: string]: unknown;
                 };
                 content: {
@@ -7852,6 +11196,7 @@ export interface operations {
             };
             200: {
                 headers: {
+                    ETag?: string;
                     [name: string]: unknown;
                 };
                 content: {
@@ -7863,7 +11208,10 @@ export interface operations {
     put_stream: {
         parameters: {
             query?: never;
-            header?: never;
+            header?: {
+                "If-Match"?: string;
+                "X-CSRF-Token"?: string;
+            };
             path: {
                 name: string;
                 tenant: string;
@@ -7878,6 +11226,15 @@ export interface operations {
         responses: {
             "4XX": {
                 headers: {
+                    "Retry-After"?: string;
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Problem"];
+                };
+            };
+            "5XX": {
+                headers: {
                     [name: string]: unknown;
                 };
                 content: {
@@ -7886,6 +11243,8 @@ export interface operations {
             };
             200: {
                 headers: {
+                    ETag?: string;
+                    "Mast-Missing"?: string;
                     [name: string]: unknown;
                 };
                 content: {
@@ -7897,7 +11256,10 @@ export interface operations {
     delete_stream: {
         parameters: {
             query?: never;
-            header?: never;
+            header?: {
+                "If-Match"?: string;
+                "X-CSRF-Token"?: string;
+            };
             path: {
                 name: string;
                 tenant: string;
@@ -7908,6 +11270,15 @@ export interface operations {
         responses: {
             "4XX": {
                 headers: {
+                    "Retry-After"?: string;
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Problem"];
+                };
+            };
+            "5XX": {
+                headers: {
                     [name: string]: unknown;
                 };
                 content: {
@@ -7916,6 +11287,7 @@ export interface operations {
             };
             204: {
                 headers: {
+                    "Mast-Missing"?: string;
                     [name: string]: unknown;
                 };
                 content?: never;
@@ -7925,7 +11297,10 @@ export interface operations {
     patch_stream: {
         parameters: {
             query?: never;
-            header?: never;
+            header?: {
+                "If-Match"?: string;
+                "X-CSRF-Token"?: string;
+            };
             path: {
                 name: string;
                 tenant: string;
@@ -7940,6 +11315,15 @@ export interface operations {
         responses: {
             "4XX": {
                 headers: {
+                    "Retry-After"?: string;
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Problem"];
+                };
+            };
+            "5XX": {
+                headers: {
                     [name: string]: unknown;
                 };
                 content: {
@@ -7948,6 +11332,8 @@ export interface operations {
             };
             200: {
                 headers: {
+                    ETag?: string;
+                    "Mast-Missing"?: string;
                     [name: string]: unknown;
                 };
                 content: {
@@ -7975,6 +11361,15 @@ export interface operations {
         requestBody?: never;
         responses: {
             "4XX": {
+                headers: {
+                    "Retry-After"?: string;
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Problem"];
+                };
+            };
+            "5XX": {
                 headers: {
                     [name: string]: unknown;
                 };
@@ -8008,6 +11403,15 @@ export interface operations {
         responses: {
             "4XX": {
                 headers: {
+                    "Retry-After"?: string;
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Problem"];
+                };
+            };
+            "5XX": {
+                headers: {
                     [name: string]: unknown;
                 };
                 content: {
@@ -8027,7 +11431,9 @@ export interface operations {
     suspend_tenant: {
         parameters: {
             query?: never;
-            header?: never;
+            header?: {
+                "X-CSRF-Token"?: string;
+            };
             path: {
                 tenant: string;
             };
@@ -8041,6 +11447,15 @@ export interface operations {
         responses: {
             "4XX": {
                 headers: {
+                    "Retry-After"?: string;
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Problem"];
+                };
+            };
+            "5XX": {
+                headers: {
                     [name: string]: unknown;
                 };
                 content: {
@@ -8049,6 +11464,7 @@ export interface operations {
             };
             204: {
                 headers: {
+                    "Mast-Missing"?: string;
                     [name: string]: unknown;
                 };
                 content?: never;
@@ -8058,7 +11474,10 @@ export interface operations {
     resume_tenant: {
         parameters: {
             query?: never;
-            header?: never;
+            header?: {
+                "If-Match"?: string;
+                "X-CSRF-Token"?: string;
+            };
             path: {
                 tenant: string;
             };
@@ -8068,6 +11487,15 @@ export interface operations {
         responses: {
             "4XX": {
                 headers: {
+                    "Retry-After"?: string;
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Problem"];
+                };
+            };
+            "5XX": {
+                headers: {
                     [name: string]: unknown;
                 };
                 content: {
@@ -8076,6 +11504,7 @@ export interface operations {
             };
             204: {
                 headers: {
+                    "Mast-Missing"?: string;
                     [name: string]: unknown;
                 };
                 content?: never;
@@ -8098,6 +11527,15 @@ export interface operations {
         requestBody?: never;
         responses: {
             "4XX": {
+                headers: {
+                    "Retry-After"?: string;
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Problem"];
+                };
+            };
+            "5XX": {
                 headers: {
                     [name: string]: unknown;
                 };
@@ -8129,6 +11567,15 @@ export interface operations {
         responses: {
             "4XX": {
                 headers: {
+                    "Retry-After"?: string;
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Problem"];
+                };
+            };
+            "5XX": {
+                headers: {
                     [name: string]: unknown;
                 };
                 content: {
@@ -8150,7 +11597,9 @@ export interface operations {
             query?: {
                 seconds?: number;
             };
-            header?: never;
+            header?: {
+                "X-CSRF-Token"?: string;
+            };
             path: {
                 client: string;
                 tenant: string;
@@ -8161,6 +11610,15 @@ export interface operations {
         responses: {
             "4XX": {
                 headers: {
+                    "Retry-After"?: string;
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Problem"];
+                };
+            };
+            "5XX": {
+                headers: {
                     [name: string]: unknown;
                 };
                 content: {
@@ -8169,6 +11627,7 @@ export interface operations {
             };
             200: {
                 headers: {
+                    "Mast-Missing"?: string;
                     [name: string]: unknown;
                 };
                 content: {
@@ -8180,7 +11639,9 @@ export interface operations {
     stop_trace: {
         parameters: {
             query?: never;
-            header?: never;
+            header?: {
+                "X-CSRF-Token"?: string;
+            };
             path: {
                 client: string;
                 tenant: string;
@@ -8191,6 +11652,15 @@ export interface operations {
         responses: {
             "4XX": {
                 headers: {
+                    "Retry-After"?: string;
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Problem"];
+                };
+            };
+            "5XX": {
+                headers: {
                     [name: string]: unknown;
                 };
                 content: {
@@ -8199,6 +11669,7 @@ export interface operations {
             };
             200: {
                 headers: {
+                    "Mast-Missing"?: string;
                     [name: string]: unknown;
                 };
                 content: {
@@ -8220,6 +11691,15 @@ export interface operations {
         responses: {
             "4XX": {
                 headers: {
+                    "Retry-After"?: string;
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Problem"];
+                };
+            };
+            "5XX": {
+                headers: {
                     [name: string]: unknown;
                 };
                 content: {
@@ -8239,7 +11719,9 @@ export interface operations {
     change_users: {
         parameters: {
             query?: never;
-            header?: never;
+            header?: {
+                "X-CSRF-Token"?: string;
+            };
             path: {
                 tenant: string;
             };
@@ -8253,6 +11735,15 @@ export interface operations {
         responses: {
             "4XX": {
                 headers: {
+                    "Retry-After"?: string;
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Problem"];
+                };
+            };
+            "5XX": {
+                headers: {
                     [name: string]: unknown;
                 };
                 content: {
@@ -8261,6 +11752,7 @@ export interface operations {
             };
             200: {
                 headers: {
+                    "Mast-Missing"?: string;
                     [name: string]: unknown;
                 };
                 content: {
@@ -8272,7 +11764,9 @@ export interface operations {
     import_users: {
         parameters: {
             query?: never;
-            header?: never;
+            header?: {
+                "X-CSRF-Token"?: string;
+            };
             path: {
                 tenant: string;
             };
@@ -8286,6 +11780,15 @@ export interface operations {
         responses: {
             "4XX": {
                 headers: {
+                    "Retry-After"?: string;
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Problem"];
+                };
+            };
+            "5XX": {
+                headers: {
                     [name: string]: unknown;
                 };
                 content: {
@@ -8294,6 +11797,8 @@ export interface operations {
             };
             201: {
                 headers: {
+                    ETag?: string;
+                    "Mast-Missing"?: string;
                     [name: string]: unknown;
                 };
                 content: {
@@ -8302,6 +11807,7 @@ export interface operations {
             };
             202: {
                 headers: {
+                    "Mast-Missing"?: string;
                     [name: string]: unknown;
                 };
                 content: {
@@ -8327,6 +11833,15 @@ export interface operations {
         responses: {
             "4XX": {
                 headers: {
+                    "Retry-After"?: string;
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Problem"];
+                };
+            };
+            "5XX": {
+                headers: {
                     [name: string]: unknown;
                 };
                 content: {
@@ -8346,7 +11861,9 @@ export interface operations {
     users_create: {
         parameters: {
             query?: never;
-            header?: never;
+            header?: {
+                "X-CSRF-Token"?: string;
+            };
             path: {
                 tenant: string;
             };
@@ -8360,6 +11877,15 @@ export interface operations {
         responses: {
             "4XX": {
                 headers: {
+                    "Retry-After"?: string;
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Problem"];
+                };
+            };
+            "5XX": {
+                headers: {
                     [name: string]: unknown;
                 };
                 content: {
@@ -8368,6 +11894,8 @@ export interface operations {
             };
             201: {
                 headers: {
+                    ETag?: string;
+                    "Mast-Missing"?: string;
                     [name: string]: unknown;
                 };
                 content: {
@@ -8390,6 +11918,15 @@ export interface operations {
         responses: {
             "4XX": {
                 headers: {
+                    "Retry-After"?: string;
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Problem"];
+                };
+            };
+            "5XX": {
+                headers: {
                     [name: string]: unknown;
                 };
                 content: {
@@ -8398,6 +11935,7 @@ export interface operations {
             };
             200: {
                 headers: {
+                    ETag?: string;
                     [name: string]: unknown;
                 };
                 content: {
@@ -8409,7 +11947,10 @@ export interface operations {
     users_delete: {
         parameters: {
             query?: never;
-            header?: never;
+            header?: {
+                "If-Match"?: string;
+                "X-CSRF-Token"?: string;
+            };
             path: {
                 tenant: string;
                 user: string;
@@ -8420,6 +11961,15 @@ export interface operations {
         responses: {
             "4XX": {
                 headers: {
+                    "Retry-After"?: string;
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Problem"];
+                };
+            };
+            "5XX": {
+                headers: {
                     [name: string]: unknown;
                 };
                 content: {
@@ -8428,6 +11978,7 @@ export interface operations {
             };
             204: {
                 headers: {
+                    "Mast-Missing"?: string;
                     [name: string]: unknown;
                 };
                 content?: never;
@@ -8437,7 +11988,10 @@ export interface operations {
     users_change: {
         parameters: {
             query?: never;
-            header?: never;
+            header?: {
+                "If-Match"?: string;
+                "X-CSRF-Token"?: string;
+            };
             path: {
                 tenant: string;
                 user: string;
@@ -8452,6 +12006,15 @@ export interface operations {
         responses: {
             "4XX": {
                 headers: {
+                    "Retry-After"?: string;
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Problem"];
+                };
+            };
+            "5XX": {
+                headers: {
                     [name: string]: unknown;
                 };
                 content: {
@@ -8460,6 +12023,8 @@ export interface operations {
             };
             200: {
                 headers: {
+                    ETag?: string;
+                    "Mast-Missing"?: string;
                     [name: string]: unknown;
                 };
                 content: {
@@ -8471,7 +12036,9 @@ export interface operations {
     rotate_password: {
         parameters: {
             query?: never;
-            header?: never;
+            header?: {
+                "X-CSRF-Token"?: string;
+            };
             path: {
                 tenant: string;
                 user: string;
@@ -8486,6 +12053,15 @@ export interface operations {
         responses: {
             "4XX": {
                 headers: {
+                    "Retry-After"?: string;
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Problem"];
+                };
+            };
+            "5XX": {
+                headers: {
                     [name: string]: unknown;
                 };
                 content: {
@@ -8494,6 +12070,8 @@ export interface operations {
             };
             200: {
                 headers: {
+                    ETag?: string;
+                    "Mast-Missing"?: string;
                     [name: string]: unknown;
                 };
                 content: {
@@ -8505,7 +12083,10 @@ export interface operations {
     end_rotation: {
         parameters: {
             query?: never;
-            header?: never;
+            header?: {
+                "If-Match"?: string;
+                "X-CSRF-Token"?: string;
+            };
             path: {
                 tenant: string;
                 user: string;
@@ -8516,6 +12097,15 @@ export interface operations {
         responses: {
             "4XX": {
                 headers: {
+                    "Retry-After"?: string;
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Problem"];
+                };
+            };
+            "5XX": {
+                headers: {
                     [name: string]: unknown;
                 };
                 content: {
@@ -8524,6 +12114,7 @@ export interface operations {
             };
             204: {
                 headers: {
+                    "Mast-Missing"?: string;
                     [name: string]: unknown;
                 };
                 content?: never;
@@ -8533,13 +12124,24 @@ export interface operations {
     token_reset: {
         parameters: {
             query?: never;
-            header?: never;
+            header?: {
+                "X-CSRF-Token"?: string;
+            };
             path?: never;
             cookie?: never;
         };
         requestBody?: never;
         responses: {
             "4XX": {
+                headers: {
+                    "Retry-After"?: string;
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Problem"];
+                };
+            };
+            "5XX": {
                 headers: {
                     [name: string]: unknown;
                 };
@@ -8549,6 +12151,8 @@ export interface operations {
             };
             201: {
                 headers: {
+                    ETag?: string;
+                    "Mast-Missing"?: string;
                     [name: string]: unknown;
                 };
                 content: {
@@ -8572,6 +12176,15 @@ export interface operations {
         responses: {
             "4XX": {
                 headers: {
+                    "Retry-After"?: string;
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Problem"];
+                };
+            };
+            "5XX": {
+                headers: {
                     [name: string]: unknown;
                 };
                 content: {
@@ -8591,7 +12204,9 @@ export interface operations {
     tokens_create: {
         parameters: {
             query?: never;
-            header?: never;
+            header?: {
+                "X-CSRF-Token"?: string;
+            };
             path?: never;
             cookie?: never;
         };
@@ -8603,6 +12218,15 @@ export interface operations {
         responses: {
             "4XX": {
                 headers: {
+                    "Retry-After"?: string;
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Problem"];
+                };
+            };
+            "5XX": {
+                headers: {
                     [name: string]: unknown;
                 };
                 content: {
@@ -8611,6 +12235,8 @@ export interface operations {
             };
             201: {
                 headers: {
+                    ETag?: string;
+                    "Mast-Missing"?: string;
                     [name: string]: unknown;
                 };
                 content: {
@@ -8622,7 +12248,9 @@ export interface operations {
     revoke: {
         parameters: {
             query?: never;
-            header?: never;
+            header?: {
+                "X-CSRF-Token"?: string;
+            };
             path: {
                 id: string;
             };
@@ -8632,6 +12260,15 @@ export interface operations {
         responses: {
             "4XX": {
                 headers: {
+                    "Retry-After"?: string;
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Problem"];
+                };
+            };
+            "5XX": {
+                headers: {
                     [name: string]: unknown;
                 };
                 content: {
@@ -8640,6 +12277,7 @@ export interface operations {
             };
             204: {
                 headers: {
+                    "Mast-Missing"?: string;
                     [name: string]: unknown;
                 };
                 content?: never;
@@ -8663,6 +12301,15 @@ export interface operations {
         requestBody?: never;
         responses: {
             "4XX": {
+                headers: {
+                    "Retry-After"?: string;
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Problem"];
+                };
+            };
+            "5XX": {
                 headers: {
                     [name: string]: unknown;
                 };
@@ -8697,6 +12344,15 @@ export interface operations {
         requestBody?: never;
         responses: {
             "4XX": {
+                headers: {
+                    "Retry-After"?: string;
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Problem"];
+                };
+            };
+            "5XX": {
                 headers: {
                     [name: string]: unknown;
                 };

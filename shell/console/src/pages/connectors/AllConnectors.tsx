@@ -1,4 +1,4 @@
-import { Anchor, Group } from "@mantine/core";
+import { Anchor, Box, Group } from "@mantine/core";
 import { api, type Schemas } from "../../api/client";
 import { href, replaceParams, useRoute } from "../../app/route";
 import { describeTenants, useTenantFilter } from "../../app/scope";
@@ -9,7 +9,7 @@ import { Note, Page } from "../../ui/Page";
 import { PagedTable } from "../../ui/PagedTable";
 import { UpgradeNotice } from "../../ui/UpgradeNotice";
 import { chosen, UrlChoice, type Menu } from "../../ui/UrlChoice";
-import { Detail } from "../../ui/values";
+import { Detail, Literal } from "../../ui/values";
 import { useChosenTenant } from "../plans/PlanLink";
 import { ACTIVITY_COLUMNS, lastErrorOf } from "./columns";
 import { ConnectorActions } from "./ConnectorActions";
@@ -29,10 +29,10 @@ const KIND_MENU: Menu = {
 };
 
 function tenantsOf({ tenant, tenants, failing_tenants, leaving_tenants }: Schemas["ConnectorRow"]) {
-  if (tenant) return tenant;
+  if (tenant) return <Literal>{tenant}</Literal>;
   return (
     <>
-      Shared by {formatCount(tenants ?? 0)}
+      <Box miw="max-content">Shared by {formatCount(tenants ?? 0)}</Box>
       {!!failing_tenants && <Detail>{formatCount(failing_tenants)} failing</Detail>}
       {!!leaving_tenants && <Detail>{formatCount(leaving_tenants)} leaving</Detail>}
     </>

@@ -33,7 +33,7 @@ export interface Definition {
 export const FIELD_SYNTAX = "One NAME=EXPRESSION per line.";
 
 export const SELECTOR: Key[] = [
-  { name: "tenants", label: "Tenants", input: "words", help: "Names, separated by commas. * stands for any text." },
+  { name: "tenants", label: "Tenants", input: "words", help: "Separated by commas. * matches any text." },
   { name: "plans", label: "Plans", input: "words", help: "Their tenants are selected too." },
 ];
 export const POOL_SIZE: Key = {

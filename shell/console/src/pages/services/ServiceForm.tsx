@@ -111,8 +111,8 @@ export function ServiceForm({ service }: { service?: Service }) {
       </details>
       {service && (
         <Note>
-          A tenant or a queued topic that you remove loses its backlog. Other filters or another timeout disconnect the
-          replicas.
+          A tenant or a queued topic that you remove loses its backlog. Changes to the filters or the timeout disconnect
+          the replicas.
         </Note>
       )}
     </FormDialog>
