@@ -271,7 +271,7 @@ impl Persistence {
         let writes: Vec<Write> = cx
             .tenants
             .iter()
-            .filter(|t| t.counters.sessions > 0)
+            .filter(|t| t.clients.keys().any(|client_id| !crate::identity::is_http_session(client_id)))
             .map(|t| Write::Put {
                 key: crate::store::key::Key::new(Space::Watermark, &t.name, &[&me]),
                 value: value.clone(),
@@ -598,7 +598,7 @@ mod tests {
         ] {
             let (mut persistence, mut cx) = (Persistence::default(), context(1));
             let (busy, _idle) = (connect(&mut cx, "busy"), connect(&mut cx, "idle"));
-            cx.tenants[0].counters.sessions = 2;
+            cx.tenants[0].clients.insert("busy".into(), busy);
             cx.clients.session(busy).unwrap().mark_cursor_moved();
             persistence.cursor_moved(&mut cx, busy);
             persistence.flush(&mut cx, |_| {});

@@ -32,6 +32,11 @@ use alloc::vec::Vec;
 /// The size of the keys that one commit of [`Shard::delete_in_portions`] deletes.
 const MAX_PORTION_KEY_BYTES: usize = 128 << 10;
 
+/// Whether a session counts as one of its tenant's. Those of the HTTP API, shared connectors and services do not.
+fn is_counted_session(client_id: &str) -> bool {
+    !crate::identity::is_http_session(client_id) && !crate::identity::is_shared_session(client_id)
+}
+
 impl Shard {
     pub(crate) fn add_session(&mut self, session: Session) -> SessionId {
         let (tenant, client_id) = session.client_key();
@@ -39,7 +44,7 @@ impl Shard {
         let (idx, generation) = self.cx.clients.sessions.insert(session);
         let id = SessionId { idx, generation };
         if let Some(tenant) = self.cx.tenants.state_mut(tenant) {
-            if !crate::identity::is_http_session(&client_id) {
+            if is_counted_session(&client_id) {
                 tenant.counters.sessions += 1;
             }
             tenant.clients.insert(client_id, id);
@@ -278,7 +283,7 @@ impl Shard {
         if let Some(tenant) = self.cx.tenants.get_mut(tenant_id.0 as usize) {
             name = tenant.name.clone();
             tenant.clients.remove(session.client_id());
-            if !crate::identity::is_http_session(session.client_id()) {
+            if is_counted_session(session.client_id()) {
                 tenant.counters.sessions -= 1;
             }
             tenant.counters.subscriptions -= subscriptions;

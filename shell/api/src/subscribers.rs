@@ -166,7 +166,8 @@ async fn list_groups(
             GroupView {
                 order: declared
                     .filter(|declared| *declared.filter == *group.filter)
-                    .map(|declared| declared.order),
+                    .map(|declared| declared.order)
+                    .or_else(|| admin.state().service_group_order(&group.name, &group.filter)),
                 name: group.name.into(),
                 filter: group.filter.into(),
                 node: admin.control.node(),

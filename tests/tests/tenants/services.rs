@@ -5,6 +5,7 @@ use crate::support::{assert_contains, login, node_and_cluster, sh, sh_fails};
 use mast_core::codec::{PacketType, Property};
 use mast_tests::certs::{self, Authority};
 use mast_tests::client::Out;
+use mast_tests::http::{Response, Server};
 use mast_tests::ws::{self, Ws};
 use mast_tests::{Api, Broker, Client, Connect};
 use serde_json::{Value, json};
@@ -305,4 +306,36 @@ fn a_tenant_whose_group_cannot_subscribe_stays_closed_and_raises_an_alarm() {
     assert!(is_starting());
     api.delete("/api/v1/rules").ok();
     broker.until("the tenant's start", || !is_starting() && !has_alarm());
+}
+
+#[test]
+fn the_sessions_of_services_and_shared_connectors_are_not_counted() {
+    let config = format!("{LISTENER}[connectors]\nallow = ['127.0.0.0/8']\n[usage]\nsave_interval = '1s'\n");
+    for (broker, is_cluster) in node_and_cluster(&config).zip([false, true]) {
+        let server = Server::start(|_| Response::ok(json!({})));
+        let api = Api::bootstrap(&broker);
+        let mut backend = replica(&broker, &set_up(&api));
+        let url = format!("url={}", server.url("/"));
+        api.run(&["connector", "create", "--shared", "db", &url, "topics=tele/#", "tenants=acme"]);
+        let mut acme = device(&broker, "acme");
+        acme.publish("tele/1", "x", 1);
+        assert_next(&mut backend, "acme/tele/1", "x");
+        broker.until("the connector's request", || !server.seen().is_empty());
+
+        broker.until("only the device is counted", || {
+            let metrics = ["mast_tenant_connections", "mast_tenant_sessions"];
+            metrics.iter().all(|name| broker.metric(&format!("{name}{{tenant=\"acme\"}}")) == 1.0)
+        });
+        let sum = |path: &str, list: &str, field: &str| -> u64 {
+            let page = api.get(path).ok();
+            page[list].as_array().expect("rows").iter().filter_map(|row| row[field].as_u64()).sum()
+        };
+        let peak = || sum("/api/v1/usage?period=total&tenant=acme", "items", "peak_connections");
+        broker.until("the device's usage", || peak() > 0);
+        assert_eq!(peak(), 1);
+        if is_cluster {
+            assert_eq!(sum("/api/v1/cluster", "nodes", "clients"), 1);
+        }
+        assert_eq!(api.get("/api/v1/tenants/acme/groups").items("order"), ["topic"]);
+    }
 }

@@ -2,6 +2,7 @@
 
 use super::{Kind, State};
 use crate::objects::services::{ServiceGroupObject, ServiceObject};
+use mast_core::declared::service_group;
 use mast_jobs::service_groups::{Group, Phase};
 
 #[doc(hidden)]
@@ -17,6 +18,12 @@ impl State {
     /// The groups of all services in all tenants.
     pub fn service_groups(&self) -> impl Iterator<Item = &ServiceGroupObject> {
         ServiceGroupObject::table(self).values().map(|stored| &stored.value)
+    }
+
+    /// The order of the group with this name and filter, if that is a service's.
+    pub fn service_group_order(&self, group: &str, filter: &str) -> Option<String> {
+        let service = self.services().find(|service| service_group(&service.name, filter) == group);
+        service.map(|service| service.order.clone())
     }
 
     /// Whether a service may reach a tenant of this name. The tenant need not exist.
