@@ -591,6 +591,10 @@ impl Engine for AllInOne {
         }
     }
 
+    fn drain_failure(&mut self) -> Option<String> {
+        self.dead_shard()
+    }
+
     async fn failed(&mut self) -> String {
         loop {
             tokio::time::sleep(until_tick(Duration::from_millis(500))).await;

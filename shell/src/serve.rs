@@ -62,6 +62,12 @@ pub trait Engine {
     /// dropped.
     fn drain(&mut self) -> impl Future<Output = ()>;
 
+    /// Why a part of the engine has failed during [`Engine::drain`], if one has.
+    #[doc(hidden)]
+    fn drain_failure(&mut self) -> Option<String> {
+        None
+    }
+
     /// Resolves with the reason when the engine cannot continue. It must be safe to drop the future and call this again.
     fn failed(&mut self) -> impl Future<Output = String>;
 }

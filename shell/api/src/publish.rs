@@ -76,6 +76,9 @@ impl NewMessage {
     pub(super) fn packet(&self, correlation: Option<&[u8]>) -> Result<Vec<u8>, Problem> {
         let qos = self.qos()?;
         super::topics::check_topic(&self.topic, "topic")?;
+        if let Some(topic) = &self.response_topic {
+            super::topics::check_topic(topic, "response_topic")?;
+        }
         let payload =
             if self.base64 { STANDARD.decode(&self.payload) } else { Ok(self.payload.clone().into_bytes()) };
         let payload = &payload.map_err(|_| {

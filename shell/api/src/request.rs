@@ -7,9 +7,9 @@ use super::sender::{self, Sender};
 use super::wire::{Body, Caller, Names, Params, answer};
 use axum::response::Response;
 use bytes::Bytes;
-use mast_admin::node::http_clients::{Expected, Failure, Outcome, Publication};
+use mast_admin::node::http_clients::{Expected, Failure, Outcome, Publication, Reply};
 use mast_base::model::problem::Problem;
-use mast_core::codec::{Packet, Publish};
+use mast_core::codec::{Packet, Publish, Reason};
 use mast_core::connector::Session;
 use mast_runtime::accept::local::decode;
 use serde::Deserialize;
@@ -112,13 +112,21 @@ async fn send_and_wait(
 ) -> Result<Option<Bytes>, Problem> {
     let mut reply = sender.client().expect_reply(command, expected).await.map_err(sender::refused)?;
     tokio::select! {
-        early = &mut reply => return Ok(early.ok()),
+        early = &mut reply => return packet_of(early.ok()),
         () = sender.client().publish(std::slice::from_ref(command)) => {}
     }
     match command.finish() {
-        Ok(()) | Err(Failure::Unconfirmed) => Ok(reply.await.ok()),
+        Ok(()) | Err(Failure::Unconfirmed) => packet_of(reply.await.ok()),
         Err(Failure::Refused(_) | Failure::NotSent) => Ok(None),
     }
+}
+
+fn packet_of(reply: Option<Reply>) -> Result<Option<Bytes>, Problem> {
+    if let Some(Err(Reason::SERVER_SHUTTING_DOWN | Reason::USE_ANOTHER_SERVER)) = reply {
+        let hint = "repeat the command later or on another edge, if it is safe to repeat";
+        return Err(Problem::new(503, "stopping", "this node is stopping or draining", hint));
+    }
+    Ok(reply.and_then(Result::ok))
 }
 
 /// A proxy could take a 5xx status for a failure of the broker, and send the command again.

@@ -6,7 +6,7 @@ use mast_admin::access::identity::Principal;
 use mast_admin::node::http_clients::{Failure, HttpClient, HttpClients, Outcome, Publication};
 use mast_base::model::operators::Role;
 use mast_base::model::problem::Problem;
-use mast_core::authz::{Request, Verdict};
+use mast_core::authz::Request;
 use mast_core::codec::{Packet, Publish, Reason};
 use mast_core::connector::relay::Grants;
 use mast_core::identity::{CONSOLE_USER_PREFIX, Claims, ClientType, Identity};
@@ -127,6 +127,12 @@ impl<'a> Sender<'a> {
             let problem = refused(violation.reason);
             Problem { what: format!("{}: {}", problem.what, violation.why), ..problem }
         })?;
+        let options = self.caller.admin.control.active_shard_options();
+        let tenant = self.access.identity.tenant;
+        if options.is_some_and(|options| preflight::is_reserved(&options, tenant, &publish)) {
+            let what = "the message was refused: its topic is reserved for the broker";
+            return Err(Problem::new(403, "not_published", what, "choose another topic").at("topic"));
+        }
         // A shard would drop it without a response.
         if publish.qos == QoS::AtMostOnce && !self.is_allowed(&publish) {
             return Err(refused(Reason::NOT_AUTHORIZED));
@@ -137,8 +143,7 @@ impl<'a> Sender<'a> {
     fn is_allowed(&self, publish: &Publish<'_>) -> bool {
         let request = Request::publish(publish.topic, publish.qos, publish.retain);
         let permissions = self.caller.admin.control.permissions_of(&self.access.identity, CLIENT_ID);
-        Verdict::before_rules(&request).is_none()
-            && permissions.is_some_and(|permissions| permissions.check(&request).allowed)
+        permissions.is_some_and(|permissions| permissions.check(&request).allowed)
     }
 
     /// Publishes in order, and returns a result for each message.

@@ -176,6 +176,9 @@ async fn receive(
 
 /// Checks all rows, and reports their mistakes together. Blocks.
 fn check(admin: &Admin, tenant: &str, body: Vec<u8>) -> Result<Checked, Problem> {
+    if body.is_empty() {
+        return Err(Problem::new(400, "body", "the request has no body", "send JSON with the field csv"));
+    }
     let json = body.strip_prefix("\u{FEFF}".as_bytes()).unwrap_or(&body);
     let import: UserImport = serde_json::from_slice(json).map_err(|error| {
         let hint = "send JSON as /api/v1/openapi.json describes it";

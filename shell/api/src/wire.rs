@@ -355,12 +355,12 @@ impl<T: DeserializeOwned> Body<T> {
         let writable = write_back.map(|write_back| write_back.writable(text)).transpose()?.flatten();
         writable.map_or_else(|| serde_json::from_slice(text), serde_json::from_value).map(Body).map_err(
             |error| {
-                Problem::new(
-                    400,
-                    "body",
-                    format!("invalid request body: {}", without_type_name(&error.to_string())),
-                    "send JSON as /api/v1/openapi.json describes it",
-                )
+                let what = if bytes.is_empty() {
+                    "the request has no body".to_owned()
+                } else {
+                    format!("invalid request body: {}", without_type_name(&error.to_string()))
+                };
+                Problem::new(400, "body", what, "send JSON as /api/v1/openapi.json describes it")
             },
         )
     }

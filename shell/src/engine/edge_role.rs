@@ -103,6 +103,10 @@ impl Engine for Edge {
         self.link.drain().await;
     }
 
+    fn drain_failure(&mut self) -> Option<String> {
+        self.broker.drain_failure()
+    }
+
     async fn failed(&mut self) -> String {
         tokio::select! {
             reason = self.broker.failed() => reason,

@@ -217,7 +217,7 @@ async fn run_until_stopped(
         },
         () = immediate_stop_requested(host) => tracing::warn!("stopped at once by a second signal"),
     }
-    Ok(())
+    engine.drain_failure().map_or(Ok(()), |reason| Err(ServeError::Engine(reason)))
 }
 
 pub(super) fn log_warnings(warnings: &[String]) {

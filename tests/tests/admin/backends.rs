@@ -159,6 +159,67 @@ fn a_reused_client_follows_rules_suspensions_revocations_and_a_reused_tenant_nam
 }
 
 #[test]
+fn a_bad_message_is_refused_with_its_cause() {
+    let broker = Broker::start();
+    let api = Api::bootstrap(&broker);
+    sh(&broker, "mast tenant create a; mast tenant set a --receipts on");
+    let path = "/api/v1/tenants/a/publish";
+    for setting in ["presence", "sparkplug"] {
+        api.put(&format!("/api/v1/tenants/a/{setting}"), &json!({ "enabled": true })).ok();
+    }
+    for topic in ["$receipts/x", "$presence/x", "$sparkplug/certificates/x", "$SYS/x"] {
+        for qos in [0, 1] {
+            let response = api.post(path, &json!({ "topic": topic, "qos": qos }));
+            response.is(403, "not_published");
+            assert_contains(&response.text, &["reserved"]);
+        }
+    }
+    let response = api.post(path, &json!({ "topic": "t", "response_topic": "#" }));
+    response.is(422, "invalid");
+    assert_eq!(response.json()["field"], "response_topic");
+    for path in [path, BATCH, "/api/v1/tenants/a/user-import"] {
+        let response = api.send("POST", path, "", b"");
+        response.is(400, "body");
+        assert_contains(&response.text, &["has no body"]);
+    }
+}
+
+#[test]
+fn deleting_a_tenant_ends_its_waiting_requests_and_no_shard() {
+    let mut broker = Broker::start();
+    let api = Api::bootstrap(&broker);
+    let mut device = subscriber(&broker, "a");
+    let command = json!({ "topic": "cmd" });
+    std::thread::scope(|scope| {
+        let waiting = scope.spawn(|| api.post("/api/v1/tenants/a/request?timeout=25", &command));
+        device.message();
+        sh(&broker, "mast tenant delete a --wait");
+        let response = waiting.join().unwrap();
+        assert!(["ending", "missing"].contains(&response.code().as_str()), "{response:?}");
+    });
+    api.post(PUBLISH, &command).ok();
+    assert!(broker.terminate().success());
+    assert!(!broker.log().contains("panic"), "{}", broker.log());
+}
+
+#[test]
+fn a_waiting_request_is_told_that_the_broker_stops() {
+    for mut broker in node_and_cluster("") {
+        let api = Api::bootstrap(&broker);
+        let mut device = broker.client("device");
+        device.subscribe("cmd", 1);
+        std::thread::scope(|scope| {
+            let waiting = scope.spawn(|| api.post(REQUEST, &json!({ "topic": "cmd" })));
+            device.message();
+            device.disconnect();
+            assert!(broker.terminate().success());
+            waiting.join().unwrap().is(503, "stopping");
+        });
+        assert!(!broker.log().contains("panic"), "{}", broker.log());
+    }
+}
+
+#[test]
 fn a_repeated_import_says_that_its_passwords_are_lost_and_how_to_replace_them() {
     let broker = Broker::start();
     let api = Api::bootstrap(&broker);

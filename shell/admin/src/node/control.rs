@@ -218,6 +218,12 @@ impl Control {
         self.changes.send_replace(());
     }
 
+    /// The options that the shards have.
+    #[doc(hidden)]
+    pub fn active_shard_options(&self) -> Option<Arc<ShardOptions>> {
+        self.mailboxes.first().map(|mailbox| mailbox.shard_options())
+    }
+
     /// Sends new options to the shards. Returns false if they had them already.
     #[doc(hidden)]
     pub fn set_shard_options(&self, shard_options: ShardOptions) -> bool {

@@ -37,6 +37,8 @@ pub(super) trait Protocol: Send + 'static {
     fn start(&mut self, job: Self::Job, out: &mut Vec<u8>);
     /// `packet` is the decoded form of `bytes`.
     fn receive(&mut self, packet: &Packet<'_>, bytes: &Bytes, out: &mut Vec<u8>);
+    /// The broker has closed the connection.
+    fn end(&mut self, _reason: Reason) {}
     /// Follows each series of the other calls.
     fn flush(&mut self, _out: &mut Vec<u8>) {}
     /// Called once a second unless it is idle.
@@ -131,7 +133,8 @@ impl<P: Protocol> Link<P> {
         loop {
             while let Some(bytes) = self.next_packet() {
                 match local::decode(&bytes) {
-                    Some(Packet::Disconnect(_)) | None => return,
+                    Some(Packet::Disconnect(end)) => return self.protocol.end(end.reason),
+                    None => return,
                     Some(packet) => self.protocol.receive(&packet, &bytes, &mut self.unwritten),
                 }
             }

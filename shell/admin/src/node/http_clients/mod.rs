@@ -8,10 +8,9 @@ mod publishes;
 mod replies;
 
 pub use publishes::{Failure, Publication};
-pub use replies::Expected;
+pub use replies::{Expected, Reply};
 
 use crate::Admin;
-use bytes::Bytes;
 use mast_base::model::problem::Problem;
 use mast_base::shares::{Charge, Pool, Shares};
 use mast_base::sync::lock;
@@ -178,8 +177,7 @@ impl HttpClient {
         finished.recv().await;
     }
 
-    /// Subscribes for the reply to `command`, which the caller then publishes. The result yields the reply's PUBLISH packet, or
-    /// fails if the connection is lost.
+    /// Subscribes for the reply to `command`, which the caller then publishes. The result fails if the connection is lost.
     ///
     /// # Errors
     /// The connection or the subscription was refused.
@@ -187,7 +185,7 @@ impl HttpClient {
         &self,
         command: &Publication,
         expected: Expected,
-    ) -> Result<oneshot::Receiver<Bytes>, Reason> {
+    ) -> Result<oneshot::Receiver<Reply>, Reason> {
         let jobs =
             self.replies.get_or_init(|| link::spawn::<Replies>(self.admin.clone(), self.identity.clone()));
         let (subscribed, result) = oneshot::channel();

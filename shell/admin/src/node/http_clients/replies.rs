@@ -29,7 +29,10 @@ pub struct Expected {
     pub follows_command: bool,
 }
 
-type Subscribed = oneshot::Sender<Result<oneshot::Receiver<Bytes>, Reason>>;
+/// The PUBLISH packet of a reply, or the reason with which the broker has closed the connection.
+pub type Reply = Result<Bytes, Reason>;
+
+type Subscribed = oneshot::Sender<Result<oneshot::Receiver<Reply>, Reason>>;
 
 pub(super) struct Job {
     command: Weak<Mutex<Stage>>,
@@ -46,7 +49,7 @@ impl Job {
 struct Waiter {
     command: Weak<Mutex<Stage>>,
     expected: Expected,
-    reply: oneshot::Sender<Bytes>,
+    reply: oneshot::Sender<Reply>,
 }
 
 impl Waiter {
@@ -143,10 +146,16 @@ impl Protocol for Replies {
                 }
                 let Some(waiters) = self.waiters.get_mut(message.topic) else { return };
                 for waiter in waiters.extract_if(.., |waiter| waiter.accepts(message)) {
-                    drop(waiter.reply.send(bytes.clone()));
+                    drop(waiter.reply.send(Ok(bytes.clone())));
                 }
             }
             _ => {}
+        }
+    }
+
+    fn end(&mut self, reason: Reason) {
+        for waiter in std::mem::take(&mut self.waiters).into_values().flatten() {
+            drop(waiter.reply.send(Err(reason)));
         }
     }
 
@@ -199,7 +208,7 @@ mod tests {
     use super::*;
     use mast_runtime::accept::local::decode;
 
-    type Pending = oneshot::Receiver<Result<oneshot::Receiver<Bytes>, Reason>>;
+    type Pending = oneshot::Receiver<Result<oneshot::Receiver<Reply>, Reason>>;
 
     fn subscribe(replies: &mut Replies, command: &Publication) -> Pending {
         let expected = Expected {
@@ -239,7 +248,7 @@ mod tests {
         deliver(&mut replies, "early");
         start(&mut Publishes::default(), &command);
         deliver(&mut replies, "late");
-        assert_eq!(reply.try_recv().expect("a reply"), Bytes::from("late"));
+        assert_eq!(reply.try_recv().expect("a reply"), Ok(Bytes::from("late")));
     }
 
     #[test]
