@@ -72,9 +72,14 @@ pub(crate) fn is_http_session(client_id: &str) -> bool {
     client_id.starts_with(HTTP_CLIENT_PREFIX)
 }
 
+/// Whether any filters of a session count as its tenant's subscriptions.
+pub(crate) fn has_counted_filters(client_id: &str) -> bool {
+    !is_shared_session(client_id) && !is_http_session(client_id)
+}
+
 /// Whether a filter counts as one of its tenant's subscriptions. Those with which a connector runs its queues do not.
 pub(crate) fn is_counted_filter(client_id: &str, filter: &str) -> bool {
-    !filter.starts_with(RESERVED_PREFIX) && !is_shared_session(client_id) && !is_http_session(client_id)
+    !filter.starts_with(RESERVED_PREFIX) && has_counted_filters(client_id)
 }
 
 /// The user of connectors and of the broker's other sessions.

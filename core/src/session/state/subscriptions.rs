@@ -1,7 +1,7 @@
 //! A session's subscriptions, and the filters with which it reads the log.
 
 use super::Session;
-use crate::identity::{RESERVED_PREFIX, is_shared_session};
+use crate::identity::{RESERVED_PREFIX, has_counted_filters};
 use crate::message::QoS;
 use crate::peer::GroupRef;
 use crate::planted::{Planted, is_planted};
@@ -49,7 +49,7 @@ impl Session {
 
     /// The number of its filters that count as its tenant's subscriptions.
     pub fn counted_subscriptions(&self) -> u64 {
-        if is_shared_session(self.client_id()) {
+        if !has_counted_filters(self.client_id()) {
             return 0;
         }
         let from_reserved = self.subscriptions.range::<str, _>((Included(RESERVED_PREFIX), Unbounded));
