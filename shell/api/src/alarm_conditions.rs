@@ -152,7 +152,7 @@ fn connector_alarms(admin: &Admin, only: Option<&str>) -> Vec<Alarm> {
         only.is_none_or(|only| only == connector.tenant) && unmarked_name(&connector.name).is_none()
     });
     let alarms = connectors.into_iter().filter_map(|(target, status)| {
-        let subject = format!("{}/{}", target.connector.tenant, target.connector.name);
+        let subject = format!("{}/{}", target.tenant, target.connector.name);
         let stalled_since = status.alarming_stall(&target, admin.now());
         let is_rejecting = status.is_rejecting();
         let error = status.last_error.map(|(error, _)| format!(": {error}")).unwrap_or_default();
@@ -169,7 +169,7 @@ fn connector_alarms(admin: &Admin, only: Option<&str>) -> Vec<Alarm> {
             }
             None => return None,
         };
-        Some(of_tenant("connector", stalled_since.is_some(), (&target.connector.tenant, subject), message))
+        Some(of_tenant("connector", stalled_since.is_some(), (&target.tenant, subject), message))
     });
     alarms.collect()
 }

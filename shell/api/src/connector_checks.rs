@@ -2,7 +2,6 @@
 
 use super::Routes;
 use super::connector_preview::{SAMPLE_ID, SampleTenant};
-use super::fair_use::GLOBAL_ACCOUNT;
 use super::message_access::MessageAccess;
 use super::nodes;
 use super::ownership::check_connector;
@@ -104,7 +103,7 @@ pub(super) fn check_local(admin: &Admin, object: &ConnectorObject) -> Result<(),
     let Some(connector) = local_connector(object) else { return Ok(()) };
     let others = admin.connectors.list(|other| other.tenant == connector.tenant);
     connector
-        .check_cycles(others.iter().map(|(target, _)| &target.connector))
+        .check_cycles(others.iter().map(|(target, _)| &*target.connector))
         .map_err(|what| Problem::invalid(what, "narrow topics or to").at("to"))
 }
 
@@ -115,7 +114,7 @@ pub(super) fn check_remote_identity(
     before: Option<&Target>,
     target: &Target,
 ) -> Result<(), Problem> {
-    let Connector { name, keys, addresses, .. } = &target.connector;
+    let Connector { name, keys, addresses, .. } = &*target.connector;
     let is_unchanged = before.is_some_and(|before| {
         let former = &before.connector;
         former.addresses == *addresses
@@ -181,7 +180,7 @@ pub(super) fn collision_warning(caller: &Caller, tenant: &str, name: &str) -> Op
     let mut all = caller.admin.connectors.list(|connector| connector.tenant == tenant);
     // The warning would confirm a guess of a locked connector's address.
     all.retain(|(target, _)| check_connector(caller, tenant, &target.connector.name).is_ok());
-    let connectors = || all.iter().map(|(target, _)| &target.connector);
+    let connectors = || all.iter().map(|(target, _)| &*target.connector);
     let own = connectors().find(|connector| connector.name == name)?;
     let (other, advice) = connectors().filter(|other| other.name != name).find_map(|other| {
         let advice = (own.kind.definition().id_collision)(own, other)?;
@@ -299,7 +298,7 @@ async fn test(
     sample: Sample,
     is_logged_in: bool,
 ) -> Result<Response, Problem> {
-    let tenant = target.connector.tenant.clone();
+    let tenant = target.tenant.clone();
     let name = target.connector.name.clone();
     if sample.topic.as_ref().is_some_and(|topic| target.connector.routes.to_remote(topic).is_none()) {
         return Err(Problem::invalid(
@@ -331,8 +330,7 @@ async fn test(
     let outcomes = if is_logged_in {
         Vec::new()
     } else {
-        let payer = if target.connector.is_shared { GLOBAL_ACCOUNT } else { tenant.as_str() };
-        let account = caller.admin.connectors.account(&caller.admin, payer, Arc::default());
+        let account = caller.admin.connectors.account(&caller.admin, &tenant, Arc::default());
         target.test(account, message.as_ref()).await
     };
     let addresses = outcomes.into_iter().map(|(address, outcome)| AddressTest {

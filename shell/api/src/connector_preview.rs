@@ -92,14 +92,9 @@ pub(super) fn routes() -> Routes {
 }
 
 /// `name` has no mark.
-fn shared_connector(
-    caller: &Caller,
-    tenant: &str,
-    name: &str,
-    change: Settings,
-) -> Result<Connector, Problem> {
+fn shared_connector(caller: &Caller, name: &str, change: Settings) -> Result<Connector, Problem> {
     if change.is_empty() {
-        return Ok(shared::definition(caller, name)?.pool().target().connector.for_tenant(tenant));
+        return Ok(Connector::clone(&shared::definition(caller, name)?.pool().target().connector));
     }
     let stored = caller
         .admin
@@ -111,19 +106,19 @@ fn shared_connector(
     settings.insert("tenants".to_owned(), Value::from("*"));
     let parsed =
         given::shared_connector(name, &settings).map_err(|errors| invalid_settings(&errors, None, name))?;
-    let mut connector = parsed.connector.for_tenant(tenant);
+    let mut connector = parsed.connector;
     connector.unify_numbers();
     Ok(connector)
 }
 
 fn connector(caller: &Caller, tenant: &str, name: &str, change: Settings) -> Result<Connector, Problem> {
     if let Some(name) = unmarked_name(name) {
-        return shared_connector(caller, tenant, name, change);
+        return shared_connector(caller, name, change);
     }
     if change.is_empty() {
         let found = caller.admin.connectors.list(|connector| connector.is(tenant, name)).pop();
         return found
-            .map(|(target, _)| target.connector.clone())
+            .map(|(target, _)| Connector::clone(&target.connector))
             .ok_or_else(|| Problem::missing("connector"));
     }
     let stored = caller

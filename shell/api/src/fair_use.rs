@@ -32,7 +32,7 @@ const PAYLOAD_ROUTES: [&str; 2] = ["{tenant}/history", "/retained/message"];
 /// The end of the route that waits for a device's reply.
 const WAITING_ROUTE: &str = "{tenant}/request";
 /// No tenant can have this name.
-pub(super) const GLOBAL_ACCOUNT: &str = "_global";
+const GLOBAL_ACCOUNT: &str = "_global";
 
 /// The middleware. Only an authenticated request protects its connection from being replaced by a new one.
 pub(super) async fn charge(State(handle): State<AdminHandle>, mut request: Request, next: Next) -> Response {

@@ -42,7 +42,7 @@ pub fn deliver<'a>(link: &'a Link, target: &'a Arc<Target>) -> BoxFuture<'a, Inf
 /// Tries the addresses in order, and pauses after the last one.
 fn attempt_in_turn<'a>(link: &'a Link, target: &'a Arc<Target>) -> BoxFuture<'a, Infallible> {
     Box::pin(async move {
-        let Connector { keys, addresses, kind, .. } = &target.connector;
+        let Connector { keys, addresses, kind, .. } = &*target.connector;
         // The pool of a shared connector chooses the address.
         let addresses = if target.member.is_some() { &addresses[..1] } else { &addresses[..] };
         link.start();

@@ -63,7 +63,10 @@ const MIN_STALL: Duration = Duration::from_secs(5);
 /// A connector with the node's settings that it depends on.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Target {
-    pub connector: Connector,
+    /// Empty for the pool of a shared connector.
+    pub tenant: String,
+    /// All tenants of a shared connector have the same one, which names no tenant.
+    pub connector: Arc<Connector>,
     pub reach: Reach,
     /// Decides which node rules apply to its sessions.
     pub owner: ConnectorOwner,
@@ -162,17 +165,13 @@ impl Target {
         sample: Option<&mast_expression::Input<'_>>,
     ) -> BoxFuture<'static, Vec<(String, Result<(), Failure>)>> {
         let sample = sample.map(|input| record::Record::of_message(&self.connector, input, &mut 0));
-        let target = self
-            .member
-            .as_ref()
-            .map_or_else(|| Arc::clone(&self), |member| Arc::clone(member.pool().target()));
         Box::pin(async move {
             let mut outcomes = Vec::new();
-            for address in &target.connector.addresses {
+            for address in &self.connector.addresses {
                 let outcome = match &sample {
                     Some(Err(Outcome::Rejected(reason))) => Err(Failure::of_sample(reason)),
-                    Some(Ok(record)) => target.test_address(&account, address, Some(record)).await,
-                    Some(Err(_)) | None => target.test_address(&account, address, None).await,
+                    Some(Ok(record)) => self.test_address(&account, address, Some(record)).await,
+                    Some(Err(_)) | None => self.test_address(&account, address, None).await,
                 };
                 outcomes.push((address.authority(), outcome));
             }

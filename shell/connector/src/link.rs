@@ -142,7 +142,7 @@ impl Link {
             status: Arc::clone(account.status()),
             account,
             clock,
-            name: format!("{}/{}", connector.tenant, connector.name),
+            name: format!("{}/{}", target.tenant, connector.name),
             state_topic: connector.keys.state_topic.clone(),
             progress: AtomicU64::new(0),
             clock_offset: AtomicI64::new(clock.offset(clock.now())),

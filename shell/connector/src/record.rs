@@ -1,5 +1,6 @@
 //! A message or client event as a target receives it.
 
+use super::Target;
 use super::http::{chat, line_protocol};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -140,19 +141,21 @@ fn check_row(connector: &Connector, row: &[Value], payload: &[u8]) -> Result<(),
 
 impl Record {
     /// Encodes a delivery, and adds the work of its expressions to `work`. The error says why it is not sent.
-    pub fn new(connector: &Connector, delivery: &Delivery, work: &mut usize) -> Result<Record, Outcome> {
-        let mut record = Record::of_delivery(connector, delivery, work)?;
+    pub fn new(target: &Target, delivery: &Delivery, work: &mut usize) -> Result<Record, Outcome> {
+        let connector = &target.connector;
+        let mut record = Record::of_delivery(target, delivery, work)?;
         // A webhook sets it once for each request.
         if matches!(connector.kind, ConnectorType::Kafka | ConnectorType::Nats) {
-            record.headers.push((TENANT_HEADER.to_owned(), connector.tenant.clone()));
+            record.headers.push((TENANT_HEADER.to_owned(), target.tenant.clone()));
         }
         if connector.is_shared && connector.kind == ConnectorType::Kafka {
-            record.key_tenant = Some(connector.tenant.clone());
+            record.key_tenant = Some(target.tenant.clone());
         }
         Ok(record)
     }
 
-    fn of_delivery(connector: &Connector, delivery: &Delivery, work: &mut usize) -> Result<Record, Outcome> {
+    fn of_delivery(target: &Target, delivery: &Delivery, work: &mut usize) -> Result<Record, Outcome> {
+        let connector = &target.connector;
         if delivery.is_erased() {
             return Err(Outcome::Skipped);
         }
@@ -166,12 +169,12 @@ impl Record {
         if publish.topic != EVENT_TOPIC {
             return Record::of_message(
                 connector,
-                &Input { id: &id, tenant: &connector.tenant, publish, origin },
+                &Input { id: &id, tenant: &target.tenant, publish, origin },
                 work,
             );
         }
         let mut record = Record { id, time: origin.map(|origin| origin.time), ..Record::default() };
-        if record.fill_event(connector, &publish) { Ok(record) } else { Err(Outcome::Skipped) }
+        if record.fill_event(target, &publish) { Ok(record) } else { Err(Outcome::Skipped) }
     }
 
     /// Like [`Record::new`], for a message that is not a client event.
@@ -188,10 +191,11 @@ impl Record {
         let format = connector.keys.format;
         match connector.layout {
             Layout::Message if format.is_chat() => {
-                record.body = chat::body(connector, &record.topic, input.publish.payload)
+                record.body = chat::body(connector, input.tenant, &record.topic, input.publish.payload)
             }
             Layout::Object if format.is_chat() => {
-                record.body = chat::body(connector, &record.topic, &to_json(&Object(fields, &row)))
+                record.body =
+                    chat::body(connector, input.tenant, &record.topic, &to_json(&Object(fields, &row)))
             }
             Layout::Message if is_encoded(connector) => record.fill_envelope(connector, input),
             Layout::Message => record.fill_raw(
@@ -306,11 +310,10 @@ impl Record {
     }
 
     /// Returns false if the connector has not selected this type of event.
-    fn fill_event(&mut self, connector: &Connector, publish: &Publish<'_>) -> bool {
-        let mut fields = Map::from_iter([
-            ("id".to_owned(), json!(self.id)),
-            ("tenant".to_owned(), json!(connector.tenant)),
-        ]);
+    fn fill_event(&mut self, target: &Target, publish: &Publish<'_>) -> bool {
+        let connector = &target.connector;
+        let mut fields =
+            Map::from_iter([("id".to_owned(), json!(self.id)), ("tenant".to_owned(), json!(target.tenant))]);
         for (name, text) in publish.props.user_properties() {
             let value = match name {
                 "connection" | "time" | "qos" | "session_present" => {

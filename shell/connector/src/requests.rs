@@ -104,7 +104,7 @@ impl Records {
                 break;
             }
             let mut work = 0;
-            let (record, outcome) = match Record::new(&target.connector, delivery, &mut work) {
+            let (record, outcome) = match Record::new(target, delivery, &mut work) {
                 Ok(record) => (record, None),
                 Err(outcome) => (Record::default(), Some(outcome)),
             };

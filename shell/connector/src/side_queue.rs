@@ -6,6 +6,7 @@ use futures_util::future::BoxFuture;
 use mast_core::connector::CONNECTOR_PREFIX;
 use std::convert::Infallible;
 use std::mem::take;
+use std::sync::Arc;
 use std::time::Duration;
 
 const EXCHANGE_INTERVAL: Duration = Duration::from_millis(100);
@@ -22,8 +23,9 @@ pub fn target(main: &Target) -> Option<Target> {
         return None;
     }
     let mut side = main.clone();
-    side.connector.keys.concurrency = 1;
-    side.connector.keys.state_topic = None;
+    let keys = &mut Arc::make_mut(&mut side.connector).keys;
+    keys.concurrency = 1;
+    keys.state_topic = None;
     Some(side)
 }
 

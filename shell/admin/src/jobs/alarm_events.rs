@@ -58,7 +58,7 @@ pub(super) fn audience(admin: &Admin) -> Audience {
     let tenants = connectors
         .iter()
         .filter(|(target, _)| target.connector.routes.to_remote(ALARM_TOPIC).is_some())
-        .map(|(target, _)| &target.connector.tenant)
+        .map(|(target, _)| &target.tenant)
         .filter_map(|tenant| Some((tenant.clone(), admin.control.tenant(tenant)?)));
     Audience {
         tenants: tenants.collect(),

@@ -1,6 +1,6 @@
 //! The name that identifies a connector in the whole broker.
 
-use mast_config::connector::Connector;
+use mast_connector::Target;
 use serde::{Deserialize, Serialize};
 
 /// A connector's name with its tenant. Edges exchange it as the pair `[tenant, name]`, which earlier releases expect.
@@ -17,8 +17,8 @@ impl ConnectorName {
         ConnectorName { tenant: tenant.to_owned(), name: name.to_owned() }
     }
 
-    pub fn of(connector: &Connector) -> ConnectorName {
-        ConnectorName::new(&connector.tenant, &connector.name)
+    pub fn of(target: &Target) -> ConnectorName {
+        ConnectorName::new(&target.tenant, &target.connector.name)
     }
 
     pub fn is(&self, tenant: &str, name: &str) -> bool {

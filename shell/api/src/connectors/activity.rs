@@ -107,7 +107,7 @@ impl Activity {
         if counting == Counting::Nothing {
             return activity;
         }
-        let Some(tenant) = admin.control.tenant(&target.connector.tenant) else { return activity };
+        let Some(tenant) = admin.control.tenant(&target.tenant) else { return activity };
         let name = &target.connector.name;
         let is_idle = status.oldest.is_none() && status.waiting_for.is_none();
         let main = match status.state {

@@ -250,8 +250,8 @@ async fn list_all_connectors(
     });
     let mut targets = BTreeMap::new();
     for (target, _) in own {
-        if admin.control.tenant(&target.connector.tenant).is_some() && mentions(&target.connector, &search) {
-            targets.insert(ConnectorName::of(&target.connector), target);
+        if admin.control.tenant(&target.tenant).is_some() && mentions(&target.connector, &search) {
+            targets.insert(ConnectorName::of(&target), target);
         }
     }
     let mut subjects = Vec::from_iter(definitions.keys().cloned().map(Subject::Shared));
@@ -280,7 +280,7 @@ async fn list_all_connectors(
         activity.dropped += dropped.get(name).copied().unwrap_or(0);
         rows.push(ConnectorRow {
             tenant: Some(name.tenant.clone()),
-            connector: ConnectorView::new(&caller, &target.connector, activity),
+            connector: ConnectorView::new(&caller, target, activity),
             tenants: None,
             failing_tenants: None,
             leaving_tenants: None,

@@ -60,7 +60,7 @@ async fn activities_of(admin: &Admin, names: &[ConnectorName], counting: Countin
     let mut by_name = BTreeMap::new();
     for ((target, _), mut activity) in known.iter().zip(activities) {
         shorten_error(&mut activity);
-        by_name.insert(ConnectorName::of(&target.connector), activity);
+        by_name.insert(ConnectorName::of(target), activity);
     }
     names.iter().map(|name| by_name.remove(name).unwrap_or_default()).collect()
 }

@@ -166,7 +166,8 @@ pub(crate) fn prepare(
     let config = caller.admin.control.config();
     let target = Target {
         identity: format!("{}{}", identity_prefix(&config), connector.name),
-        connector,
+        tenant: String::new(),
+        connector: Arc::new(connector),
         reach: Reach::Anywhere,
         owner: ConnectorOwner::Operator,
         cluster: config.cluster.name.clone(),

@@ -91,7 +91,7 @@ impl Summary {
             }
         }
         for ((target, _), activity) in members.iter().zip(activities) {
-            summary.add_tenant(&target.connector.tenant, activity, admin.now());
+            summary.add_tenant(&target.tenant, activity, admin.now());
         }
         summary
     }

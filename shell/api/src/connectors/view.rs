@@ -10,12 +10,11 @@ use mast_admin::objects::connectors::ConnectorObject;
 use mast_admin::resources::connectors::client_id;
 use mast_admin::resources::connectors::shared::Definition;
 use mast_base::model::problem::Problem;
-use mast_config::connector::Connector;
 use mast_config::connector::shared::unmarked_name;
 use mast_config::given::Settings;
 use mast_config::kind::Value as Setting;
 use mast_config::secret::SecretSettings;
-use mast_connector::State;
+use mast_connector::{State, Target};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
@@ -75,9 +74,10 @@ pub(crate) fn is_of_file(admin: &Admin, tenant: &str, name: &str) -> bool {
 }
 
 impl ConnectorView {
-    pub fn new(caller: &Caller, connector: &Connector, activity: Activity) -> ConnectorView {
+    pub fn new(caller: &Caller, target: &Target, activity: Activity) -> ConnectorView {
         let admin = &caller.admin;
-        let Connector { tenant, name, .. } = connector;
+        let Target { tenant, connector, .. } = target;
+        let name = &connector.name;
         let of_file = is_of_file(admin, tenant, name);
         let stored = admin
             .state()
@@ -109,7 +109,7 @@ impl ConnectorView {
         definition: &Definition,
         activity: Activity,
     ) -> ConnectorView {
-        let view = ConnectorView::new(caller, &definition.pool().target().connector, activity);
+        let view = ConnectorView::new(caller, definition.pool().target(), activity);
         let mut settings = view.settings.expose().clone();
         let selector = definition.selector();
         for (key, entries) in [("tenants", &selector.tenants), ("plans", &selector.plans)] {
@@ -167,7 +167,7 @@ async fn complete_views(
     let activities = Activity::of_all(admin, &local, Counting::Everything).await;
     let mut all = BTreeMap::new();
     for ((target, _), activity) in local.iter().zip(activities) {
-        all.insert(target.connector.name.clone(), ConnectorView::new(caller, &target.connector, activity));
+        all.insert(target.connector.name.clone(), ConnectorView::new(caller, target, activity));
     }
     if forwarded {
         return Ok(all);

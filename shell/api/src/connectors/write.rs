@@ -120,14 +120,15 @@ fn validated(
         .map_err(|errors| invalid_settings(&errors, Some(object.tenant.as_str()), &object.name))?;
     check_target(&target)?;
     connector_checks::check_format_level(admin, &target.connector)?;
-    object.unifies_numbers = target.connector.unify_numbers();
+    object.unifies_numbers = Arc::make_mut(&mut target.connector).unify_numbers();
     let before = former.and_then(|former| former.target(&config).ok());
     connector_checks::check_remote_identity(caller, before.as_ref(), &target)?;
     let Some((former, before)) = former.zip(before) else {
         return Ok(object);
     };
     // A field that is already written as an integer must stay one.
-    object.unifies_numbers &= former.unifies_numbers || !before.connector.clone().unify_numbers();
+    object.unifies_numbers &=
+        former.unifies_numbers || !Arc::unwrap_or_clone(Arc::clone(&before.connector)).unify_numbers();
     if has_same_destination(&before.connector, &target.connector) {
         // Pausing a tenant's connector must not lift its restrictions, nor must editing the operator's add them.
         object.trusted = trusted.unwrap_or(former.trusted);

@@ -1,6 +1,6 @@
 //! A connector that is defined once for many tenants. See docs/shared-connectors.md.
 
-use super::{Connector, ConnectorKeys, ConnectorType, Format, Problems, Scope};
+use super::{Connector, ConnectorType, Format, Problems, Scope};
 use crate::selector::Selector;
 use crate::{Layers, http_request, invalid, settings};
 use mast_core::identity::SHARED_MARK;
@@ -27,15 +27,6 @@ pub fn marked_name(name: &str) -> String {
 /// The reverse of [`marked_name`]. `None` for a tenant's own connector.
 pub fn unmarked_name(name: &str) -> Option<&str> {
     name.strip_prefix(SHARED_MARK)
-}
-
-impl Connector {
-    /// A shared connector as it runs in one tenant. It lacks the certificates, because it opens no connection itself.
-    pub fn for_tenant(&self, tenant: &str) -> Connector {
-        let keys = ConnectorKeys { ca: None, cert: None, key: None, ..self.keys.clone() };
-        let shown = self.shown.iter().filter(|(key, _)| !["ca", "cert"].contains(key)).cloned().collect();
-        Connector { tenant: tenant.to_owned(), keys, shown, ..self.clone() }
-    }
 }
 
 /// Builds the shared connectors of the configuration. Errors are added to `layers`.

@@ -60,11 +60,11 @@ fn teams_message(text: &str) -> Value {
 }
 
 /// Tenants and devices choose parts of the text, so it must not be able to mention anyone.
-pub(crate) fn body(connector: &Connector, topic: &str, payload: &[u8]) -> Bytes {
+pub(crate) fn body(connector: &Connector, tenant: &str, topic: &str, payload: &[u8]) -> Bytes {
     let mut text = text_of(topic, payload);
     if connector.is_shared {
         // On one line, or a device could make its second one look like a message of another tenant.
-        text = format!("[{}] {}", connector.tenant, text.replace(char::is_control, " "));
+        text = format!("[{tenant}] {}", text.replace(char::is_control, " "));
     }
     let message = match connector.keys.format {
         Format::Slack => {

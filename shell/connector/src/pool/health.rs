@@ -10,6 +10,8 @@ use std::time::Duration;
 
 /// It is an outage once this many tenants have failed.
 const OUTAGE_TENANTS: usize = 3;
+/// For this long after a success, the failures are reported as those of their tenants, and not of the target.
+const RECENT_SUCCESS: Duration = Duration::from_secs(30);
 
 #[derive(Debug)]
 pub(super) struct Health {
@@ -20,6 +22,7 @@ pub(super) struct Health {
     /// A request has failed in a way that another connection may not.
     suspects_connection: bool,
     successes: u64,
+    succeeded_at: Option<Mono>,
     probe_at: Mono,
     pause: Duration,
     min_pause: Duration,
@@ -35,6 +38,7 @@ impl Health {
             error: None,
             suspects_connection: false,
             successes: 0,
+            succeeded_at: None,
             probe_at: Mono(0),
             pause: min_pause,
             min_pause,
@@ -53,8 +57,10 @@ impl Health {
         self.is_outage(now).then_some(self.probe_at)
     }
 
-    pub fn error(&self) -> Option<&str> {
-        self.error.as_deref()
+    /// The cause of an outage, unless the target has recently taken a message.
+    pub fn error(&self, now: Mono) -> Option<&str> {
+        let has_worked = self.succeeded_at.is_some_and(|time| now < time.after(RECENT_SUCCESS));
+        (self.is_outage(now) && !has_worked).then(|| self.error.as_deref().unwrap_or("its requests fail"))
     }
 
     pub const fn successes(&self) -> u64 {
@@ -75,10 +81,10 @@ impl Health {
     }
 
     /// The target has taken a message. Returns whether that ends an outage.
-    pub fn succeeded(&mut self) -> bool {
+    pub fn succeeded(&mut self, now: Mono) -> bool {
         let was_outage = self.failed.len() >= OUTAGE_TENANTS;
         let fresh = Health::new(self.min_pause, self.max_pause, self.idle_timeout);
-        *self = Health { successes: self.successes + 1, ..fresh };
+        *self = Health { successes: self.successes + 1, succeeded_at: Some(now), ..fresh };
         was_outage
     }
 
@@ -116,10 +122,21 @@ mod tests {
         assert_eq!(health.next_probe(Mono(0)), None);
         assert!(!health.suspects_connection());
         for tenant in ["c", "d", "e"] {
-            assert!(!health.succeeded());
+            assert!(!health.succeeded(Mono(0)));
             fail(&mut health, Mono(0), tenant);
         }
         assert_eq!(health.next_probe(Mono(0)), None);
+    }
+
+    #[test]
+    fn a_target_that_takes_other_tenants_messages_is_not_reported_as_down() {
+        let mut health = Health::new(SECOND, 4 * SECOND, 60 * SECOND);
+        health.succeeded(Mono(0));
+        for tenant in ["a", "b", "c", "d"] {
+            fail(&mut health, Mono(0), tenant);
+        }
+        assert_eq!(health.error(Mono(0).after(SECOND)), None);
+        assert_eq!(health.error(Mono(0).after(RECENT_SUCCESS)), Some("refused"));
     }
 
     #[test]
@@ -137,7 +154,7 @@ mod tests {
         }
         assert_eq!(probes, [1, 3, 7, 11]);
         assert!(!health.is_outage(Mono(0).after(60 * SECOND)), "no tenant has probed");
-        assert!(health.succeeded());
-        assert_eq!((health.next_probe(Mono(0)), health.error()), (None, None));
+        assert!(health.succeeded(Mono(0)));
+        assert_eq!((health.next_probe(Mono(0)), health.error(Mono(0))), (None, None));
     }
 }

@@ -159,7 +159,8 @@ impl Pool {
     pub fn target_of(self: &Arc<Pool>, tenant: &str, joined: u64, is_leaving: bool) -> Target {
         let Target { connector, reach, owner, identity, cluster, .. } = &*self.target;
         Target {
-            connector: connector.for_tenant(tenant),
+            tenant: tenant.to_owned(),
+            connector: Arc::clone(connector),
             reach: reach.clone(),
             owner: *owner,
             identity: identity.clone(),
@@ -187,8 +188,7 @@ impl Pool {
         if let Availability::Down(error) = &*self.availability.borrow() {
             return Some(error.clone());
         }
-        let health = self.health.borrow();
-        health.is_outage(self.clock.mono()).then(|| health.error().unwrap_or("its requests fail").to_owned())
+        self.health.borrow().error(self.clock.mono()).map(str::to_owned)
     }
 
     /// Forgets the error of its last request, which can quote a message.
@@ -209,7 +209,7 @@ impl Pool {
     /// Connects while it has members, until it is cancelled.
     pub fn keep_connected(self: Arc<Pool>) -> BoxFuture<'static, ()> {
         Box::pin(async move {
-            let Connector { keys, addresses, kind, .. } = &self.target.connector;
+            let Connector { keys, addresses, kind, .. } = &*self.target.connector;
             if !keys.enabled {
                 return;
             }

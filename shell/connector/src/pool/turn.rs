@@ -1,7 +1,6 @@
 //! One tenant's use of a pool. In each turn it sends one round of requests, which hold only its own messages. Their time starts
 //! with the turn, so waiting for one is never a failure.
 
-use super::health::Health;
 use super::{Availability, Open, Pool, turns_per_tenant};
 use crate::requests::{self, Records, Sink};
 use crate::{Failure, Link, State, Target};
@@ -112,26 +111,13 @@ impl Pool {
     }
 
     fn note_success(&self) {
-        if self.health.send_if_modified(Health::succeeded) {
-            mast_base::info!(connector = self.target.connector.name, "shared connector delivers again");
-        }
+        self.health.send_if_modified(|health| health.succeeded(self.clock.mono()));
     }
 
     fn note_failure(&self, tenant: &str, error: String, lanes: usize) {
         let is_alone = self.demand.load(Ordering::Relaxed) <= lanes;
         self.health.send_if_modified(|health| {
-            let now = self.clock.mono();
-            let was_outage = health.is_outage(now);
-            health.failed(now, tenant, error, is_alone);
-            if health.is_outage(now) && !was_outage {
-                let connector = &self.target.connector.name;
-                let error = health.error();
-                mast_base::warn!(
-                    connector,
-                    error,
-                    "shared connector fails for several tenants; keeping their backlogs and retrying"
-                );
-            }
+            health.failed(self.clock.mono(), tenant, error, is_alone);
             health.suspects_connection()
         });
     }
@@ -194,7 +180,7 @@ impl Tenant<'_> {
                     None
                 }
                 Some(time) if time > link.now() => Some(time),
-                // Its state is large, and an idle tenant must be cheap.
+                // Boxed, because an idle tenant must be cheap.
                 Some(_) if self.take_turn().boxed().await? => continue,
                 Some(_) => link.inspect(|session| session.dispatcher().wake_at(link.now())),
             };
@@ -209,7 +195,7 @@ impl Tenant<'_> {
     /// Returns whether another turn may find more to do.
     async fn take_turn(&mut self) -> Result<bool, Failure> {
         let Tenant { pool, link, target, .. } = *self;
-        let tenant = &target.connector.tenant;
+        let tenant = &target.tenant;
         let has_failed = self.standing.has_failed;
         let is_restricted = has_failed || link.now() < self.standing.hung_until;
         let _retry = if is_restricted { Some(pool.retry(link, has_failed).await) } else { None };
@@ -235,7 +221,8 @@ impl Tenant<'_> {
         let accepted = |session: &mut Session| session.dispatcher().accepted();
         let accepted_before = link.inspect(accepted);
         let started = link.now();
-        let round = requests::send_round(connection, link, target, self.records).await;
+        // Its state is large, and all tenants can be waiting for a lane at once.
+        let round = requests::send_round(connection, link, target, self.records).boxed().await;
         let round = round.map_err(|failure| Failure::new(format!("{}: {failure}", open.authority)));
         let timeout = target.connector.keys.timeout;
         if link.now() >= started.after(timeout / 2) {

@@ -36,7 +36,7 @@ impl Admin {
         let all = self.connectors.list(|_| true);
         self.write_pool_metrics(&all, out);
         for (target, status) in all {
-            let labels = [("tenant", &*target.connector.tenant), ("connector", &*target.connector.name)];
+            let labels = [("tenant", &*target.tenant), ("connector", &*target.connector.name)];
             let counts = status.counts;
             for (outcome, count) in [
                 ("delivered", counts.delivered),

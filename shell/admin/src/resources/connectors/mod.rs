@@ -66,7 +66,15 @@ fn target(config: &Config, connector: Connector, reach: Reach, owner: ConnectorO
         (mast_config::Role::AllInOne, false) => format!("{}.{tenant}.{name}", identity::node_name(config)),
         _ => format!("{}.{tenant}.{name}", config.cluster.name),
     };
-    Target { connector, reach, owner, identity, cluster: config.cluster.name.clone(), member: None }
+    Target {
+        tenant: tenant.clone(),
+        connector: Arc::new(connector),
+        reach,
+        owner,
+        identity,
+        cluster: config.cluster.name.clone(),
+        member: None,
+    }
 }
 
 /// Begins the default identity of every connector at its target.
@@ -91,7 +99,7 @@ fn wanted(admin: &Admin) -> BTreeMap<ConnectorName, Target> {
     }
     for connector in &config.connectors {
         all.insert(
-            ConnectorName::of(connector),
+            ConnectorName::new(&connector.tenant, &connector.name),
             target(&config, connector.clone(), Reach::Anywhere, ConnectorOwner::File),
         );
     }
@@ -105,11 +113,11 @@ async fn apply_shard_inputs(admin: &Admin) -> Result<(), Problem> {
     for target in admin.connectors.targets(|connector| connector.events != 0 || connector.keys.keep_qos0) {
         let connector = &target.connector;
         if connector.events != 0 {
-            *events.entry(connector.tenant.clone()).or_default() |= connector.events;
+            *events.entry(target.tenant.clone()).or_default() |= connector.events;
         }
         if connector.keys.keep_qos0 {
             let own = connector.routes.local_filters();
-            filters.extend(own.map(|filter| (connector.tenant.clone(), filter.to_owned())));
+            filters.extend(own.map(|filter| (target.tenant.clone(), filter.to_owned())));
         }
     }
     admin.control.set_client_events(events);

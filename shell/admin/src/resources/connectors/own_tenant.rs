@@ -7,8 +7,7 @@ use crate::objects::connector_name::ConnectorName;
 use crate::objects::drops::DropEntry;
 use futures_util::future::BoxFuture;
 use mast_base::model::problem::Problem;
-use mast_config::connector::Connector;
-use mast_connector::OwnTenant;
+use mast_connector::{OwnTenant, Target};
 use mast_core::ask::{Answer, Ask};
 use mast_core::identity::{ClientType, ConnectorOwner};
 use mast_core::ids::{SessionUid, TenantId};
@@ -49,14 +48,13 @@ pub(super) struct TenantAccess {
 }
 
 impl TenantAccess {
-    pub fn new(
-        admin: &Arc<Admin>,
-        tenant: TenantId,
-        connector: &Connector,
-        owner: ConnectorOwner,
-    ) -> TenantAccess {
-        let connector = ConnectorName::of(connector);
-        TenantAccess { admin: Arc::clone(admin), tenant, owner, connector }
+    pub fn new(admin: &Arc<Admin>, tenant: TenantId, target: &Target) -> TenantAccess {
+        TenantAccess {
+            admin: Arc::clone(admin),
+            tenant,
+            owner: target.owner,
+            connector: ConnectorName::of(target),
+        }
     }
 
     fn count_qos0_drops(&self, reason: &str, count: u64) {

@@ -47,7 +47,7 @@ impl Reports {
         let mut known = lock(&self.work);
         if target.member.is_some() && *known < work {
             *known = work;
-            admin.connectors.shared.progress.note_done(&target.connector.tenant);
+            admin.connectors.shared.progress.note_done(&target.tenant);
         }
     }
 }
@@ -75,7 +75,7 @@ pub(super) fn spawn(
     status: &Arc<Status>,
     reports: Reports,
 ) -> Option<JoinHandle<()>> {
-    let tenant = admin.control.tenant(&target.connector.tenant)?;
+    let tenant = admin.control.tenant(&target.tenant)?;
     let runtime = admin
         .connectors
         .threads
@@ -95,7 +95,7 @@ pub(super) fn spawn(
         let taken_over = matches!(&error, LinkError::Session(SessionError::Closed(reason)) if moved.contains(reason));
         let text = error.to_string();
         if !taken_over && status.snapshot().last_error.is_none_or(|(last, _)| last != text) {
-            mast_base::warn!(tenant = target.connector.tenant, connector = target.connector.name, %error, "connector interrupted; restarting it");
+            mast_base::warn!(tenant = target.tenant, connector = target.connector.name, %error, "connector interrupted; restarting it");
         }
         status.stop((!taken_over).then(|| (text.clone(), admin.now())));
         if taken_over {
@@ -116,7 +116,7 @@ pub(super) fn connect(
     status: Arc<Status>,
     unknown_backlog: u64,
 ) -> io::Result<(Link, local::MemorySocket)> {
-    let Connector { name, keys, .. } = &target.connector;
+    let Connector { name, keys, .. } = &*target.connector;
     let acceptor = admin.control.acceptor();
     let broker = Arc::clone(&acceptor.in_force.load().handshake.settings);
     let options =
@@ -126,14 +126,14 @@ pub(super) fn connect(
     session.set_dead_letters(name, keys.keep_dead_letters, admin.clock.now());
     let identity = connector_identity(tenant, ClientType::Application, target.owner);
     // It receives the erasures that may cover a message in the socket, so it must exist first.
-    let account = admin.connectors.account(admin, &target.connector.tenant, status);
+    let account = admin.connectors.account(admin, &target.tenant, status);
     let stream = local::attach(acceptor, identity, &connect, SOURCE)?;
     let own = (Arc::clone(admin), client.to_owned());
     let count_backlog = Box::new(move || {
         let (admin, client) = own.clone();
         async move { session_backlog(&admin, tenant, &client).await.unwrap_or(unknown_backlog) }.boxed()
     });
-    let own_tenant = Arc::new(TenantAccess::new(admin, tenant, &target.connector, target.owner));
+    let own_tenant = Arc::new(TenantAccess::new(admin, tenant, target));
     Ok((Link::new(session, target, account, admin.clock, count_backlog, own_tenant), stream))
 }
 
@@ -145,7 +145,7 @@ async fn run(
     reports: &Reports,
     new_session: &mut bool,
 ) -> LinkError {
-    let Connector { name, routes, events, kind, .. } = &target.connector;
+    let Connector { name, routes, events, kind, .. } = &*target.connector;
     let client = client_id(name);
     let (link, stream) = match connect(admin, (tenant, &client), target, Arc::clone(status), 0) {
         Ok(connection) => connection,
@@ -198,7 +198,7 @@ async fn run(
             };
             tokio::join!(
                 drain,
-                rewind::prepare(admin, &target.connector.tenant, &link),
+                rewind::prepare(admin, &target.tenant, &link),
                 async { retire(admin, (tenant, &client), &link, &former).boxed().await },
                 async { side_queue::reclaim(admin, tenant, name, &link).boxed().await }
             );
