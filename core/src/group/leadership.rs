@@ -164,7 +164,11 @@ impl Leadership {
         let joins = self.candidacies.remove(name).map(|candidacy| candidacy.joins).unwrap_or_default();
         let cursor = self.records.get(name).map(|known| known.cursor.clone()).unwrap_or_default();
         let record = LeaderRecord { leader, shard, revision, cursor, writing: false };
-        let former = self.records.insert(name.clone(), record);
+        // The store can announce this very write before its result arrives. Only a cursor then shows a predecessor, and
+        // without one no member is owed anything.
+        let is_predecessor =
+            |known: &LeaderRecord| known.revision != revision || known.cursor != GroupCursor::default();
+        let former = self.records.insert(name.clone(), record).filter(is_predecessor);
         WonElection { joins, former }
     }
 
@@ -269,5 +273,38 @@ impl Leadership {
         let candidacies = Field::take(from)?;
         let resigning = Field::take(from)?;
         Some(Leadership { led, records, candidacies, resigning })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::store::position::{Partition, Position};
+
+    const OWN: NodeId = NodeId(1);
+    const ELECTION: Seq = Seq(9);
+
+    /// The record that an election reports as replaced, after the store has announced one at `revision`.
+    fn former_after(revision: Seq, cursor: GroupCursor) -> Option<LeaderRecord> {
+        let name: GroupName = (TenantId(0), "group".into(), "a/#".into());
+        let mut leadership = Leadership::default();
+        leadership.update_record(
+            name.clone(),
+            GroupRecord { leader: OWN, shard: ShardIx(0), cursor },
+            revision,
+        );
+        leadership.win_election(&name, OWN, ShardIx(0), ELECTION).former
+    }
+
+    #[test]
+    fn a_new_group_replaces_nothing_if_its_record_is_announced_before_the_election_ends() {
+        assert!(former_after(ELECTION, GroupCursor::default()).is_none());
+    }
+
+    #[test]
+    fn an_election_replaces_an_older_record_and_inherits_a_cursor() {
+        assert!(former_after(Seq(8), GroupCursor::default()).is_some());
+        let cursor = GroupCursor { base: Position::at(Partition(0), Seq(5)), ..GroupCursor::default() };
+        assert_eq!(former_after(ELECTION, cursor.clone()).map(|former| former.cursor), Some(cursor));
     }
 }
