@@ -20,6 +20,7 @@ const DEFAULT_TIMEOUT_SECS: u32 = 10;
 /// The HTTP server ends a request after 30 seconds.
 const MAX_TIMEOUT_SECS: u32 = 25;
 const MAY_HAVE_ARRIVED: &str = "the device may have received the command";
+const STOPPING: &str = "stopping";
 
 #[derive(Deserialize, utoipa::IntoParams)]
 #[serde(deny_unknown_fields)]
@@ -97,10 +98,7 @@ impl<'a> Exchange<'a> {
         let counts = &caller.admin.http_clients;
         counts.count(if has_reply || sent.is_ok() { Outcome::Published } else { Outcome::Unconfirmed });
         counts.count(if has_reply { Outcome::Replied } else { Outcome::NoReply });
-        match ended {
-            Ok(reply) => reply.ok_or_else(|| no_reply(&topic)),
-            Err(problem) => Err(Problem { what: format!("{}; {MAY_HAVE_ARRIVED}", problem.what), ..problem }),
-        }
+        ended.map_err(ended_early)?.ok_or_else(|| no_reply(&topic))
     }
 }
 
@@ -124,7 +122,7 @@ async fn send_and_wait(
 fn packet_of(reply: Option<Reply>) -> Result<Option<Bytes>, Problem> {
     if let Some(Err(Reason::SERVER_SHUTTING_DOWN | Reason::USE_ANOTHER_SERVER)) = reply {
         let hint = "repeat the command later or on another edge, if it is safe to repeat";
-        return Err(Problem::new(503, "stopping", "this node is stopping or draining", hint));
+        return Err(Problem::new(503, STOPPING, "this node is stopping or draining", hint));
     }
     Ok(reply.and_then(Result::ok))
 }
@@ -133,6 +131,17 @@ fn packet_of(reply: Option<Reply>) -> Result<Option<Bytes>, Problem> {
 fn no_reply(topic: &str) -> Problem {
     let hint = "check that the device is connected, may publish to that topic and returns the Correlation Data; for one that does not return it, set uncorrelated (--uncorrelated)";
     Problem::new(424, "no_reply", format!("no reply arrived on {topic}; {MAY_HAVE_ARRIVED}"), hint)
+}
+
+/// The error of a request whose command has gone out. The status and code of a refusal would say that it has not.
+fn ended_early(cause: Problem) -> Problem {
+    if cause.code == STOPPING {
+        return Problem { what: format!("{}; {MAY_HAVE_ARRIVED}", cause.what), ..cause };
+    }
+    let what = format!("the caller lost its access while it waited; {MAY_HAVE_ARRIVED}");
+    let hint =
+        "check the caller's permissions and the tenant; repeat the command only if it is safe to repeat";
+    Problem::new(424, "no_reply", what, hint)
 }
 
 fn view(packet: &[u8]) -> Option<StoredMessage> {

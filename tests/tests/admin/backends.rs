@@ -140,8 +140,8 @@ fn a_reused_client_follows_rules_suspensions_revocations_and_a_reused_tenant_nam
         device.message();
         global.delete(&format!("/api/v1/tokens/{}", token["id"].as_str().expect("an ID"))).ok();
         let response = waiting.join().unwrap();
-        response.is(401, "token_unknown");
-        assert_contains(&response.text, &["may have received"]);
+        response.is(424, "no_reply");
+        assert_contains(&response.text, &["lost its access", "may have received"]);
     });
 
     let own = global.for_tenant("a");
@@ -195,7 +195,8 @@ fn deleting_a_tenant_ends_its_waiting_requests_and_no_shard() {
         device.message();
         sh(&broker, "mast tenant delete a --wait");
         let response = waiting.join().unwrap();
-        assert!(["ending", "missing"].contains(&response.code().as_str()), "{response:?}");
+        response.is(424, "no_reply");
+        assert_contains(&response.text, &["lost its access"]);
     });
     api.post(PUBLISH, &command).ok();
     assert!(broker.terminate().success());

@@ -293,6 +293,27 @@ fn a_secret_is_a_token_for_publishing_only() {
 }
 
 #[test]
+fn a_request_that_loses_its_access_never_says_that_a_delivered_command_was_not_published() {
+    for change in
+        ["tenant set acme --plan free", "service set backend --publish other/#", "service rotate backend"]
+    {
+        let broker = Broker::with(LISTENER);
+        let api = Api::bootstrap(&broker);
+        let service = api.with(&set_up(&api));
+        api.run(&["plan", "create", "free"]);
+        let mut acme = device(&broker, "acme");
+        assert_eq!(acme.subscribe("cmd/1", 1), 1);
+        std::thread::scope(|scope| {
+            let path = "/api/v1/tenants/acme/request?timeout=25";
+            let waiting = scope.spawn(|| service.post(path, &json!({ "topic": "cmd/1" })));
+            acme.message();
+            api.run(&Vec::from_iter(change.split(' ')));
+            waiting.join().expect("the request").is(424, "no_reply");
+        });
+    }
+}
+
+#[test]
 fn a_tenant_whose_group_cannot_subscribe_stays_closed_and_raises_an_alarm() {
     let broker = Broker::with(LISTENER);
     let api = Api::bootstrap(&broker);
