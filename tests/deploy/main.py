@@ -50,6 +50,7 @@ def check_all_features(directory: Path, releases: dict[str, list[Manifest]], qui
         step("every metric in the dashboard and the rules exists")
         monitoring.provoke_drop(single)
         monitoring.start_connector(stack, single)
+        monitoring.create_service(single)
         monitoring.check_metrics([single, *cluster])
         monitoring.publish_unrouted(single)
         if WRITES_METRICS:

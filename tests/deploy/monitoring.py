@@ -65,6 +65,11 @@ def start_connector(stack: ExitStack, broker: LocalPod) -> None:
     wait_for("the connector to connect", lambda: re.search(r"mast_connector_connected\{.*\} 1", scrape(broker)))
 
 
+def create_service(broker: LocalPod) -> None:
+    """The service metrics have no series until a service exists."""
+    broker.exec("service", "create", "idle", "--tenants", "*", "--topics", "idle", token=create_token(broker))
+
+
 def scrape(pod: LocalPod) -> str:
     status, text = pod.get("/metrics", METRICS_TOKEN)
     expect(status == 200, f"/metrics of {pod.name} returned {status}: {text}")
