@@ -25,6 +25,8 @@ CONNECTIONS = 8
 COMMITTED = "extract(epoch FROM pg_xact_commit_timestamp(xmin))::float"
 # Longer than a connector keeps an unused connection.
 IDLE_S = 13
+# Enough to start the connector on every edge.
+FIRST_TENANTS = 10
 BURST = 16
 NODE_ROWS = 160_000
 CLUSTER_ROWS = 64_000
@@ -77,7 +79,10 @@ def plan_row(bench: Bench) -> bool:
 
 
 def idle_row(bench: Bench) -> bool:
-    """Each tenant publishes a message before each sample, so that the second includes what a delivery leaves behind."""
+    """Each tenant publishes a message before each sample, so that a sample includes what a delivery leaves behind.
+
+    The first few tenants also pay for the connector's threads and the pages of its code, so they are reported apart.
+    """
     deployment = bench.deployment
 
     def sample() -> tuple[int, int, int]:
@@ -85,16 +90,27 @@ def idle_row(bench: Bench) -> bool:
         descriptors = sum(len(list(Path(f"/proc/{pid}/fd").iterdir())) for pid in deployment.edges)
         return sum(map(resident_bytes, deployment.edges)), sum(map(resident_bytes, deployment.cores)), descriptors
 
-    count = bench.send(bench.tenants, 1, 1)
-    before = sample()
+    def deliver(tenants: list[str]) -> tuple[int, int, int]:
+        bench.await_rows(bench.send(tenants, 1, 1))
+        bench.clear()
+        return sample()
+
+    bench.send(bench.tenants, 1, 1)
+    first_edges, _, first_descriptors = sample()
+    few = bench.tenants[: min(FIRST_TENANTS, len(bench.tenants) // 2)]
+    bench.put(SHARED, tenants=few)
+    few_edges, few_cores, _ = deliver(few)
     started = time.monotonic()
     bench.share()
-    print(f"Creating the shared connector: {time.monotonic() - started:.1f} s")
-    bench.await_rows(bench.send(bench.tenants, 1, 1))
-    edges, cores, descriptors = (after - first for first, after in zip(before, sample(), strict=True))
-    of_cores = f" on all edges, {cores / count / 1024:.1f} KiB on all core nodes" if deployment.cores else ""
-    print(f"An idle tenant: {edges / count / 1024:.1f} KiB{of_cores}; descriptors for all tenants: {descriptors}")
-    return edges / count / 1024 <= MAX_IDLE_KIB and descriptors <= CONNECTIONS
+    print(f"Extending the shared connector to all tenants: {time.monotonic() - started:.1f} s")
+    edges, cores, descriptors = deliver(bench.tenants)
+    count = len(bench.tenants) - len(few)
+    each = (edges - few_edges) / count / 1024
+    descriptors -= first_descriptors
+    print(f"The connector with {len(few)} tenants: {(few_edges - first_edges) / 2**20:.1f} MiB")
+    of_cores = f" on all edges, {(cores - few_cores) / count / 1024:.1f} KiB on all core nodes" if deployment.cores else ""
+    print(f"Each further idle tenant: {each:.1f} KiB{of_cores}; descriptors for all tenants: {descriptors}")
+    return each <= MAX_IDLE_KIB and descriptors <= CONNECTIONS * len(deployment.edges)
 
 
 def insert_rates(bench: Bench, publishers: list[str], set_enabled: Callable[[bool], None]) -> tuple[float, float]:
