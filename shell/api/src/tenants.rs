@@ -257,6 +257,10 @@ async fn finish(
         let hint = format!("the broker keeps trying; {}", problem.way_out);
         return Err(Problem::new(problem.status, "not_started", what, hint));
     }
+    if admin.is_starting(&name) {
+        // A background job may have stored the last step, and not yet have admitted the tenant.
+        admin.change(|admin| async move { admin.admit_ready_tenants().await }).await?;
+    }
     let view = find_tenant(admin, &name).ok_or_else(|| Problem::missing("tenant"))?;
     Ok(answer_of(status, view.revision, &TenantDetails { warnings, ..TenantDetails::of(admin, view) }))
 }
