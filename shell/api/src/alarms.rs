@@ -26,11 +26,17 @@ const CHECKED_TENANTS: usize = 50;
 #[derive(Serialize, utoipa::ToSchema)]
 struct AlarmView {
     #[serde(flatten)]
+    #[schema(inline)]
     alarm: Alarm,
     /// Alarms with the same `kind` and `cause` belong together. It is a failing server's address, an error or a limit's name.
     /// Null if there is none, or the caller may not see it.
     cause: Option<String>,
 }
+
+// Clients that were generated from earlier releases know the schema by this name.
+#[derive(Serialize, utoipa::ToSchema)]
+#[schema(as = Page_Alarm)]
+struct AlarmPage(#[schema(inline)] Page<AlarmView>);
 
 /// It is taken from the message, so it reveals nothing that redaction has removed.
 fn cause_of(alarm: &Alarm) -> Option<String> {
@@ -89,7 +95,7 @@ fn add_new_alarms(all: &mut Page<Value>, part: Page<Value>) {
 /// Lists what needs attention. A tenant's caller sees only its own alarms.
 #[utoipa::path(get, path = "/api/v1/alarms", tag = "node",
     params(TenantQuery),
-    responses((status = 200, body = Page<AlarmView>), (status = "4XX", body = Problem)))]
+    responses((status = 200, body = AlarmPage), (status = "4XX", body = Problem)))]
 async fn alarms(
     caller: Caller,
     Params(query): Params<TenantQuery>,
@@ -122,7 +128,7 @@ async fn alarms(
         alarms.extend(limit_alarms(&caller, tenants).await);
     }
     let views = alarms.into_iter().map(|alarm| AlarmView { cause: cause_of(&alarm), alarm });
-    Ok(answer(200, &Page::whole(Vec::from_iter(views))))
+    Ok(answer(200, &AlarmPage(Page::whole(Vec::from_iter(views)))))
 }
 
 /// The alarms that this node has to record. The responsible edge records those of the cluster and of shared connectors.

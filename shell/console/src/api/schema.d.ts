@@ -2084,7 +2084,13 @@ export interface components {
             subject: string;
             tenant?: string | null;
         };
-        AlarmView: components["schemas"]["Alarm"] & {
+        AlarmView: {
+            critical: boolean;
+            kind: string;
+            message: string;
+            subject: string;
+            tenant?: string | null;
+        } & {
             cause?: string | null;
         };
         Applied: {
@@ -2852,8 +2858,14 @@ export interface components {
             unrouted?: number;
             version: string;
         };
-        Page_AlarmView: {
-            items: (components["schemas"]["Alarm"] & {
+        Page_Alarm: {
+            items: ({
+                critical: boolean;
+                kind: string;
+                message: string;
+                subject: string;
+                tenant?: string | null;
+            } & {
                 cause?: string | null;
             })[];
             next?: string | null;
@@ -4039,7 +4051,7 @@ export interface operations {
                     [name: string]: unknown;
                 };
                 content: {
-                    "application/json": components["schemas"]["Page_AlarmView"];
+                    "application/json": components["schemas"]["Page_Alarm"];
                 };
             };
         };
