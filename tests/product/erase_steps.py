@@ -114,6 +114,7 @@ def search(world: World) -> None:
         "user": ["user"],
         "kind": ["connector"],
         "id": list(tenant.bans),
+        "serial": sorted(tenant.serials)[:2],
     }
     erased = tenant.erased_numbers()
     for source in (files(world.deployment), responses(world.deployment, values)):
