@@ -550,13 +550,19 @@ fn a_retained_message_that_is_published_during_an_erasure_stays() {
             watcher.subscribe(topic, 0);
             watcher.message();
         }
-        std::thread::scope(|scope| {
+        let mut seen = std::thread::scope(|scope| {
             scope.spawn(|| api.post(&format!("{BASE}/erasures"), &json!({ "filter": "dev/#" })).ok());
             // The deletions have begun, and these updates pass through them in the opposite direction.
-            assert_eq!(watcher.message().text(), "");
+            let deletion = watcher.message();
+            assert_eq!(deletion.text(), "");
             (0..TOPICS).step_by(20).rev().for_each(|first| retain(&mut device, first, 20, "new"));
+            deletion
         });
-        while !watcher.message().payload.is_empty() {}
+        // A deletion that fails is left to the next scan, so the last topic's can be the first to arrive.
+        while seen.topic != last {
+            seen = watcher.message();
+        }
+        assert_eq!(seen.text(), "");
         assert_eq!(topics(&api, "retained?filter=dev/%23&limit=1000").len(), TOPICS);
     }
 }
