@@ -110,7 +110,9 @@ def idle_row(bench: Bench) -> bool:
     print(f"The connector with {len(few)} tenants: {(few_edges - first_edges) / 2**20:.1f} MiB")
     of_cores = f" on all edges, {(cores - few_cores) / count / 1024:.1f} KiB on all core nodes" if deployment.cores else ""
     print(f"Each further idle tenant: {each:.1f} KiB{of_cores}; descriptors for all tenants: {descriptors}")
-    return each <= MAX_IDLE_KIB and descriptors <= CONNECTIONS * len(deployment.edges)
+    average = (edges - first_edges) / len(bench.tenants) / 1024
+    print(f"An idle tenant, with its share of the fixed cost: {average:.1f} KiB")
+    return average <= MAX_IDLE_KIB and descriptors <= CONNECTIONS
 
 
 def insert_rates(bench: Bench, publishers: list[str], set_enabled: Callable[[bool], None]) -> tuple[float, float]:
