@@ -15,7 +15,7 @@ pub(super) const RETURN_INTERVALS: (Duration, Duration) = (Duration::from_secs(5
 async fn first_is_back(link: &Link, target: &Arc<Target>, interval: Duration) {
     loop {
         tokio::time::sleep(interval).await;
-        if Box::pin(target.test_address(link.account(), &target.connector.addresses[0], None)).await.is_ok() {
+        if target.test_address(link.account(), &target.connector.addresses[0], None).await.is_ok() {
             return link.finish_requests().await;
         }
     }
@@ -26,6 +26,22 @@ async fn keep_forgetting(link: &Link, progress: &mut Progress, erasure_hits: &mu
     loop {
         link.erased(erasure_hits).await;
         progress.forget_erased(link);
+    }
+}
+
+/// Waits for the dispatcher's `pause`, or else for the `backoff`.
+async fn next_round(link: &Link, retry_min: Duration, pause: Option<Duration>, backoff: Duration) {
+    // Jitter keeps many brokers from reconnecting at the same moment.
+    let jitter = mast_base::entropy::entropy().unwrap_or_default() as u32 % 250;
+    let jittered = backoff - backoff * jitter / 1000;
+    // The first message does not wait for a pause that has grown while there was nothing to send.
+    let first_message = async {
+        tokio::time::sleep(retry_min).await;
+        link.watch(|session| !session.pending().is_empty()).await;
+    };
+    tokio::select! {
+        () = tokio::time::sleep(pause.map_or(jittered, |pause| pause + pause * jitter / 2000)) => {}
+        () = first_message, if pause.is_none() && !link.has_backlog() => {}
     }
 }
 
@@ -72,7 +88,7 @@ fn attempt_in_turn<'a>(link: &'a Link, target: &'a Arc<Target>) -> BoxFuture<'a,
                     () = link.erased(&mut erasure_hits) => Ok(()),
                     ended = target.run(link, address, &mut progress) => ended,
                     failure = link.revoked() => Err(failure),
-                    () = first_is_back(link, target, return_interval), if prefers_first && index > 0 => {
+                    () = async { Box::pin(first_is_back(link, target, return_interval)).await }, if prefers_first && index > 0 => {
                         return_interval = RETURN_INTERVALS.1.min(2 * return_interval);
                         Ok(())
                     }
@@ -101,18 +117,9 @@ fn attempt_in_turn<'a>(link: &'a Link, target: &'a Arc<Target>) -> BoxFuture<'a,
                     break;
                 }
             }
-            // Jitter keeps many brokers from reconnecting at the same moment.
-            let jitter = mast_base::entropy::entropy().unwrap_or_default() as u32 % 250;
-            let jittered = backoff - backoff * jitter / 1000;
-            // The first message does not wait for a pause that has grown while there was nothing to send.
-            let first_message = async {
-                tokio::time::sleep(keys.retry_min).await;
-                link.watch(|session| !session.pending().is_empty()).await;
-            };
             tokio::select! {
                 never = keep_forgetting(link, &mut progress, &mut erasure_hits) => match never {},
-                () = tokio::time::sleep(pause.map_or(jittered, |pause| pause + pause * jitter / 2000)) => {}
-                () = first_message, if pause.is_none() && !link.has_backlog() => {}
+                () = Box::pin(next_round(link, keys.retry_min, pause, backoff)) => {}
             }
             backoff = keys.retry_max.min(2 * backoff);
         }

@@ -9,16 +9,21 @@ use std::convert::Infallible;
 /// Reserves memory for each page of previews, from its request until the session has freed it.
 pub(super) async fn provide(link: &Link, connector: &Connector) -> Infallible {
     link.update(Session::enable_previews);
-    let is_freed = |session: &Session| !session.holds_previews();
     loop {
         link.watch(|session| session.wanted_preview_bytes().is_some()).await;
-        let Some(bytes) = link.update(|session| session.wanted_preview_bytes()) else { continue };
-        let reservation = link.account().reserve_outbound(copies_of(connector) * bytes).await;
-        link.update(|session| session.request_previews(bytes));
-        tokio::select! {
-            () = link.watch(is_freed) => {}
-            _ = link.account().revoked(Some(&reservation)) => link.update(Session::discard_previews),
-        }
-        link.watch(is_freed).await;
+        // Boxed, because an idle connector must be cheap.
+        Box::pin(provide_page(link, connector)).await;
     }
+}
+
+async fn provide_page(link: &Link, connector: &Connector) {
+    let is_freed = |session: &Session| !session.holds_previews();
+    let Some(bytes) = link.update(|session| session.wanted_preview_bytes()) else { return };
+    let reservation = link.account().reserve_outbound(copies_of(connector) * bytes).await;
+    link.update(|session| session.request_previews(bytes));
+    tokio::select! {
+        () = link.watch(is_freed) => {}
+        _ = link.account().revoked(Some(&reservation)) => link.update(Session::discard_previews),
+    }
+    link.watch(is_freed).await;
 }

@@ -14,6 +14,7 @@ use futures_util::future::BoxFuture;
 use health::Health;
 use mast_base::clock::Clock;
 use mast_base::shares::Turns;
+use mast_base::sync::lock;
 use mast_config::connector::Connector;
 use std::fmt;
 use std::sync::Arc;
@@ -59,6 +60,8 @@ pub struct Pool {
     probe: Mutex<()>,
     /// The number of links that use it.
     members: watch::Sender<usize>,
+    /// Whether its task runs. An edge that serves none of its tenants needs no task, and so no connector thread.
+    has_task: std::sync::Mutex<bool>,
 }
 
 /// A tenant's part in a shared connector.
@@ -146,6 +149,7 @@ impl Pool {
             retries: Semaphore::new(keys.concurrency.div_ceil(2)),
             probe: Mutex::new(()),
             members: watch::Sender::new(0),
+            has_task: std::sync::Mutex::new(false),
             target: Arc::new(target),
         })
     }
@@ -196,9 +200,34 @@ impl Pool {
         self.health.send_modify(Health::forget_error);
     }
 
+    /// The first member starts the pool's task on its own runtime.
     pub(super) fn attach(self: &Arc<Pool>) -> Attachment {
+        let mut has_task = lock(&self.has_task);
         self.members.send_modify(|count| *count += 1);
+        if self.target.connector.keys.enabled && !std::mem::replace(&mut *has_task, true) {
+            mast_base::task::spawn(Arc::clone(self).keep_connected());
+        }
         Attachment(Arc::clone(self))
+    }
+
+    /// Returns true if it has no member. Its task must then end.
+    fn release_if_unused(&self) -> bool {
+        let mut has_task = lock(&self.has_task);
+        if *self.members.borrow() == 0 {
+            self.set_availability(Availability::Unknown);
+            *has_task = false;
+        }
+        !*has_task
+    }
+
+    /// Returns when it has no member.
+    async fn unused(&self) {
+        drop(self.members.subscribe().wait_for(|count| *count == 0).await);
+    }
+
+    /// Waits before the next attempt, unless no member is left to wait for it.
+    async fn pause(&self, backoff: Duration) {
+        tokio::time::timeout(jittered(backoff), self.unused()).await.unwrap_or_default();
     }
 
     #[cfg(feature = "kafka")]
@@ -206,24 +235,17 @@ impl Pool {
         Arc::clone(&self.lasting.kafka)
     }
 
-    /// Connects while it has members, until it is cancelled.
-    pub fn keep_connected(self: Arc<Pool>) -> BoxFuture<'static, ()> {
+    /// Connects for as long as it has members.
+    fn keep_connected(self: Arc<Pool>) -> BoxFuture<'static, ()> {
         Box::pin(async move {
             let Connector { keys, addresses, kind, .. } = &*self.target.connector;
-            if !keys.enabled {
-                return;
-            }
             let prefers_first = kind.has_key("round_robin") && !keys.round_robin;
             let mut backoff = keys.retry_min;
             let mut return_interval = RETURN_INTERVALS.0;
             let mut index = 0;
             // The addresses in a row that could not be opened.
             let mut failures = 0;
-            loop {
-                if *self.members.borrow() == 0 {
-                    self.set_availability(Availability::Unknown);
-                    drop(self.members.subscribe().wait_for(|count| *count > 0).await);
-                }
+            while !self.release_if_unused() {
                 let opened_at = Instant::now();
                 let successes = self.health.borrow().successes();
                 let authority = addresses[index].authority();
@@ -237,7 +259,7 @@ impl Pool {
                             failures += 1;
                             if failures % addresses.len() == 0 {
                                 self.set_availability(Availability::Down(format!("{authority}: {failure}")));
-                                tokio::time::sleep(jittered(backoff)).await;
+                                self.pause(backoff).await;
                                 backoff = keys.retry_max.min(2 * backoff);
                             }
                             continue;
@@ -260,7 +282,7 @@ impl Pool {
                     Ending::Outdated => continue,
                     Ending::FirstIsBack => return_interval = RETURN_INTERVALS.1.min(2 * return_interval),
                     Ending::Suspect => {}
-                    Ending::Failed(_) => tokio::time::sleep(jittered(backoff)).await,
+                    Ending::Failed(_) => self.pause(backoff).await,
                 }
                 if has_worked && index == 0 {
                     return_interval = RETURN_INTERVALS.0;
@@ -282,7 +304,6 @@ impl Pool {
             tokio::time::sleep_until(earliest_check).await;
             drop(self.health.subscribe().wait_for(Health::suspects_connection).await);
         };
-        let unused = async { drop(self.members.subscribe().wait_for(|count| *count == 0).await) };
         let first_is_back = async {
             let Some(interval) = return_after else { return std::future::pending().await };
             loop {
@@ -300,7 +321,7 @@ impl Pool {
         tokio::select! {
             ended = connection.maintain() => ended.map_or_else(Ending::Failed, |()| Ending::Outdated),
             () = suspect => Ending::Suspect,
-            () = unused => Ending::Outdated,
+            () = self.unused() => Ending::Outdated,
             () = first_is_back => Ending::FirstIsBack,
         }
     }

@@ -72,7 +72,7 @@ pub(super) async fn provide_collector(
 pub(super) async fn apply_limits(admin: &Admin, tenant: TenantId, name: &str, status: &Status) -> Infallible {
     let client = collector_id(name);
     let mut written = status.snapshot().counts.dead_lettered;
-    let mut expected = session_backlog(admin, tenant, &client).await.unwrap_or(0);
+    let mut expected = session_backlog(admin, tenant, &client).boxed().await.unwrap_or(0);
     loop {
         tokio::time::sleep(LIMIT_INTERVAL).await;
         let added = status.snapshot().counts.dead_lettered - written;
@@ -81,15 +81,19 @@ pub(super) async fn apply_limits(admin: &Admin, tenant: TenantId, name: &str, st
         }
         written += added;
         // The count leaves out the messages beyond the limits.
-        let Some(kept) = session_backlog(admin, tenant, &client).await else { continue };
+        let Some(kept) = session_backlog(admin, tenant, &client).boxed().await else { continue };
         if kept < std::mem::replace(&mut expected, kept) + added {
-            let _turn = admin.connectors.collector_turn(tenant).await;
-            if let Ok(mut collector) = open(admin, tenant, name, 1)
-                && collector.receive().await.is_ok()
-            {
-                tokio::time::sleep(LIMIT_TIME).await;
-            }
+            connect_briefly(admin, tenant, name).boxed().await;
         }
+    }
+}
+
+async fn connect_briefly(admin: &Admin, tenant: TenantId, name: &str) {
+    let _turn = admin.connectors.collector_turn(tenant).await;
+    if let Ok(mut collector) = open(admin, tenant, name, 1)
+        && collector.receive().await.is_ok()
+    {
+        tokio::time::sleep(LIMIT_TIME).await;
     }
 }
 

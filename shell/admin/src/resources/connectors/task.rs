@@ -137,6 +137,7 @@ pub(super) fn connect(
     Ok((Link::new(session, target, account, admin.clock, count_backlog, own_tenant), stream))
 }
 
+/// An idle tenant of a shared connector pays for the size of this future, so each step that ends is boxed.
 async fn run(
     admin: &Arc<Admin>,
     tenant: TenantId,
@@ -145,65 +146,22 @@ async fn run(
     reports: &Reports,
     new_session: &mut bool,
 ) -> LinkError {
-    let Connector { name, routes, events, kind, .. } = &*target.connector;
-    let client = client_id(name);
-    let (link, stream) = match connect(admin, (tenant, &client), target, Arc::clone(status), 0) {
+    let name = &target.connector.name;
+    let (link, stream) = match connect(admin, (tenant, &client_id(name)), target, Arc::clone(status), 0) {
         Ok(connection) => connection,
         Err(error) => return error.into(),
     };
     let work = async {
-        link.wait(|session| session.is_ready().then_some(())).await;
-        let ask = Ask::Subscriptions { tenant, client: client.as_str().into(), after: None, max: u32::MAX };
-        // `ask_of` sends the request to the shard that serves this client.
-        let Ok((Answer::Subscriptions { subscriptions, .. }, _)) = admin.ask_of(tenant, &client, ask).await
-        else {
-            return LinkError::Io(io::Error::other("its subscriptions cannot be read"));
+        let former = match subscribe(admin, tenant, target, status, &link, new_session).boxed().await {
+            Ok(former) => former,
+            Err(error) => return error,
         };
-        *new_session = subscriptions.is_empty();
-        let (filters, retry_topic) =
-            (subscriptions.iter().map(|subscription| &*subscription.filter), DeadLetter::retry_topic(name));
-        let mut existing = Vec::from_iter(filters.filter(|filter| *filter != retry_topic));
-        if kind.definition().has_side_queue {
-            link.update(|session| session.use_side_queue(name, &mut existing, admin.clock.now()));
-            if let Some(time) = status.snapshot().side_refused_at {
-                link.update(|session| session.suspend_side_queue(time));
-            }
-        }
-        link.update(|session| session.count_unrouted_until(mast_core::time::Wall(admin.now())));
-        let is_leaving = target.member.as_ref().is_some_and(Member::is_leaving);
-        let mut former = Vec::new();
-        if is_leaving {
-            if let Err(error) = leaving::stop_collecting(admin, tenant, &link, &existing).boxed().await {
-                return error.into();
-            }
-        } else {
-            let wanted = Vec::from_iter(routes.local_filters().chain((*events != 0).then_some(EVENT_TOPIC)));
-            former.extend(existing.iter().copied().filter(|filter| !wanted.contains(filter)));
-            let known = if existing.is_empty() { &[] } else { &wanted[..] };
-            link.update(|session| session.subscribe(&wanted, known, kind.definition().is_bridge));
-        }
-        let report = async {
-            link.wait(|session| session.is_ready().then_some(())).await;
-            if !former.is_empty() && backlog(admin, tenant, name).await == Some(0) {
-                link.update(|session| session.unsubscribe(&std::mem::take(&mut former)));
-                link.wait(|session| session.is_ready().then_some(())).await;
-            }
-            reports.start.send_replace(Start::Subscribed);
-            reports.note(admin, target, Work::Subscribed);
-            let drain = async {
-                if is_leaving {
-                    leaving::wait_for_backlog(admin, tenant, name, &link).boxed().await;
-                    reports.note(admin, target, Work::Drained);
-                }
-            };
-            tokio::join!(
-                drain,
-                rewind::prepare(admin, &target.tenant, &link),
-                async { retire(admin, (tenant, &client), &link, &former).boxed().await },
-                async { side_queue::reclaim(admin, tenant, name, &link).boxed().await }
-            );
+        let maintain = async {
+            let former = report_subscribed(admin, tenant, target, reports, &link, former).boxed().await;
+            let settle = async { settle(admin, tenant, target, reports, &link, former).boxed().await };
+            tokio::join!(rewind::prepare(admin, &target.tenant, &link), settle);
         };
-        match tokio::join!(report, mast_connector::deliver(&link, target)).1 {}
+        match tokio::join!(maintain, mast_connector::deliver(&link, target)).1 {}
     };
     let error = tokio::select! {
         error = link.pump(stream) => error,
@@ -216,6 +174,94 @@ async fn run(
         status.note_side_refused(admin.clock.mono());
     }
     error
+}
+
+/// Requests the subscriptions that the connector's routes need. Returns the filters of its former routes.
+async fn subscribe(
+    admin: &Arc<Admin>,
+    tenant: TenantId,
+    target: &Target,
+    status: &Status,
+    link: &Link,
+    new_session: &mut bool,
+) -> Result<Vec<String>, LinkError> {
+    let Connector { name, routes, events, kind, .. } = &*target.connector;
+    let client = client_id(name);
+    link.wait(|session| session.is_ready().then_some(())).await;
+    let ask = Ask::Subscriptions { tenant, client: client.as_str().into(), after: None, max: u32::MAX };
+    // `ask_of` sends the request to the shard that serves this client.
+    let Ok((Answer::Subscriptions { subscriptions, .. }, _)) = admin.ask_of(tenant, &client, ask).await
+    else {
+        return Err(LinkError::Io(io::Error::other("its subscriptions cannot be read")));
+    };
+    *new_session = subscriptions.is_empty();
+    let retry_topic = DeadLetter::retry_topic(name);
+    let filters = subscriptions.iter().map(|subscription| &*subscription.filter);
+    let mut existing = Vec::from_iter(filters.filter(|filter| *filter != retry_topic));
+    if kind.definition().has_side_queue {
+        link.update(|session| session.use_side_queue(name, &mut existing, admin.clock.now()));
+        if let Some(time) = status.snapshot().side_refused_at {
+            link.update(|session| session.suspend_side_queue(time));
+        }
+    }
+    link.update(|session| session.count_unrouted_until(mast_core::time::Wall(admin.now())));
+    if is_leaving(target) {
+        leaving::stop_collecting(admin, tenant, link, &existing).await?;
+        return Ok(Vec::new());
+    }
+    let wanted = Vec::from_iter(routes.local_filters().chain((*events != 0).then_some(EVENT_TOPIC)));
+    let known = if existing.is_empty() { &[] } else { &wanted[..] };
+    link.update(|session| session.subscribe(&wanted, known, kind.definition().is_bridge));
+    Ok(existing.into_iter().filter(|filter| !wanted.contains(filter)).map(str::to_owned).collect())
+}
+
+fn is_leaving(target: &Target) -> bool {
+    target.member.as_ref().is_some_and(Member::is_leaving)
+}
+
+/// Waits for the subscriptions, and reports them. Returns the `former` filters that may still have a backlog.
+async fn report_subscribed(
+    admin: &Admin,
+    tenant: TenantId,
+    target: &Target,
+    reports: &Reports,
+    link: &Link,
+    mut former: Vec<String>,
+) -> Vec<String> {
+    link.wait(|session| session.is_ready().then_some(())).await;
+    if !former.is_empty() && backlog(admin, tenant, &target.connector.name).await == Some(0) {
+        link.update(|session| session.unsubscribe(&Vec::from_iter(former.iter().map(String::as_str))));
+        former.clear();
+        link.wait(|session| session.is_ready().then_some(())).await;
+    }
+    reports.start.send_replace(Start::Subscribed);
+    reports.note(admin, target, Work::Subscribed);
+    former
+}
+
+/// Clears what the connector's earlier settings have left behind.
+async fn settle(
+    admin: &Arc<Admin>,
+    tenant: TenantId,
+    target: &Target,
+    reports: &Reports,
+    link: &Link,
+    former: Vec<String>,
+) {
+    let name = &target.connector.name;
+    let client = client_id(name);
+    let former = Vec::from_iter(former.iter().map(String::as_str));
+    let drain = async {
+        if is_leaving(target) {
+            leaving::wait_for_backlog(admin, tenant, name, link).await;
+            reports.note(admin, target, Work::Drained);
+        }
+    };
+    tokio::join!(
+        drain,
+        retire(admin, (tenant, &client), link, &former),
+        side_queue::reclaim(admin, tenant, name, link)
+    );
 }
 
 /// Unsubscribes from the filters of former routes once the backlog that they have collected is sent.

@@ -10,20 +10,12 @@ use mast_connector::{Pool, Reach};
 use mast_core::identity::ConnectorOwner;
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use tokio::task::JoinSet;
-
-/// A pool, and the task that keeps it connected.
-struct Connected {
-    pool: Arc<Pool>,
-    /// Aborts the task on drop.
-    _task: JoinSet<()>,
-}
 
 pub struct Definition {
     selector: Selector,
     /// `None` if the configuration file defines it.
     revision: Option<u64>,
-    connected: Arc<Connected>,
+    pool: Arc<Pool>,
 }
 
 impl Definition {
@@ -37,8 +29,8 @@ impl Definition {
     }
 
     /// Has the connector's settings, and the state of its connections on this node.
-    pub fn pool(&self) -> &Arc<Pool> {
-        &self.connected.pool
+    pub const fn pool(&self) -> &Arc<Pool> {
+        &self.pool
     }
 }
 
@@ -98,14 +90,9 @@ fn define(
     connector.unify_numbers();
     let owner = if revision.is_some() { ConnectorOwner::Operator } else { ConnectorOwner::File };
     let target = super::super::target(config, connector, Reach::Anywhere, owner);
-    if let Some(former) = former.filter(|former| **former.pool().target() == target) {
-        return Definition { selector, revision, connected: Arc::clone(&former.connected) };
-    }
-    let pool = Pool::new(target, admin.connectors.resources(admin), admin.clock);
-    let mut task = JoinSet::new();
-    // Without a thread, no tenant's connector starts either, and each reports that.
-    if let Ok(runtime) = admin.connectors.threads.handle() {
-        task.spawn_on(Arc::clone(&pool).keep_connected(), &runtime);
-    }
-    Definition { selector, revision, connected: Arc::new(Connected { pool, _task: task }) }
+    let pool = match former {
+        Some(former) if **former.pool.target() == target => Arc::clone(&former.pool),
+        Some(_) | None => Pool::new(target, admin.connectors.resources(admin), admin.clock),
+    };
+    Definition { selector, revision, pool }
 }
