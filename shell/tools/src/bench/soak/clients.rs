@@ -11,7 +11,10 @@ use mast_core::{
 };
 use tokio::time::{Instant, sleep, sleep_until, timeout, timeout_at};
 
-use super::{Soak, pair::Stamp};
+use super::{
+    Soak,
+    pair::{Arrival, Stamp},
+};
 use crate::client::{
     ClientError,
     args::ClientArgs,
@@ -99,6 +102,9 @@ impl Client {
                 Ok(()) => {}
                 Err(error) => self.soak.pair(self.number).failed(error.message),
             }
+            if self.role == Role::Publisher {
+                self.soak.pair(self.number).publisher_disconnected();
+            }
             link = loop {
                 sleep(RECONNECT_DELAY).await;
                 match self.connect().await {
@@ -135,8 +141,9 @@ impl Client {
                 pair.send(soak.clock.mono())
             };
             let next = Instant::now() + interval;
+            let due = soak.clock.mono().after(interval);
             in_time(self.send(&mut link, stamp)).await?;
-            soak.pair(self.number).acknowledged(soak.clock.mono());
+            soak.pair(self.number).acknowledged(soak.clock.mono(), due);
             // Reading keeps an idle connection alive.
             tokio::select! {
                 () = sleep_until(next) => {}
@@ -178,8 +185,12 @@ impl Client {
                 Packet::Publish(publish) => publish,
                 other => return Err(unexpected(&other)),
             };
-            let stamp = if publish.topic == self.topic { Stamp::decode(publish.payload) } else { None };
-            self.soak.pair(self.number).received(stamp, self.soak.clock.mono());
+            let arrival = if publish.topic == self.topic {
+                Arrival::of(publish.payload, publish.qos)
+            } else {
+                Arrival::Foreign
+            };
+            self.soak.pair(self.number).received(arrival, self.soak.clock.mono());
             if publish.qos == QoS::AtLeastOnce {
                 in_time(link.acknowledge(Packet::PubAck, publish.packet_id)).await?;
             }

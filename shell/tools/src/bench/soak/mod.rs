@@ -116,6 +116,12 @@ impl Soak {
         self.pairs[number].lock().unwrap_or_else(PoisonError::into_inner)
     }
 
+    fn begin_overdue_messages(&self) {
+        for number in 0..self.pairs.len() {
+            self.pair(number).note_time(self.clock.mono());
+        }
+    }
+
     fn report(&self) -> Report {
         let mut report = Report::default();
         for number in 0..self.pairs.len() {
@@ -148,6 +154,7 @@ pub async fn run(
         published = publish(&soak, &mut tasks, on_progress) => published?,
         () = stop => {}
     }
+    soak.begin_overdue_messages();
     soak.stopping.store(true, Ordering::Relaxed);
     tokio::select! {
         () = soak.wait_until_settled() => {}
@@ -180,6 +187,7 @@ async fn publish(
     let end = sleep(Duration::from_secs(soak.args.duration.into()));
     tokio::pin!(end);
     loop {
+        soak.begin_overdue_messages();
         on_progress(&soak.report().progress());
         if timeout(PROGRESS_INTERVAL, &mut end).await.is_ok() {
             return Ok(());

@@ -2,6 +2,7 @@
 //!
 //! The publisher repeats each message until it is acknowledged, so the acknowledged sequence numbers have no gaps.
 
+use mast_core::message::QoS;
 use mast_core::time::Mono;
 
 use super::Report;
@@ -14,54 +15,125 @@ const PAUSE_MICROS: u64 = 1_000_000;
 #[derive(Clone, Copy)]
 pub struct Stamp {
     seq: u64,
-    first_sent: Mono,
+    /// The first attempt, or the time of it if the publisher had been connected.
+    due: Mono,
 }
 
 impl Stamp {
+    /// The sequence number, the time and their checksum.
     pub fn encode(self) -> Vec<u8> {
-        [self.seq.to_be_bytes(), self.first_sent.0.to_be_bytes()].concat()
-    }
-
-    pub fn decode(payload: &[u8]) -> Option<Stamp> {
-        let (seq, time) = payload.split_first_chunk()?;
-        Some(Stamp {
-            seq: u64::from_be_bytes(*seq),
-            first_sent: Mono(u64::from_be_bytes(time.try_into().ok()?)),
-        })
+        let mut payload = [self.seq.to_be_bytes(), self.due.0.to_be_bytes()].concat();
+        payload.extend(crc32fast::hash(&payload).to_be_bytes());
+        payload
     }
 }
 
-#[derive(Default)]
+/// What a subscriber has received.
+#[derive(Clone, Copy)]
+pub enum Arrival {
+    Intact(Stamp),
+    /// It has the size of a stamp, but its payload or QoS is not as sent.
+    Changed,
+    Foreign,
+}
+
+impl Arrival {
+    /// Checks a message on the pair's topic.
+    pub fn of(payload: &[u8], qos: QoS) -> Arrival {
+        let ([seq, time], [_, _, _, _]) = payload.as_chunks() else { return Arrival::Foreign };
+        let stamp = Stamp { seq: u64::from_be_bytes(*seq), due: Mono(u64::from_be_bytes(*time)) };
+        if qos == QoS::AtLeastOnce && stamp.encode() == payload {
+            Arrival::Intact(stamp)
+        } else {
+            Arrival::Changed
+        }
+    }
+}
+
+#[derive(Clone, Copy)]
+enum Publisher {
+    /// It is connected, and waits for this time.
+    Waiting(Mono),
+    /// It has lost its connection since its last message. The next one is due at this time.
+    Interrupted(Mono),
+    /// This message became due without a connection.
+    Overdue(Stamp),
+    Sent(Stamp),
+}
+
 pub struct Pair {
-    in_flight: Option<Stamp>,
+    publisher: Publisher,
     tracker: DeliveryTracker,
     totals: Report,
+}
+
+impl Default for Pair {
+    fn default() -> Pair {
+        Pair {
+            publisher: Publisher::Waiting(Mono(0)),
+            tracker: DeliveryTracker::default(),
+            totals: Report::default(),
+        }
+    }
 }
 
 impl Pair {
     /// The message to send: the unacknowledged one again, or else the next.
     pub fn send(&mut self, now: Mono) -> Stamp {
-        self.totals.resent += u64::from(self.has_message_in_flight());
-        *self.in_flight.get_or_insert(Stamp { seq: self.totals.acknowledged, first_sent: now })
+        self.note_time(now);
+        self.totals.resent += u64::from(matches!(self.publisher, Publisher::Sent(_)));
+        let stamp = self.in_flight().unwrap_or(Stamp { seq: self.totals.acknowledged, due: now });
+        self.publisher = Publisher::Sent(stamp);
+        stamp
     }
 
-    pub fn acknowledged(&mut self, now: Mono) {
-        let Some(stamp) = self.in_flight.take() else { return };
-        let wait = now.micros_since(stamp.first_sent);
+    /// Begins the next message if only the lack of a connection has delayed it, so that an outage counts as its wait.
+    pub fn note_time(&mut self, now: Mono) {
+        if let Publisher::Interrupted(due) = self.publisher
+            && due <= now
+        {
+            self.publisher = Publisher::Overdue(Stamp { seq: self.totals.acknowledged, due });
+        }
+    }
+
+    pub fn publisher_disconnected(&mut self) {
+        if let Publisher::Waiting(due) = self.publisher {
+            self.publisher = Publisher::Interrupted(due);
+        }
+    }
+
+    const fn in_flight(&self) -> Option<Stamp> {
+        match self.publisher {
+            Publisher::Overdue(stamp) | Publisher::Sent(stamp) => Some(stamp),
+            Publisher::Waiting(_) | Publisher::Interrupted(_) => None,
+        }
+    }
+
+    /// The next message is due at `next`, or at once if that has passed.
+    pub fn acknowledged(&mut self, now: Mono, next: Mono) {
+        let Some(stamp) = self.in_flight() else { return };
+        self.publisher = Publisher::Waiting(next.max(now));
+        let wait = now.micros_since(stamp.due);
         self.totals.acknowledged += 1;
         self.totals.acknowledgement.record(wait);
         record_wait(&mut self.totals, wait);
     }
 
-    /// Records an arrival. `None` stands for a message that this publisher cannot have sent.
-    pub fn received(&mut self, stamp: Option<Stamp>, now: Mono) {
+    pub fn received(&mut self, arrival: Arrival, now: Mono) {
         let sent = self.totals.acknowledged + u64::from(self.has_message_in_flight());
-        let Some(stamp) = stamp.filter(|stamp| stamp.seq < sent) else {
-            self.totals.foreign += 1;
-            return;
+        let stamp = match arrival {
+            Arrival::Intact(stamp) if stamp.seq < sent => stamp,
+            Arrival::Intact(_) | Arrival::Foreign => {
+                self.totals.foreign += 1;
+                return;
+            }
+            Arrival::Changed => {
+                self.totals.changed += 1;
+                return;
+            }
         };
         if !self.tracker.contains(stamp.seq) {
-            self.totals.delivery.record(now.micros_since(stamp.first_sent));
+            self.totals.delivery.record(now.micros_since(stamp.due));
         }
         self.tracker.record(stamp.seq);
     }
@@ -76,7 +148,7 @@ impl Pair {
     }
 
     pub fn has_message_in_flight(&self) -> bool {
-        self.in_flight.is_some()
+        self.in_flight().is_some()
     }
 
     /// Whether every message was both acknowledged and received.
@@ -94,9 +166,9 @@ impl Pair {
         report.lost = self.missing();
         report.duplicates = self.tracker.duplicates;
         report.out_of_order = self.tracker.reordered;
-        if let Some(stamp) = self.in_flight {
+        if let Some(stamp) = self.in_flight() {
             report.unacknowledged = 1;
-            record_wait(&mut report, now.micros_since(stamp.first_sent));
+            record_wait(&mut report, now.micros_since(stamp.due));
         }
         report
     }
@@ -117,10 +189,10 @@ mod tests {
     fn an_unacknowledged_or_foreign_message_does_not_hide_a_loss() {
         let mut pair = Pair::default();
         pair.send(Mono(0));
-        pair.acknowledged(Mono(1));
+        pair.acknowledged(Mono(1), Mono(2));
         let second = pair.send(Mono(2));
-        pair.received(Some(second), Mono(3));
-        pair.received(Stamp::decode(&[0xff; 16]), Mono(4));
+        pair.received(Arrival::Intact(second), Mono(3));
+        pair.received(Arrival::of(&[0xff; 16], QoS::AtLeastOnce), Mono(4));
         let report = pair.report(Mono(5));
         assert_eq!([report.lost, report.unacknowledged, report.foreign], [1, 1, 1]);
     }
@@ -130,9 +202,9 @@ mod tests {
         let mut pair = Pair::default();
         for now in [Mono(0), Mono(2_900_000)] {
             let stamp = pair.send(now);
-            pair.received(Stamp::decode(&stamp.encode()), now);
+            pair.received(Arrival::of(&stamp.encode(), QoS::AtLeastOnce), now);
         }
-        pair.acknowledged(Mono(3_000_000));
+        pair.acknowledged(Mono(3_000_000), Mono(3_000_000));
         let report = pair.report(Mono(9_000_000));
         assert_eq!([report.resent, report.duplicates, report.pauses], [1, 1, 1]);
         assert_eq!(report.longest_pause_micros, 3_000_000);

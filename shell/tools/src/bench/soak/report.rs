@@ -16,6 +16,8 @@ pub struct Report {
     pub(super) duplicates: u64,
     pub(super) out_of_order: u64,
     pub(super) foreign: u64,
+    /// Messages whose payload or QoS was not as sent.
+    pub(super) changed: u64,
     /// The count of the worst affected publisher, because one outage pauses many.
     pub(super) pauses: u64,
     pub(super) longest_pause_micros: u64,
@@ -36,6 +38,7 @@ impl Report {
         self.duplicates += pair.duplicates;
         self.out_of_order += pair.out_of_order;
         self.foreign += pair.foreign;
+        self.changed += pair.changed;
         self.pauses = self.pauses.max(pair.pauses);
         self.longest_pause_micros = self.longest_pause_micros.max(pair.longest_pause_micros);
         self.reconnects += pair.reconnects;
@@ -64,6 +67,7 @@ impl Report {
             (self.lost, "lost"),
             (self.unacknowledged, "never acknowledged"),
             (self.out_of_order, "out of order"),
+            (self.changed, "with a changed payload or QoS"),
             (self.foreign, "from another sender"),
         ] {
             if count > 0 {
@@ -85,6 +89,7 @@ impl Report {
             "duplicates": self.duplicates,
             "out_of_order": self.out_of_order,
             "foreign": self.foreign,
+            "changed": self.changed,
             "pauses": self.pauses,
             "longest_pause_micros": self.longest_pause_micros,
             "reconnects": self.reconnects,
@@ -103,6 +108,7 @@ impl fmt::Display for Report {
         writeln!(f, "acknowledged  {}", self.acknowledged)?;
         writeln!(f, "lost          {}", self.lost)?;
         writeln!(f, "out of order  {}", self.out_of_order)?;
+        writeln!(f, "changed       {}", self.changed)?;
         writeln!(f, "duplicates    {} (publishers resent {})", self.duplicates, self.resent)?;
         writeln!(
             f,
