@@ -56,6 +56,7 @@ use tokio::task::JoinHandle;
 
 mod accounting;
 pub(crate) mod core_role;
+mod damage;
 pub mod edge_role;
 mod link_metrics;
 mod logins;
@@ -169,7 +170,7 @@ impl AllInOne {
         let sinks = || sinks_of(&mailboxes, CommitSink(Arc::clone(&answers), Arc::clone(&told)));
         let clock = platform.clock();
         let (store, restored, records, registry) = match &clustered {
-            None => open_store(&config, platform, clock, sinks())?,
+            None => open_store(&config, platform, clock, &health, sinks)?,
             Some(clustered) => open_cluster_store(&config, clustered, sinks)?,
         };
         let client = store.handle();

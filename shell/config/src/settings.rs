@@ -10,7 +10,7 @@ use crate::limit_table::LimitValues;
 use crate::listener_clients::ListenerClients;
 use crate::login_settings::{HttpProxies, TokenBinding, WeakHashes};
 use crate::messages::{Messages, TopicPrefixes};
-use crate::operations::{Alarms, Backup};
+use crate::operations::{Alarms, Backup, StoreDamage};
 use crate::rules::RuleKeys;
 use crate::selector::Selector;
 use crate::service::{ListenerServices, Service};
@@ -64,6 +64,7 @@ settings! {
         http_proxies: HttpProxies = ["auth"],
         weak_hashes: WeakHashes = ["auth"],
         token_binding: TokenBinding = ["jwt"],
+        store_damage: StoreDamage = ["store"],
         usage: Usage = ["usage"],
         backup: Backup = ["backup"],
         alarms: Alarms = ["alarms"],

@@ -1,6 +1,7 @@
 //! Opens the store: the embedded one of a single node, or the shared one of a cluster.
 
 use super::Clustered;
+use super::damage::Place;
 use mast_admin::node::control::registry_of;
 use mast_admin::state::State;
 use mast_base::clock::Clock;
@@ -8,6 +9,7 @@ use mast_config::Config;
 use mast_core::store::port::Restored;
 use mast_core::tenant::registry::Registry;
 use mast_nats::NatsStore;
+use mast_obs::Health;
 use mast_obs::budget::Budget;
 use mast_obs::reclaim;
 use mast_runtime::platform::{Platform, RunningStore};
@@ -79,7 +81,8 @@ pub(super) fn open_store(
     config: &Config,
     platform: &dyn Platform,
     clock: Clock,
-    sinks: Vec<Box<dyn Sink>>,
+    health: &Health,
+    new_sinks: impl Fn() -> Vec<Box<dyn Sink>>,
 ) -> Result<Opened, String> {
     let (mut state, mut registry) = (State::default(), Registry::default());
     let mut tenants = |records: &[AdminRecord]| {
@@ -87,15 +90,33 @@ pub(super) fn open_store(
         registry = registry_of(config, &state).map_err(|(name, e)| format!("tenant {name:?}: {e:?}"))?;
         Ok(registry.clone())
     };
-    let (store, restored) =
-        open_directory(config, platform, clock, &mut tenants, sinks).map_err(|e| e.to_string())?;
+    let place = Place::of(&config.data_dir);
+    if let Some(place) = &place {
+        place.finish_interrupted().map_err(|e| format!("cannot finish the salvage of the store: {e}"))?;
+    }
+    let mut opened = open_directory(config, platform, clock, &mut tenants, new_sinks());
+    if let Err(error) = &opened
+        && let Some(place) = &place
+        && error.kind() == io::ErrorKind::InvalidData
+        && config.settings().store_damage.salvages()
+    {
+        mast_base::warn!(%error, "the store is damaged; copying its intact data, as store.on_damage says");
+        let salvaged = platform.entropy().and_then(|entropy| place.salvage(&error.to_string(), entropy));
+        salvaged.map_err(|failure| format!("{error}\nThe automatic salvage failed: {failure}"))?;
+        opened = open_directory(config, platform, clock, &mut tenants, new_sinks());
+    }
+    let (store, restored) = opened.map_err(|e| e.to_string())?;
+    if let Some(place) = place {
+        place.raise_alarm(health);
+    }
     if let OpenStore::Own(store) = &store {
         store.client().expect_needs();
     }
     Ok((store, restored, state, registry))
 }
 
-/// Opens the store in the data directory. The error is `ResourceBusy` if another process has it open.
+/// Opens the store in the data directory. The error is `ResourceBusy` if another process has it open, and `InvalidData` if it is
+/// damaged.
 pub(super) fn open_directory(
     config: &Config,
     platform: &dyn Platform,

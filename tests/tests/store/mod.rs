@@ -13,4 +13,5 @@ mod recovery;
 mod salvage;
 mod space;
 mod stream_qos0;
+mod unattended;
 mod victim;
