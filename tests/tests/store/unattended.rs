@@ -6,9 +6,9 @@ use mast_tests::{Api, Broker, Connect};
 const SALVAGE: &str = "[store]\nsegment_size = '1MiB'\non_damage = 'salvage'\n";
 const MESSAGES: usize = 30;
 const ZERO_FILE: &str = "zero() { size=$(stat -c %s $1); : >$1; truncate -s $size $1; }";
-/// Changes one byte of the eighth message.
+/// Changes one byte of the eighth message, and removes the index of its file, so that the start reads it.
 const DAMAGE_MESSAGE: &str = "grep -rboaF '<07>' data/store/ | head -1 | {
-    IFS=: read file offset rest; printf X | dd of=$file bs=1 seek=$offset conv=notrunc status=none; }";
+    IFS=: read file offset rest; printf X | dd of=$file bs=1 seek=$offset conv=notrunc status=none; rm ${file%.seg}.idx; }";
 
 /// A stopped node with a queue that spans several journal files.
 fn stopped_with_queue() -> Broker {
