@@ -3,6 +3,7 @@
 use clap::{Args, Subcommand};
 use mast_base::model::client_type::ClientType;
 use std::path::PathBuf;
+use std::time::Duration;
 
 /// Admin API connection and output options.
 #[derive(Debug, Default, Args)]
@@ -109,6 +110,9 @@ pub enum TenantCommand {
         /// Wait until the deletion is complete.
         #[arg(long)]
         wait: bool,
+        /// How long to wait.
+        #[arg(long, value_name = "DURATION", default_value = "1h", value_parser = duration, requires = "wait")]
+        timeout: Duration,
         /// Do not ask for confirmation in a terminal.
         #[arg(short, long)]
         yes: bool,
@@ -508,6 +512,11 @@ pub(super) fn seconds(text: &str) -> Result<u64, &'static str> {
         .ok()
         .or_else(|| Some(with_units()?.as_secs()))
         .ok_or("expected whole seconds, or a duration such as 1d or 1h30m")
+}
+
+/// Like [`seconds`].
+pub(super) fn duration(text: &str) -> Result<Duration, &'static str> {
+    seconds(text).map(Duration::from_secs)
 }
 
 /// Parses a future time into milliseconds since the epoch. A duration counts from now.

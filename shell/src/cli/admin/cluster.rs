@@ -1,29 +1,22 @@
-//! `mast cluster` and `mast drain`: show and manage a cluster, and move an edge's clients to other edges.
+//! `mast cluster`: shows and manages a cluster.
 
+mod drain;
 mod recovery;
+mod scaling;
+mod verify;
 
-use super::args::Access;
-use super::http::escape;
-use super::{Job, given, parse, print, show};
+pub use drain::{DrainArgs, drain};
+
+use super::args::{Access, duration};
+use super::{parse, print, show};
 use crate::cli::Failure;
 use clap::{Args, Subcommand};
-use mast_api::cluster::{DrainOrder, PartitionCount, Rebalancing, Upgraded, Verification};
+use mast_api::cluster::{PartitionCount, Upgraded};
 use mast_cluster::members::Part;
-use mast_cluster::status::{NodeState, NodeStatus, ReplicaState};
+use mast_cluster::status::NodeStatus;
 use recovery::LocalNode;
 use serde_json::{Value, json};
 use std::time::Duration;
-use tokio::time::Instant;
-
-/// How often to poll the progress of a drain or rebalancing.
-const POLL_INTERVAL: Duration = Duration::from_millis(200);
-
-/// How long a verification waits for core nodes that have just started.
-const START_TIMEOUT: Duration = Duration::from_secs(10);
-/// It stops waiting for an unresponsive node, or for a quorum, after this long.
-const SILENCE_TIMEOUT: Duration = Duration::from_secs(60);
-/// It stops waiting for a busy node after this long. The node continues.
-const VERIFY_TIMEOUT: Duration = Duration::from_secs(3600);
 
 #[derive(Debug, Args)]
 pub struct ClusterArgs {
@@ -45,11 +38,24 @@ enum ClusterCommand {
         /// How many topic levels select a partition, such as 3 for `acme/dev/<id>/state`. A new cluster uses 2.
         #[arg(long, value_parser = clap::value_parser!(u8).range(2..=16))]
         levels: Option<u8>,
+        /// How long to wait.
+        #[arg(long, value_name = "DURATION", default_value = "2m", value_parser = duration)]
+        timeout: Duration,
     },
     /// Spread replicas and leaders evenly over the cores, for example after adding one, and wait until they are current.
-    Rebalance,
+    ///
+    /// It also lowers five replicas to three, once the nodes have cluster.replicas = 3.
+    Rebalance {
+        /// How long to wait.
+        #[arg(long, value_name = "DURATION", default_value = "1h", value_parser = duration)]
+        timeout: Duration,
+    },
     /// Compare the replicas of all core nodes, rebuild those that are damaged, and wait for the result.
-    Verify,
+    Verify {
+        /// How long to wait.
+        #[arg(long, value_name = "DURATION", default_value = "1h", value_parser = duration)]
+        timeout: Duration,
+    },
     /// Let the core node on this machine start with damage that no majority can repair. The missing data is lost.
     AcceptDamage(LocalNode),
     /// Delete the damaged replicas that the core node on this machine has set aside.
@@ -68,27 +74,13 @@ enum ClusterCommand {
     Remove {
         /// Name of the core, as `mast cluster status` shows it.
         core: String,
+        /// Remove it even if fewer core nodes than replicas remain.
+        #[arg(long)]
+        force: bool,
+        /// How long to wait.
+        #[arg(long, value_name = "DURATION", default_value = "1m", value_parser = duration)]
+        timeout: Duration,
     },
-}
-
-#[derive(Debug, Args)]
-pub struct DrainArgs {
-    #[command(flatten)]
-    access: Access,
-    /// Name of the edge, as `mast cluster status` shows it.
-    node: String,
-    /// Clients to disconnect per second. Default: the edge's cluster.drain_rate.
-    #[arg(long, value_parser = clap::value_parser!(u32).range(1..))]
-    rate: Option<u32>,
-    /// Wait until the edge has no clients.
-    #[arg(long, conflicts_with = "undo")]
-    wait: bool,
-    /// Drain even if no other edge accepts clients.
-    #[arg(long, conflicts_with = "undo")]
-    force: bool,
-    /// Cancel the drain and accept clients again.
-    #[arg(long, conflicts_with = "rate")]
-    undo: bool,
 }
 
 pub fn cluster(args: ClusterArgs) -> Result<(), Failure> {
@@ -97,18 +89,12 @@ pub fn cluster(args: ClusterArgs) -> Result<(), Failure> {
         ClusterCommand::AcceptDamage(node) => node.accept_damage(&args.access),
         ClusterCommand::Forget(node) => node.forget(&args.access),
         ClusterCommand::DeleteDamaged { node, force } => node.delete_damaged(&args.access, *force),
-        ClusterCommand::Remove { core } => job()?.remove(
-            &format!("/api/v1/cluster/nodes/{}", escape(core)),
-            format!("removed the core node {core} from the cluster"),
-        ),
-        ClusterCommand::Partitions { count, levels } => {
-            let job = job()?;
-            let body = given(&PartitionCount { count: *count, levels: *levels });
-            job.show(&job.client.send("PUT", "/api/v1/cluster/partitions", &body)?)?;
-            if job.json { Ok(()) } else { print(format!("the log has {count} partitions\n").as_bytes()) }
+        ClusterCommand::Remove { core, force, timeout } => scaling::remove(&job()?, core, *force, *timeout),
+        ClusterCommand::Partitions { count, levels, timeout } => {
+            scaling::set_partitions(&job()?, &PartitionCount { count: *count, levels: *levels }, *timeout)
         }
-        ClusterCommand::Verify => verify(&job()?),
-        ClusterCommand::Rebalance => rebalance(&job()?),
+        ClusterCommand::Verify { timeout } => verify::run(&job()?, *timeout),
+        ClusterCommand::Rebalance { timeout } => scaling::rebalance(&job()?, *timeout),
         ClusterCommand::Upgrade => {
             let job = job()?;
             let done = job.client.send("POST", "/api/v1/cluster/upgrade", &())?;
@@ -128,97 +114,10 @@ pub fn cluster(args: ClusterArgs) -> Result<(), Failure> {
     }
 }
 
-fn rebalance(job: &Job) -> Result<(), Failure> {
-    let mut shown = String::new();
-    while let Rebalancing { step: Some(step) } =
-        parse(&job.client.send("POST", "/api/v1/cluster/rebalance", &())?)?
-    {
-        if shown != step && !job.json {
-            print(format!("{step}\n").as_bytes())?;
-        }
-        shown = step;
-        std::thread::sleep(POLL_INTERVAL);
-    }
-    Ok(())
-}
-
 fn cores(status: &Value) -> Vec<NodeStatus> {
     let mut nodes: Vec<NodeStatus> = parse(&status["nodes"]).unwrap_or_default();
     nodes.retain(|node| node.view.role == Part::Core);
     nodes
-}
-
-/// The core nodes, once all respond and have a quorum, or as they are after a short wait.
-fn wait_for_cores(job: &Job) -> Result<Vec<NodeStatus>, Failure> {
-    let began = Instant::now();
-    loop {
-        let status = job.client.get("/api/v1/cluster")?;
-        let nodes = cores(&status);
-        // An edge knows a core node only after its next heartbeat.
-        let are_known =
-            status["stream"]["wanted"].as_u64().is_some_and(|wanted| nodes.len() as u64 >= wanted);
-        let all_respond = nodes.iter().all(|node| node.view.version.is_some());
-        if are_known && all_respond || began.elapsed() > START_TIMEOUT {
-            return Ok(nodes);
-        }
-        std::thread::sleep(POLL_INTERVAL);
-    }
-}
-
-fn verify(job: &Job) -> Result<(), Failure> {
-    let before = wait_for_cores(job)?;
-    let started: Verification = parse(&job.client.send("POST", "/api/v1/cluster/verify", &())?)?;
-    let is_silent = |node: &NodeStatus| {
-        let name = &node.view.name;
-        let has_reported =
-            before.iter().any(|earlier| earlier.view.name == *name && earlier.health.replicas.is_some());
-        (node.view.state == NodeState::CutOff && started.cores.contains(name))
-            || (has_reported && node.health.replicas.is_none())
-    };
-    let is_busy = |node: &NodeStatus| {
-        matches!(node.health.replicas, Some(ReplicaState::Verifying | ReplicaState::CatchingUp))
-    };
-    let began = Instant::now();
-    let mut last_progress = began;
-    let status = loop {
-        std::thread::sleep(2 * POLL_INTERVAL);
-        let status = job.client.get("/api/v1/cluster")?;
-        // A node is silent for a moment while it restarts its server, and none makes progress without a quorum.
-        let is_interrupted = cores(&status).iter().any(is_silent) || status["stream"].is_null();
-        if !is_interrupted {
-            last_progress = Instant::now();
-        }
-        if last_progress.elapsed() > SILENCE_TIMEOUT
-            || began.elapsed() > VERIFY_TIMEOUT
-            || !is_interrupted && !cores(&status).iter().any(is_busy)
-        {
-            break status;
-        }
-    };
-    if job.json {
-        job.show(&status)?
-    } else {
-        print(health_table(&status).as_bytes())?
-    }
-    let problem = |node: NodeStatus| {
-        let earlier = before
-            .iter()
-            .find(|earlier| earlier.view.name == node.view.name)
-            .and_then(|earlier| earlier.health.verified_at);
-        let cause = match node.health.replicas {
-            Some(ReplicaState::Healthy) if node.health.unverified.is_some() => node.health.unverified?,
-            Some(ReplicaState::Healthy) if node.health.verified_at != earlier => return None,
-            Some(ReplicaState::Healthy) => {
-                "no other core node has compared its replicas and agreed".to_owned()
-            }
-            Some(_) if node.view.problems.is_empty() => "it has not finished".to_owned(),
-            Some(_) => node.view.problems.join("; "),
-            None => "it does not respond, or has an older version".to_owned(),
-        };
-        Some(format!("{} is not verified: {cause}", node.view.name))
-    };
-    let problems = Vec::from_iter(cores(&status).into_iter().filter_map(problem));
-    if problems.is_empty() { Ok(()) } else { Err(Failure::new(problems.join("\n"))) }
 }
 
 fn health_table(status: &Value) -> String {
@@ -291,37 +190,6 @@ fn text(status: &Value) -> String {
         out.push('\n');
     }
     out
-}
-
-pub fn drain(args: DrainArgs) -> Result<(), Failure> {
-    let job = args.access.job()?;
-    let path = format!("/api/v1/cluster/nodes/{}/drain", escape(&args.node));
-    if args.undo {
-        return job.remove(&path, format!("the edge {} accepts clients again", args.node));
-    }
-    job.change(
-        "POST",
-        &path,
-        &DrainOrder { rate: args.rate, force: args.force },
-        format!(
-            "the edge {} refuses new clients, and sends its clients to other edges in the background",
-            args.node
-        ),
-    )?;
-    while args.wait && clients(&job, &args.node)? > 0 {
-        std::thread::sleep(POLL_INTERVAL);
-    }
-    Ok(())
-}
-
-/// The number of clients connected to an edge.
-fn clients(job: &Job, node: &str) -> Result<u64, Failure> {
-    let status = job.client.get("/api/v1/cluster")?;
-    let nodes: Vec<NodeStatus> = parse(&status["nodes"])?;
-    let found = nodes.iter().find(|n| n.view.name == node && n.view.role == Part::Edge);
-    found.and_then(|n| n.view.clients).ok_or_else(|| {
-        Failure::new(format!("{node} did not report its client count; check `mast cluster status`"))
-    })
 }
 
 #[cfg(test)]

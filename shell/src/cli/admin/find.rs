@@ -1,14 +1,12 @@
 //! `mast session find`: searches the sessions of one tenant, or of all.
 
 use super::http::escape;
-use super::progress::Progress;
+use super::progress::{LONG_TIMEOUT, Wait};
 use super::{Failure, Job, devices};
 use serde_json::{Value, json};
-use std::time::Duration;
 
 /// With more tenants, only those in which the text is found are searched.
 const MAX_TENANTS: usize = 100;
-const COUNTING_POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 fn tenants_to_search(job: &Job, text: &str) -> Result<Vec<String>, Failure> {
     let all = job.tenants(MAX_TENANTS as u64 + 1)?;
@@ -31,12 +29,12 @@ pub(super) fn run(
 ) -> Result<(), Failure> {
     let tenant = job.tenant(tenant)?;
     let skipped_columns = usize::from(tenant.is_some());
-    let (mut found, mut progress) = (Vec::new(), Progress::start());
+    let mut found = Vec::new();
+    let mut waiting = Wait::start(LONG_TIMEOUT, "try again, or choose another --sort");
     for tenant in tenant.map_or_else(|| tenants_to_search(job, text), |tenant| Ok(vec![tenant]))? {
         let path = format!("/api/v1/tenants/{}/clients?search={}&sort={sort}", escape(&tenant), escape(text));
         while sort == "backlog" && job.client.get(&format!("{path}&limit=1"))?["counting"] == true {
-            progress.update(format_args!("counting the backlogs of {tenant}"));
-            std::thread::sleep(COUNTING_POLL_INTERVAL);
+            waiting.pause(format_args!("counting the backlogs of {tenant}"))?;
         }
         let mut sessions: Vec<Value> = job.all(&path, limit)?;
         sessions.iter_mut().for_each(|session| session["tenant"] = json!(tenant));
@@ -55,7 +53,7 @@ pub(super) fn run(
         });
     }
     found.truncate(usize::try_from(limit).unwrap_or(usize::MAX));
-    drop(progress);
+    drop(waiting);
     let columns = [
         "tenant",
         "client",

@@ -1,5 +1,6 @@
 //! A small HTTP client for the admin API. It opens one connection per request.
 
+use super::progress::while_waiting;
 use crate::cli::Failure;
 use bytes::Bytes;
 use http_body_util::{BodyExt, Full};
@@ -69,6 +70,24 @@ impl Client {
                 continue;
             }
             return Err(self.refusal(status, &value));
+        }
+    }
+
+    /// Sends a request once. A refusal with one of `codes` is the inner error, so that the caller can try again.
+    pub(super) fn attempt(
+        &self,
+        method: &str,
+        path: &str,
+        body: &impl Serialize,
+        codes: &[&str],
+    ) -> Result<Result<Value, Failure>, Failure> {
+        let body = Some(json!(body)).filter(|body| !body.is_null());
+        match self.send_once(method, path, body.as_ref())? {
+            (200..300, value) => Ok(Ok(value)),
+            (status, problem) if codes.iter().any(|code| problem["code"] == *code) => {
+                Ok(Err(self.refusal(status, &problem)))
+            }
+            (status, problem) => Err(self.refusal(status, &problem)),
         }
     }
 
@@ -166,7 +185,8 @@ impl Client {
         body: String,
     ) -> Result<(u16, Bytes), Box<dyn std::error::Error>> {
         let (runtime, client, request) = self.prepare(method, path, body)?;
-        let (status, body) = runtime.block_on(client.send(request))?;
+        let text = format!("waiting for {}", self.address);
+        let (status, body) = while_waiting(&text, || runtime.block_on(client.send(request)))?;
         Ok((status.as_u16(), body))
     }
 

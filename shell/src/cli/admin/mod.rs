@@ -398,7 +398,7 @@ pub fn tenant(args: TenantArgs) -> Result<(), Failure> {
         TenantCommand::Resume { name } => {
             job.remove(&format!("{}/suspension", at(&name)), format!("resumed the tenant {name}"))
         }
-        TenantCommand::Delete { name, wait, yes } => {
+        TenantCommand::Delete { name, wait, timeout, yes } => {
             if !yes && job.client.exists(&at(&name))? {
                 confirm(&format!("Delete the tenant {name} with its users, sessions and messages?"))?;
             }
@@ -407,13 +407,12 @@ pub fn tenant(args: TenantArgs) -> Result<(), Failure> {
                 job.report(format!("the tenant {name} is being deleted in the background; `mast tenant list` shows it until then"));
                 return job.show(&answer);
             }
-            let mut progress = progress::Progress::start();
+            let advice = "the deletion continues; `mast status` shows what may hold it up";
+            let mut waiting = progress::Wait::start(timeout, advice);
             while job.client.exists(&at(&name))? {
-                let seconds = progress.elapsed().as_secs();
-                progress.update(format_args!("deleting {name} for {seconds} s"));
-                std::thread::sleep(std::time::Duration::from_millis(200));
+                waiting.pause(format_args!("the tenant {name} is still being deleted"))?;
             }
-            drop(progress);
+            drop(waiting);
             job.report(format!("deleted the tenant {name} with its users, sessions and messages"));
             Ok(())
         }
