@@ -7,7 +7,6 @@ use mast_admin::jobs::alarm_events::operator_tenant;
 use mast_admin::jobs::unloaded_tenants;
 use mast_admin::objects::alarms::Alarm;
 use mast_base::shares::RecentRefusals;
-use mast_cluster::certificates::{is_about_certificates, reports_expiry};
 use mast_config::connector::Connector;
 use mast_config::connector::shared::unmarked_name;
 use mast_config::limit_table::LimitId;
@@ -207,17 +206,7 @@ pub(super) fn tenant_alarms(admin: &Admin, only: Option<&str>) -> Vec<Alarm> {
 
 /// None unless the caller is global and the broker is a cluster.
 pub(super) async fn cluster_alarms(caller: &Caller) -> Vec<Alarm> {
-    let Ok(cluster) = super::cluster::cluster_view(caller).await else { return Vec::new() };
-    let critical = cluster.streams.len() < 3 + usize::from(cluster.partitions)
-        || cluster.streams.iter().any(|stream| stream.leader.is_none());
-    let alarm = |message: String| Alarm {
-        kind: if is_about_certificates(&message) { "certificate" } else { "cluster" }.to_owned(),
-        critical: critical || reports_expiry(&message),
-        subject: "cluster".to_owned(),
-        message,
-        tenant: None,
-    };
-    cluster.problems.into_iter().map(alarm).collect()
+    super::cluster::alarms(caller).await.unwrap_or_default()
 }
 
 pub(super) async fn limit_alarms(caller: &Caller, mut tenants: Vec<String>) -> Vec<Alarm> {

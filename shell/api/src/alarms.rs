@@ -28,7 +28,8 @@ struct AlarmView {
     #[serde(flatten)]
     #[schema(inline)]
     alarm: Alarm,
-    /// Alarms with the same `kind` and `cause` belong together. It is a failing server's address, an error or a limit's name.
+    /// Alarms with the same `kind` and `cause` belong together. It is a failing server's address, an error, a limit's name,
+    /// or a node or part of the cluster.
     /// Null if there is none, or the caller may not see it.
     cause: Option<String>,
 }
@@ -50,6 +51,12 @@ fn cause_of(alarm: &Alarm) -> Option<String> {
         "authorization" => error,
         "limit" => alarm.subject.split_once('/').map(|(_, limit)| limit),
         "storage" => Some("the store has no room"),
+        // The alarms of one node belong together.
+        _ if alarm.is_of_cluster() => match alarm.subject.split_once('/') {
+            Some(("cluster", part)) => Some(part),
+            Some((node, _)) => Some(node),
+            None => Some(alarm.subject.as_str()),
+        },
         _ => None,
     };
     cause.map(mask_text)
@@ -131,15 +138,15 @@ async fn alarms(
     Ok(answer(200, &AlarmPage(Page::whole(Vec::from_iter(views)))))
 }
 
-/// The alarms that this node has to record. The responsible edge records those of the cluster and of shared connectors.
+/// The alarms that this node has to record. The responsible edge raises those of the cluster and of shared connectors.
 async fn to_record(admin: Arc<Admin>) -> Result<Vec<Alarm>, Problem> {
     let caller = Caller::of_broker(Arc::clone(&admin));
     let mut alarms = node_alarms(&admin);
     alarms.extend(tenant_alarms(&admin, None));
-    if admin.is_responsible().await != Ok(false) {
-        if admin.is_shared() {
-            alarms.extend(cluster_alarms(&caller).await);
-        }
+    let is_responsible = admin.is_responsible().await != Ok(false);
+    alarms
+        .extend(mast_admin::jobs::alarms::of_cluster(&admin, is_responsible, cluster_alarms(&caller)).await);
+    if is_responsible {
         alarms.extend(shared_alarms::find(&admin).await);
     }
     alarms.extend(limit_alarms(&caller, history::busiest(&admin, CHECKED_TENANTS).await?).await);

@@ -1,30 +1,40 @@
-//! Routes that report the cluster's status, scale and upgrade it, drain edges and remove cores.
+//! Routes that report the cluster's status, upgrade and verify it, and drain edges.
 
+mod causes;
+mod scaling;
+mod survey;
+
+pub use self::scaling::{
+    __path_rebalance, __path_remove_core as __path_remove, __path_set_partitions, PartitionCount,
+    Rebalancing, remove,
+};
+
+use self::survey::Survey;
 use super::Routes;
-use super::nodes::{forward_to_edge, respond};
+use super::nodes::forward_to_edge;
 use super::wire::{Body, Caller, Names, answer, done};
 use axum::response::Response;
 use mast_admin::Admin;
 use mast_admin::node::edge::Edge;
+use mast_admin::objects::alarms::Alarm;
 use mast_base::model::problem::Problem;
-use mast_cluster::members::{Members, Part, Question, Recipients};
-use mast_cluster::status::{NodeHealth, NodeStatus};
-use mast_cluster::status::{NodeState, NodeView};
+use mast_cluster::members::{Part, Question, Recipients};
+use mast_cluster::monitor::peer_id_of;
+use mast_cluster::status::{NodeHealth, NodeState, NodeStatus, NodeView, Report};
 use mast_nats::NatsClient;
-use mast_nats::log::{GrowError, Log, UpgradeError};
+use mast_nats::api::ApiError;
+use mast_nats::log::{Log, UpgradeError};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 use utoipa_axum::routes;
 
 /// How long members may take to respond.
 const MEMBER_TIMEOUT: Duration = Duration::from_secs(2);
-/// The stream usage from which a problem is reported. The largest tenants are refused from 80%.
-const NEARLY_FULL_PERCENT: u64 = 75;
-/// A replica that lags by more entries than this is reported as a problem.
-const MAX_UNREPORTED_LAG: u64 = 10_000;
+/// How long a change may wait for the core nodes. It leaves time to name the cause before the command gives up.
+const CHANGE_TIMEOUT: Duration = Duration::from_secs(24);
 /// Under load, a replica counts as current if it lags by at most this many entries and was active within this time.
 const MAX_ENTRIES_IN_TRANSIT: u64 = 1_000;
 const MAX_INACTIVE_NANOS: u64 = 2_000_000_000;
@@ -76,8 +86,8 @@ pub struct ReplicaView {
 }
 
 impl StreamView {
-    /// Parses JetStream's stream info.
-    fn read(info: &Value) -> StreamView {
+    /// Parses JetStream's stream info. `known_cores` are the possible names of a replica whose name JetStream has forgotten.
+    fn read(info: &Value, known_cores: &[String]) -> StreamView {
         let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
         let number = |value: &Value| value.as_u64().unwrap_or(0);
         let replica = |peer: &Value| {
@@ -85,12 +95,13 @@ impl StreamView {
             // `active` is the time since the leader last heard from the replica, or 0 if it never has.
             let follows =
                 (1..MAX_INACTIVE_NANOS).contains(&number(&peer["active"])) && lag <= MAX_ENTRIES_IN_TRANSIT;
-            ReplicaView {
-                name: text(&peer["name"]),
-                current: !offline && (peer["current"] == true || follows),
-                offline,
-                lag,
+            let mut name = text(&peer["name"]);
+            // JetStream then gives a sentence instead.
+            if name.contains(' ') {
+                let id = text(&peer["peer"]);
+                name = known_cores.iter().find(|core| peer_id_of(core) == id).cloned().unwrap_or(id);
             }
+            ReplicaView { name, current: !offline && (peer["current"] == true || follows), offline, lag }
         };
         let cluster = &info["cluster"];
         StreamView {
@@ -103,34 +114,6 @@ impl StreamView {
             replicas: cluster["replicas"].as_array().into_iter().flatten().map(replica).collect(),
         }
     }
-
-    fn problems(&self) -> Vec<String> {
-        let mut problems = Vec::new();
-        if self.max_bytes > 0 && self.bytes.saturating_mul(100) / self.max_bytes >= NEARLY_FULL_PERCENT {
-            let percent = self.bytes.saturating_mul(100) / self.max_bytes;
-            problems.push(format!(
-                "the store uses {percent} % of cluster.max_bytes; the largest tenants are refused from about 80 %: \
-                 raise it, or limit their log_bytes and retained_bytes"
-            ));
-        }
-        let copies = self.replicas.len() as u64 + 1;
-        if self.leader.is_some() && copies < self.wanted {
-            problems.push(format!(
-                "the stream has {copies} of {} replicas, so it tolerates fewer core failures: a \
-                 removed core gets a replica a few minutes after it restarts",
-                self.wanted
-            ));
-        }
-        for replica in &self.replicas {
-            let name = &replica.name;
-            if replica.offline {
-                problems.push(format!("the stream replica on {name} cannot be reached"));
-            } else if !replica.current && replica.lag > MAX_UNREPORTED_LAG {
-                problems.push(format!("the stream replica on {name} is {} entries behind", replica.lag));
-            }
-        }
-        problems
-    }
 }
 
 /// This node's `Edge`. Fails on a single node.
@@ -141,68 +124,57 @@ pub fn edge_of(caller: &Caller) -> Result<&Arc<Edge>, Problem> {
     })
 }
 
-pub(super) async fn own_status(admin: Option<&Admin>, edge: &Edge) -> NodeStatus {
+pub(super) async fn own_status(admin: Option<&Admin>, edge: &Edge) -> Report {
     let link_paced =
         admin.and_then(|admin| admin.control.shared_store()).map(|store| store.link_figures().paced);
-    NodeStatus {
-        view: edge.view().await,
-        health: NodeHealth {
-            link_paced,
-            clock_skew_ms: mast_base::clock::skew_ms(),
-            ..NodeHealth::default()
-        },
-    }
+    let health =
+        NodeHealth { link_paced, clock_skew_ms: mast_base::clock::skew_ms(), ..NodeHealth::default() };
+    let replicas = admin.map_or(0, |admin| admin.control.config().cluster.replicas);
+    Report::new(NodeStatus { view: edge.view().await, health }, replicas)
 }
 
 /// The status of every known member, including those that do not respond.
-async fn nodes(admin: &Admin, edge: &Edge) -> Vec<NodeStatus> {
-    let members: &Members = &edge.members;
+async fn reports(admin: &Admin, edge: &Edge) -> Vec<Report> {
     // Taken before the request: a member that appears while it runs was not asked, and must not be shown as cut off.
-    let remembered = members.remembered();
-    let responses = members.ask(Recipients::All, &Question::Status, MEMBER_TIMEOUT).await;
+    let remembered = edge.members.remembered();
+    let responses = edge.members.ask(Recipients::All, &Question::Status, MEMBER_TIMEOUT).await;
     let silent = remembered.into_iter().map(|(member, silent_for, stopped)| {
         let state = if stopped { NodeState::Stopped } else { NodeState::CutOff };
-        let silent = format!("last seen {} s ago", silent_for.as_secs());
-        let problems = if stopped { Vec::new() } else { vec![silent] };
-        let view = NodeView { version: None, problems, ..NodeView::new(&member.name, member.part, state) };
-        ((member.part, member.name), NodeStatus { view, health: NodeHealth::default() })
+        let problem = (!stopped).then(|| format!("last seen {} s ago", silent_for.as_secs()));
+        let report = survey::absent(&member.name, member.part, state, problem);
+        ((member.part, member.name), report)
     });
-    let mut nodes: BTreeMap<(Part, String), NodeStatus> = silent.collect();
+    let mut nodes: BTreeMap<(Part, String), Report> = silent.collect();
     let reported = responses.replies.into_iter().filter_map(|(member, reply)| {
-        serde_json::from_value(reply.body).ok().map(|view| ((member.part, member.name), view))
+        serde_json::from_value(reply.body).ok().map(|report| ((member.part, member.name), report))
     });
     nodes.extend(reported);
     let own = own_status(Some(admin), edge).await;
-    nodes.insert((own.view.role, own.view.name.clone()), own);
+    nodes.insert((Part::Edge, own.status.view.name.clone()), own);
     nodes.into_values().collect()
 }
 
-/// Adds the core nodes that have a replica, but that failed before this edge started or too long ago to be remembered.
-fn add_unseen_cores(nodes: &mut Vec<NodeStatus>, streams: &[StreamView]) {
-    let cores = nodes.iter().filter(|node| node.view.role == Part::Core);
-    let mut known = BTreeSet::from_iter(cores.map(|node| mast_cluster::members::token_of(&node.view.name)));
-    // The servers of an external NATS are not members.
-    if known.is_empty() {
-        return;
-    }
-    for replica in streams.iter().flat_map(|stream| &stream.replicas) {
-        if !replica.current && known.insert(replica.name.clone()) {
-            let view = NodeView {
-                version: None,
-                problems: vec!["it has a replica, but does not respond".to_owned()],
-                ..NodeView::new(&replica.name, Part::Core, NodeState::CutOff)
-            };
-            nodes.push(NodeStatus { view, health: NodeHealth::default() });
-        }
-    }
+/// Asks all members and streams for their state.
+async fn survey(caller: &Caller) -> Result<Survey, Problem> {
+    caller.is_global()?;
+    let edge = edge_of(caller)?;
+    let log = log_of(caller)?;
+    let (reports, infos) = tokio::join!(reports(&caller.admin, edge), log.stream_infos());
+    let mut survey = Survey::new(reports, infos);
+    survey.revival_risk = log.revival_risk();
+    survey.is_full = caller.admin.control.store().health().full;
+    Ok(survey)
+}
+
+/// One alarm for each cause of the cluster's problems.
+pub(super) async fn alarms(caller: &Caller) -> Result<Vec<Alarm>, Problem> {
+    Ok(causes::alarms(&survey(caller).await?))
 }
 
 pub(super) fn routes() -> Routes {
     Routes::new()
         .routes(routes!(status))
-        .routes(routes!(remove))
-        .routes(routes!(set_partitions))
-        .routes(routes!(rebalance))
+        .merge(scaling::routes())
         .routes(routes!(upgrade))
         .routes(routes!(verify))
         .routes(routes!(drain, undo_drain))
@@ -212,102 +184,32 @@ pub(super) fn routes() -> Routes {
 #[utoipa::path(get, path = "/api/v1/cluster", tag = "cluster",
     responses((status = 200, body = ClusterView), (status = "4XX", body = Problem)))]
 pub async fn status(caller: Caller) -> Result<Response, Problem> {
-    let (view, nodes) = view_with_nodes(&caller).await?;
+    let survey = survey(&caller).await?;
+    let log = log_of(&caller)?;
+    let format_level = log.level();
+    let view = ClusterView {
+        nodes: Vec::new(),
+        stream: survey.total(),
+        problems: causes::findings(&survey).into_iter().map(|finding| finding.problem).collect(),
+        streams: survey.streams,
+        partitions: log.partitions(),
+        format_level,
+        supported_format_level: log
+            .edge_levels()
+            .into_iter()
+            .map(|(_, level)| level)
+            .min()
+            .unwrap_or(format_level),
+    };
     // The released type of a node cannot take more fields.
     let mut body = json!(view);
-    body["nodes"] = json!(nodes);
+    body["nodes"] = survey.nodes.iter().map(|node| json!(node.status)).collect();
     Ok(answer(200, &body))
-}
-
-pub(super) async fn cluster_view(caller: &Caller) -> Result<ClusterView, Problem> {
-    Ok(view_with_nodes(caller).await?.0)
-}
-
-async fn view_with_nodes(caller: &Caller) -> Result<(ClusterView, Vec<NodeStatus>), Problem> {
-    caller.is_global()?;
-    let edge = edge_of(caller)?;
-    let log = log_of(caller)?;
-    let (mut statuses, infos) = tokio::join!(nodes(&caller.admin, edge), log.stream_infos());
-    let (mut streams, mut problems) = (Vec::new(), Vec::new());
-    for (name, info) in &infos {
-        match info {
-            Ok(info) => streams.push(StreamView::read(info)),
-            Err(error) => problems.push(format!(
-                "publishes are not acknowledged: the stream {name} is not responding ({error})"
-            )),
-        }
-    }
-    add_unseen_cores(&mut statuses, &streams);
-    let nodes = Vec::from_iter(statuses.iter().map(|status| status.view.clone()));
-    let (messages, bytes) =
-        (streams.iter().map(|stream| stream.messages).sum(), streams.iter().map(|stream| stream.bytes).sum());
-    let stream = streams.iter().find(|stream| stream.name == infos[0].0).map(|state| StreamView {
-        messages,
-        bytes,
-        ..state.clone()
-    });
-    for problem in
-        stream.iter().chain(streams.iter().skip(stream.iter().len())).flat_map(StreamView::problems)
-    {
-        if !problems.contains(&problem) {
-            problems.push(problem);
-        }
-    }
-    problems.extend(log.revival_risk().map(|risk| risk.to_string()));
-    for node in &nodes {
-        let of = if node.role == Part::Core { "core" } else { "edge" };
-        problems.extend(node.problems.iter().map(|problem| format!("{of} {}: {problem}", node.name)));
-    }
-    let format_level = log.level();
-    let supported_format_level =
-        log.edge_levels().into_iter().map(|(_, level)| level).min().unwrap_or(format_level);
-    let partitions = log.partitions();
-    Ok((
-        ClusterView { nodes, stream, streams, partitions, format_level, supported_format_level, problems },
-        statuses,
-    ))
 }
 
 fn log_of(caller: &Caller) -> Result<&Log, Problem> {
     edge_of(caller)?;
     caller.admin.control.shared_store().and_then(NatsClient::log).ok_or_else(Problem::slow)
-}
-
-/// The number of log partitions.
-#[derive(Debug, Serialize, Deserialize, utoipa::ToSchema)]
-#[serde(deny_unknown_fields)]
-pub struct PartitionCount {
-    #[schema(minimum = 1, maximum = 64)]
-    pub count: u16,
-    /// How many topic levels select a partition. A new cluster uses 2. If omitted, it stays as it is.
-    #[schema(minimum = 2, maximum = 16)]
-    pub levels: Option<u8>,
-}
-
-/// Raises the number of log partitions while clients continue. The request can be repeated.
-#[utoipa::path(put, path = "/api/v1/cluster/partitions", tag = "cluster", request_body = PartitionCount,
-    responses((status = 204), (status = "4XX", body = Problem)))]
-async fn set_partitions(
-    caller: Caller,
-    Body(PartitionCount { count, levels }): Body<PartitionCount>,
-) -> Result<Response, Problem> {
-    caller.is_global()?;
-    caller.may_write()?;
-    if !(1..=64).contains(&count) {
-        return Err(Problem::invalid("count must be 1 to 64", "send a number in that range"));
-    }
-    if levels.is_some_and(|levels| !(2..=16).contains(&levels)) {
-        return Err(Problem::invalid("levels must be 2 to 16", "send a number in that range"));
-    }
-    log_of(&caller)?.set_partitions(count, levels).await.map_err(|error| match error {
-        GrowError::FormatLevel => Problem::invalid(error.to_string(), "run `mast cluster upgrade`"),
-        GrowError::Lower(_) | GrowError::Exhausted(_) => {
-            Problem::invalid(error.to_string(), "choose another number")
-        }
-        GrowError::Store(_) => cores_failed(&error),
-    })?;
-    caller.note("set partitions", format!("partitions/{count}")).await?;
-    Ok(done())
 }
 
 /// The cluster's format level.
@@ -324,49 +226,33 @@ pub struct Upgraded {
 async fn upgrade(caller: Caller) -> Result<Response, Problem> {
     caller.is_global()?;
     let previous_format_level = log_of(&caller)?.level();
-    let format_level = log_of(&caller)?.upgrade().await.map_err(|error| match error {
-        UpgradeError::Unsupported { .. } => {
-            Problem::new(409, "old_edges", error.to_string(), "upgrade or stop them, and try again")
+    let format_level = match tokio::time::timeout(CHANGE_TIMEOUT, log_of(&caller)?.upgrade()).await {
+        Ok(Ok(level)) => level,
+        Ok(Err(error @ UpgradeError::Unsupported { .. })) => {
+            return Err(Problem::new(
+                409,
+                "old_edges",
+                error.to_string(),
+                "upgrade or stop them, and try again",
+            ));
         }
-        UpgradeError::Store(_) => cores_failed(&error),
-    })?;
+        Ok(Err(UpgradeError::Store(error))) => return Err(cores_failed(&caller, error).await),
+        Err(_) => return Err(cores_failed(&caller, ApiError::Silence).await),
+    };
     caller.note("upgrade", format!("format/{format_level}")).await?;
     Ok(answer(200, &Upgraded { format_level, previous_format_level }))
 }
 
-fn cores_failed(error: &impl std::fmt::Display) -> Problem {
-    Problem::new(
-        503,
-        "no_answer",
-        format!("the cores did not complete the request: {error}"),
-        "check `mast cluster status` and try again",
-    )
-}
-
-/// The progress of a rebalancing.
-#[derive(Debug, Serialize, Deserialize, utoipa::ToSchema)]
-pub struct Rebalancing {
-    /// What is in progress. Absent once replicas and leaders are spread.
-    pub step: Option<String>,
-}
-
-/// Takes one step towards spreading replicas and leaders evenly over the running cores. Repeat it until `step` is absent.
-#[utoipa::path(post, path = "/api/v1/cluster/rebalance", tag = "cluster",
-    responses((status = 200, body = Rebalancing), (status = "4XX", body = Problem)))]
-async fn rebalance(caller: Caller) -> Result<Response, Problem> {
-    caller.is_global()?;
-    caller.may_write()?;
-    let running = nodes(&caller.admin, edge_of(&caller)?)
-        .await
-        .into_iter()
-        .map(|status| status.view)
-        .filter(|node| node.role == Part::Core && node.version.is_some());
-    let cores: Vec<String> = running.map(|node| mast_cluster::members::token_of(&node.name)).collect();
-    let step = log_of(&caller)?.rebalance(&cores).await.map_err(|error| cores_failed(&error))?;
-    if step.is_none() {
-        caller.note("rebalance", "cluster".to_owned()).await?;
+/// Explains a request that the core nodes did not complete, with the names of those that are down.
+async fn cores_failed(caller: &Caller, error: ApiError) -> Problem {
+    let mut what = format!("the cores did not complete the request: {error}");
+    if let Ok(edge) = edge_of(caller) {
+        let absent = Survey::new(reports(&caller.admin, edge).await, Vec::new()).absent_cores();
+        if !absent.is_empty() {
+            what += &format!("; no response from {}", absent.join(", "));
+        }
     }
-    Ok(answer(200, &Rebalancing { step }))
+    Problem::new(503, "no_answer", what, "check `mast cluster status` and try again")
 }
 
 /// A verification that has started.
@@ -403,10 +289,10 @@ pub struct DrainOrder {
     pub force: bool,
 }
 
-/// Drains an edge: moves its clients to other edges and refuses new ones. MQTT 5 clients receive 0x9C and a
+/// Drains an edge. It turns unready, and five seconds later moves its clients to other edges and refuses new ones. MQTT 5 clients receive 0x9C and a
 /// server reference; others are disconnected. Their wills are delayed to let them reconnect, for as long as
 /// after an edge failure. The drain lasts until the edge restarts or the drain is cancelled. The request
-/// returns once the drain has started.
+/// returns after the five seconds.
 #[utoipa::path(post, path = "/api/v1/cluster/nodes/{node}/drain", tag = "cluster", request_body = Option<DrainOrder>,
     params(("node" = String, Path, description = "Name of the edge")),
     responses((status = 204), (status = "4XX", body = Problem)))]
@@ -449,47 +335,4 @@ pub async fn undo_drain(caller: Caller, Names(node): Names<String>) -> Result<Re
     caller.note("undo drain", format!("node/{node}")).await?;
     edge.undo_drain();
     Ok(done())
-}
-
-/// Removes a core that is permanently gone or renamed from the quorum. The other cores replicate its data. A
-/// running core must be stopped first. It must not rejoin with its old data.
-#[utoipa::path(delete, path = "/api/v1/cluster/nodes/{node}", tag = "cluster",
-    params(("node" = String, Path, description = "Name of the core")),
-    responses((status = 204), (status = "4XX", body = Problem)))]
-pub async fn remove(caller: Caller, Names(node): Names<String>) -> Result<Response, Problem> {
-    caller.is_global()?;
-    caller.may_write()?;
-    let edge = edge_of(&caller)?;
-    let question = Question::RemoveCore { name: node.clone() };
-    let responses = edge.members.ask(Recipients::All, &question, MEMBER_TIMEOUT).await;
-    let Some(reply) = responses.replies.into_values().find(|reply| reply.status != 404) else {
-        let hint = "check `mast cluster status`, and try again when the cores have a leader";
-        return Err(Problem::new(503, "no_leader", "no response from the leader of the cores", hint));
-    };
-    if reply.status == 204 {
-        caller.note("remove", format!("node/{node}")).await?;
-    }
-    Ok(respond(&reply))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_stream_reports_low_space_and_missing_or_offline_replicas() {
-        let info = json!({
-            "config": { "name": "MAST_0", "max_bytes": 100, "num_replicas": 5 }, "state": { "bytes": 80, "messages": 3 },
-            "cluster": { "leader": "a", "replicas": [
-                { "name": "b", "current": false, "active": 900, "lag": 1 }, { "name": "c", "offline": true, "lag": 9 },
-                { "name": "d", "current": false, "active": 0, "lag": 3 } ] },
-        });
-        let view = StreamView::read(&info);
-        assert!(view.replicas.iter().map(|copy| copy.current).eq([true, false, false]));
-        assert_eq!((view.leader.as_deref(), view.messages, view.replicas.len()), (Some("a"), 3, 3));
-        let problems = view.problems();
-        assert!(problems[0].contains("80 %") && problems[2].contains("on c"), "{problems:?}");
-        assert!(problems[1].contains("4 of 5 replicas"), "{problems:?}");
-        assert_eq!(problems.len(), 3);
-    }
 }

@@ -6,14 +6,12 @@ use super::credentials::{Credentials, User};
 use super::members::{Member, Members, Part, Question, Reply, RequestHandler};
 use super::monitor::Monitor;
 use super::process::Server;
-use super::status::{NodeState, NodeView};
 use super::{Login, REQUEST_TIMEOUT, binary, connect};
 use crate::clocks::{Clocks, Voter};
 use crate::core_data::lists_only_itself;
 use crate::go_runtime::ServerRole;
 use crate::process::Standby;
 use crate::replicas::{self, Replicas};
-use crate::status::NodeStatus;
 use async_nats::Client;
 use mast_base::clock::Clock;
 use mast_base::task;
@@ -84,18 +82,9 @@ async fn join_members(
     health: Health,
 ) -> Result<(Arc<Members>, Vec<JoinHandle<()>>), String> {
     let me = Member { name: config.node_name.clone(), part: Part::Core };
-    let (name, limit) = (me.name.clone(), config.cluster.max_bytes);
+    let name = me.name.clone();
     let view_monitor = Arc::clone(&monitor);
-    let view = move || {
-        let mut problems = health.problems();
-        let state = if health.is_ready() { NodeState::Ready } else { NodeState::NotReady };
-        problems.extend(view_monitor.surplus());
-        let (disk_used, disk_limit) = (Some(view_monitor.seen().bytes), Some(limit));
-        NodeStatus {
-            view: NodeView { disk_used, disk_limit, problems, ..NodeView::new(&name, Part::Core, state) },
-            health: replicas.health(),
-        }
-    };
+    let view = move || view_monitor.report(&name, &health, replicas.health());
     let answerer = |members: &Arc<Members>| -> RequestHandler {
         let members = Arc::downgrade(members);
         Box::new(move |question| match question {

@@ -20,6 +20,8 @@ use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
 const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(5);
+/// A member has missed two heartbeats after this long.
+const SILENT_AFTER: Duration = Duration::from_secs(12);
 /// A member is removed from the list after this long without a heartbeat.
 const FORGET_AFTER: Duration = Duration::from_secs(3600);
 
@@ -319,9 +321,11 @@ impl Members {
 
     async fn on_announcement(&self, Envelope { from, process, content }: Envelope<Announcement>) {
         if content == Announcement::Removed {
-            let is_removed =
-                |member: &Member| member.part == Part::Core && token_of(&member.name) == from.name;
-            lock(&self.known).retain(|member, _| !is_removed(member));
+            // The edge of a `core,edge` node goes with it. A separate edge of that name announces itself again.
+            lock(&self.known).retain(|member, _| token_of(&member.name) != from.name);
+            if self.me.part == Part::Edge && token_of(&self.me.name) == from.name {
+                self.announce(Announcement::Alive).await;
+            }
             return;
         }
         if from == self.me {
@@ -391,6 +395,17 @@ impl Members {
             self.expected(Recipients::Edges).into_iter().map(|member| member.name).collect();
         edges.insert(self.me.name.clone());
         edges
+    }
+
+    /// Whether the connection to the NATS server is open.
+    pub fn is_connected(&self) -> bool {
+        self.client.connection_state() == async_nats::connection::State::Connected
+    }
+
+    /// Whether the heartbeats of any core node arrive.
+    pub fn hears_core(&self) -> bool {
+        let is_heard = |peer: &Peer| !peer.stopped && peer.last_heard.elapsed() < SILENT_AFTER;
+        lock(&self.known).iter().any(|(member, peer)| member.part == Part::Core && is_heard(peer))
     }
 
     /// The known members, each with the time since its last announcement and whether it has announced its shutdown.

@@ -1,11 +1,17 @@
 //! Monitors JetStream through a core's own server. The result feeds `/readyz`, the metrics and the responses to joining
 //! edges.
 
+mod core_names;
+
+pub use self::core_names::peer_id_of;
+
+use self::core_names::CoreNames;
 use super::catch_up::CatchUp;
+use super::members::Part;
 use super::process::Server;
+use super::status::{NodeHealth, NodeState, NodeStatus, NodeView, Report, health_of};
 use super::{INFO_SUBJECT, REQUEST_TIMEOUT};
 use async_nats::{Client, HeaderMap};
-use aws_lc_rs::digest;
 use bytes::Bytes;
 use futures_util::StreamExt;
 use futures_util::future::join_all;
@@ -13,8 +19,8 @@ use mast_base::model::problem::Problem;
 use mast_config::Cluster;
 use mast_nats::api::{Api, ApiError};
 use mast_nats::timeout::AdaptiveTimeout;
-use mast_obs::Metrics;
 use mast_obs::health::Component;
+use mast_obs::{Health, Metrics};
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
 use std::collections::HashMap;
@@ -26,6 +32,7 @@ use tokio::net::TcpStream;
 use tokio::time::Instant;
 
 const STANDBY: &str = "this core node stores nothing until its disk and replicas are verified";
+const SURPLUS: &str = "cores count toward the quorum";
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// A core that has been silent for longer is considered offline. JetStream exchanges heartbeats every second, and marks
@@ -74,11 +81,9 @@ impl OfflineCore {
     }
 }
 
-/// The peer id that JetStream derives from a server name (`getHash` in nats-server).
-fn peer_id_of(name: &str) -> String {
-    const DIGITS: &[u8; 62] = b"0123456789ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz";
-    let hash = digest::digest(&digest::SHA256, name.as_bytes());
-    hash.as_ref().iter().take(8).map(|byte| char::from(DIGITS[usize::from(byte % 62)])).collect()
+/// Whether a problem in a core node's status is the warning of [`Monitor::surplus`].
+pub fn is_about_surplus(problem: &str) -> bool {
+    problem.contains(SURPLUS)
 }
 
 /// The state of JetStream as one core sees it.
@@ -159,6 +164,7 @@ pub struct Monitor {
     status: Mutex<JetStreamStatus>,
     silent_since: Mutex<SilentSince>,
     catch_up: CatchUp,
+    core_names: CoreNames,
     /// The server has routes to enough core nodes for a quorum.
     has_majority: AtomicBool,
 }
@@ -171,6 +177,7 @@ impl Monitor {
             system: Api::new(system, None, "", AdaptiveTimeout::fixed(REQUEST_TIMEOUT)),
             name,
             cluster,
+            core_names: CoreNames::load(&dir),
             dir,
             status: Mutex::default(),
             silent_since: Mutex::default(),
@@ -191,7 +198,10 @@ impl Monitor {
     pub async fn look(&self) -> Result<JetStreamStatus, String> {
         let response = self.query("JSZ", r#"{"accounts":true,"streams":true}"#).await?;
         let mut silent_since = self.silent_since.lock().unwrap_or_else(PoisonError::into_inner);
-        let status = JetStreamStatus::read(&response, &self.name, &mut silent_since, Instant::now());
+        let mut status = JetStreamStatus::read(&response, &self.name, &mut silent_since, Instant::now());
+        for core in status.away.iter_mut().filter(|core| core.name.is_empty()) {
+            core.name = self.core_names.of_peer(&core.peer).unwrap_or_default();
+        }
         status.clone_into(&mut self.status.lock().unwrap_or_else(PoisonError::into_inner));
         Ok(status)
     }
@@ -219,6 +229,7 @@ impl Monitor {
     async fn count_routes(&self) {
         let Ok(response) = self.query("ROUTEZ", "").await else { return };
         let routes = response["data"]["routes"].as_array().into_iter().flatten();
+        self.core_names.learn(routes.clone().filter_map(|route| route["remote_name"].as_str()));
         let peers = BTreeSet::from_iter(routes.map(|route| route["remote_id"].as_str()));
         self.has_majority.store(2 * (peers.len() as u64 + 1) > self.voters(), Ordering::Relaxed);
     }
@@ -279,10 +290,30 @@ impl Monitor {
         }
         let names = status.away.iter().map(OfflineCore::display_name).collect::<Vec<_>>().join(", ");
         Some(format!(
-            "{} cores count toward the quorum, but cluster.cores has {listed}: {names} does not run; \
+            "{} {SURPLUS}, but cluster.cores has {listed}: {names} does not run; \
              if it is permanently gone or has a new node.name, remove it with `mast cluster remove`",
             status.cores
         ))
+    }
+
+    /// This core node's response to a status request. `name` is its `node.name`.
+    pub(crate) fn report(&self, name: &str, process: &Health, machine: NodeHealth) -> Report {
+        let health = health_of(Part::Core, process);
+        let state = if health.is_ready() { NodeState::Ready } else { NodeState::NotReady };
+        let mut problems = health.problems();
+        problems.extend(self.surplus());
+        let seen = self.seen();
+        let view = NodeView {
+            disk_used: Some(seen.bytes),
+            disk_limit: Some(self.cluster.max_bytes),
+            problems,
+            ..NodeView::new(name, Part::Core, state)
+        };
+        Report {
+            known_cores: self.core_names.all(),
+            offline_cores: seen.away.iter().map(|core| core.display_name().to_owned()).collect(),
+            ..Report::new(NodeStatus { view, health: machine }, self.cluster.replicas)
+        }
     }
 
     /// Permanently removes an offline core from the quorum. JetStream then copies its replicas to another core.

@@ -1,7 +1,20 @@
 //! The status that a node reports to the other nodes and to the admin API.
 
 use super::members::Part;
+use mast_obs::Health;
 use serde::{Deserialize, Serialize};
+
+/// The health components that belong to one role. The others, such as the clock, concern both.
+const CORE_COMPONENTS: [&str; 3] = ["cluster", "replicas", "growth"];
+const EDGE_COMPONENTS: [&str; 5] = ["link", "store", "shards", "clients", "listeners"];
+
+/// The part of a process's health that concerns one of its roles.
+pub fn health_of(role: Part, health: &Health) -> Health {
+    match role {
+        Part::Core => health.without(&EDGE_COMPONENTS),
+        Part::Edge => health.without(&CORE_COMPONENTS),
+    }
+}
 
 /// The state of a cluster member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, utoipa::ToSchema)]
@@ -97,4 +110,27 @@ pub struct NodeStatus {
     pub view: NodeView,
     #[serde(flatten)]
     pub health: NodeHealth,
+}
+
+/// A member's response to a status request. Older releases send only the status.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Report {
+    #[serde(flatten)]
+    pub status: NodeStatus,
+    /// Its `cluster.replicas`; 0 if that is not set.
+    #[serde(default)]
+    pub configured_replicas: u8,
+    /// Cores only: the server names of the core nodes that it has been connected to.
+    #[serde(default)]
+    pub known_cores: Vec<String>,
+    /// JetStream's leader only: the core nodes that count towards the quorum, but are offline.
+    #[serde(default)]
+    pub offline_cores: Vec<String>,
+}
+
+impl Report {
+    pub const fn new(status: NodeStatus, configured_replicas: u8) -> Report {
+        Report { status, configured_replicas, known_cores: Vec::new(), offline_cores: Vec::new() }
+    }
 }

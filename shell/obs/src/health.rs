@@ -38,6 +38,13 @@ impl Health {
         component
     }
 
+    /// A snapshot that omits the components with these names.
+    pub fn without(&self, names: &[&str]) -> Health {
+        let mut components = lock(&self.components).clone();
+        components.retain(|name, _| !names.contains(&name.as_str()));
+        Health { components: Arc::new(Mutex::new(components)) }
+    }
+
     /// Whether all components are ready.
     pub fn is_ready(&self) -> bool {
         !lock(&self.components).values().any(|c| matches!(c, Condition::NotReady(_)))

@@ -6,13 +6,15 @@ use std::sync::Arc;
 use axum::{
     Router,
     extract::{DefaultBodyLimit, State},
-    http::{HeaderMap, StatusCode, header},
+    http::{HeaderMap, StatusCode, Uri, header},
     response::{IntoResponse, Response},
     routing::get,
 };
 use subtle::ConstantTimeEq;
 
 use mast_api::wire::{self, AdminHandle};
+use mast_cluster::members::Part;
+use mast_cluster::status::health_of;
 use mast_obs::http_server::{Secure, Stream};
 
 use mast_obs::health::Health;
@@ -79,9 +81,25 @@ pub(super) fn secure(tls: Arc<mast_net::listen::tls::TlsListener>) -> Secure {
     })
 }
 
-async fn readyz(State(state): State<HttpState>) -> Response {
-    let status = if state.health.is_ready() { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };
-    (status, state.health.report()).into_response()
+async fn readyz(State(state): State<HttpState>, uri: Uri) -> Response {
+    let mut parameters = uri.query().unwrap_or_default().split('&');
+    let is_for_clients = parameters.any(|parameter| parameter.split('=').next() == Some("clients"));
+    let health = if is_for_clients { health_for_clients(&state) } else { state.health };
+    let status = if health.is_ready() { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };
+    (status, health.report()).into_response()
+}
+
+/// Whether a load balancer may send clients here. Those with clean sessions need neither the store nor a quorum.
+fn health_for_clients(state: &HttpState) -> Health {
+    let health = health_of(Part::Edge, &state.health).without(&["store"]);
+    match state.door.load_full() {
+        None => health.register("clients").not_ready("this node is starting, or is only a core node"),
+        Some(admin) if admin.edge.get().is_some_and(|edge| !edge.reaches_cluster()) => {
+            health.register("link").not_ready("no core node or NATS server responds");
+        }
+        Some(_) => {}
+    }
+    health
 }
 
 /// Why the endpoint cannot be opened.

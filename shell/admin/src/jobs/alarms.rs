@@ -10,6 +10,8 @@ use mast_base::model::records::Object;
 use mast_base::sync::lock;
 use mast_base::ticks::until_tick;
 use mast_core::time::Wall;
+pub use mast_jobs::alarms::cluster::QUORUM;
+use mast_jobs::alarms::cluster::{ClusterAlarms, Round};
 use mast_jobs::alarms::{Action, Alarm, Alarms, Event, KEEP_MS, Owner, PastAlarm};
 use mast_nats::cluster_record::DECLARATIONS;
 use mast_obs::metrics::Samples;
@@ -51,6 +53,7 @@ const KINDS: [&str; 19] = [
 pub struct AlarmHistory {
     node: Option<String>,
     alarms: Mutex<Alarms>,
+    of_cluster: Mutex<ClusterAlarms>,
     /// Starts the next round early.
     round_requested: Arc<Notify>,
 }
@@ -59,7 +62,12 @@ impl AlarmHistory {
     pub fn new(state: &State, node: Option<String>) -> AlarmHistory {
         let own = state.alarms.values().map(|stored| &stored.value).filter(|record| record.node == node);
         let alarms = Alarms::new(own.map(|record| (record.tenant.clone(), record.alarms.clone())));
-        AlarmHistory { node, alarms: Mutex::new(alarms), round_requested: Arc::default() }
+        AlarmHistory {
+            node,
+            alarms: Mutex::new(alarms),
+            of_cluster: Mutex::default(),
+            round_requested: Arc::default(),
+        }
     }
 
     /// Removes a deleted tenant's history. The next round announces the end of its open alarms.
@@ -105,6 +113,28 @@ impl AlarmHistory {
         let alarms = lock(&self.alarms);
         others.chain(alarms.all().map(|alarm| (self.node.clone(), alarm.clone()))).collect()
     }
+}
+
+/// The cluster's alarms that this edge has to record in this round. `find` runs only if there can be any.
+pub async fn of_cluster(
+    admin: &Admin,
+    is_responsible: bool,
+    find: impl Future<Output = Vec<Alarm>>,
+) -> Vec<Alarm> {
+    let Some(edge) = admin.edge.get() else { return Vec::new() };
+    let history = &admin.past_alarms;
+    let is_open = |past: &&PastAlarm| past.until.is_none() && past.alarm.is_of_cluster();
+    let own = Vec::from_iter(lock(&history.alarms).all().filter(is_open).map(|past| past.alarm.clone()));
+    let found = if is_responsible || !own.is_empty() { find.await } else { Vec::new() };
+    let mut others = edge.members.edges();
+    others.remove(&edge.members.me.name);
+    let state = admin.state();
+    let records = state.alarms.values().map(|stored| &stored.value).filter(|record| {
+        record.tenant.is_none() && record.node.as_ref().is_some_and(|node| others.contains(node))
+    });
+    let of_others =
+        records.flat_map(|record| &record.alarms).filter(is_open).map(|past| past.alarm.clone()).collect();
+    lock(&history.of_cluster).active(Wall(admin.now()), Round { found, own, of_others, is_responsible })
 }
 
 /// Runs rounds for as long as the broker runs. `find` returns the alarms that this node has to record now.

@@ -12,7 +12,7 @@ pub struct Alarm {
     pub kind: String,
     /// Clients are or may be affected now. Otherwise it is a warning.
     pub critical: bool,
-    /// The node, the shared connector, or the tenant's limit or connector that it concerns.
+    /// The node, the part of a node or cluster, the shared connector, or the tenant's limit or connector that it concerns.
     pub subject: String,
     pub message: String,
     /// Null for an alarm of a node, the cluster or a shared connector.
@@ -20,13 +20,21 @@ pub struct Alarm {
 }
 
 impl Alarm {
+    /// Whether it comes from the cluster's status. Its subject then identifies its cause.
+    pub fn is_of_cluster(&self) -> bool {
+        self.kind == "cluster" || self.kind == "certificate" && self.subject.contains('/')
+    }
+
     /// Whether both describe one condition. The figures in a message change while it lasts, and so do the tenants that
     /// the alarm of a shared connector names.
     pub(super) fn is(&self, other: &Alarm) -> bool {
         let words =
             |alarm: &Alarm| String::from_iter(alarm.message.chars().filter(|c| c.is_alphabetic()).take(80));
         (&self.kind, &self.subject, self.critical) == (&other.kind, &other.subject, other.critical)
-            && (self.tenant.is_some() || self.subject.starts_with(SHARED_MARK) || words(self) == words(other))
+            && (self.tenant.is_some()
+                || self.is_of_cluster()
+                || self.subject.starts_with(SHARED_MARK)
+                || words(self) == words(other))
     }
 
     /// Replaces a connector's error, which follows the first colon and can quote a message. Returns true if there was one.

@@ -9,6 +9,7 @@
 //! operator needs them.
 
 mod alarm;
+pub mod cluster;
 mod history;
 
 pub use self::alarm::{Alarm, PastAlarm};

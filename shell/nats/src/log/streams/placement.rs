@@ -11,6 +11,7 @@ use tokio::time::{sleep, timeout};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 const ELECTION_TIMEOUT: Duration = Duration::from_secs(5);
+const CONCURRENT_REQUESTS: usize = 16;
 const PAUSED_PREFIX: &str = "$MAST.paused.";
 
 /// The server tag that places a stream on one specific core node.
@@ -41,7 +42,10 @@ pub(in crate::log) fn check_not_paused(config: &Value) -> Result<(), ApiError> {
 
 /// The cores that hold a stream, its leader first. `None` unless all of them are current.
 async fn cores_of(api: &Api) -> Option<Vec<String>> {
-    let info = api.stream_request("STREAM.INFO", &Value::Null).await.ok()?;
+    settled_cores(&api.stream_request("STREAM.INFO", &Value::Null).await.ok()?)
+}
+
+fn settled_cores(info: &Value) -> Option<Vec<String>> {
     let replicas = info["cluster"]["replicas"].as_array().map_or(&[][..], Vec::as_slice);
     // A busy replica is rarely reported as current. It also counts if it was active within 2 s and lags by fewer than
     // 1000 operations.
@@ -114,17 +118,70 @@ pub(in crate::log) async fn spread_leaders(streams: &Streams, generation: Genera
     }
 }
 
+/// Why a stream's replicas are not complete and current.
+fn describe_unsettled(info: &Value) -> String {
+    let replicas = info["cluster"]["replicas"].as_array().map_or(&[][..], Vec::as_slice);
+    let behind = replicas.iter().filter(|replica| replica["current"] != true);
+    let behind = Vec::from_iter(behind.filter_map(|replica| replica["name"].as_str()));
+    if !info["cluster"]["leader"].is_string() {
+        "it has no leader".to_owned()
+    } else if behind.is_empty() {
+        format!("it has {} of {}", replicas.len() + 1, info["config"]["num_replicas"])
+    } else {
+        format!("they are catching up on {}", behind.join(", "))
+    }
+}
+
 impl Log {
+    /// The buckets and all partitions, open or closed, with their descriptions. The state bucket is first, and the open
+    /// partitions are last.
+    async fn describe_all(&self) -> Result<Vec<(Api, Value)>, ApiError> {
+        let partitions = self.catalog.layout.borrow().partitions();
+        let apis = self.writes.all(partitions);
+        let mut described = Vec::new();
+        for apis in apis.chunks(CONCURRENT_REQUESTS) {
+            let requests =
+                Vec::from_iter(apis.iter().map(|api| api.stream_request("STREAM.INFO", &Value::Null)));
+            for (api, info) in apis.iter().zip(join_all(requests).await) {
+                described.push((api.clone(), info?));
+            }
+        }
+        Ok(described)
+    }
+
+    /// Lowers the replica count of one stream that has more than `replicas`, and describes that. `None` if there is none. The
+    /// state bucket goes first, because an edge that starts raises the other streams to its count.
+    pub async fn lower_replicas(&self, replicas: u8) -> Result<Option<String>, ApiError> {
+        for (api, mut info) in self.describe_all().await? {
+            let mut config = info["config"].take();
+            let current = config["num_replicas"].as_u64().unwrap_or(0);
+            if current > u64::from(replicas) {
+                check_not_paused(&config)?;
+                config["num_replicas"] = json!(replicas);
+                api.stream_request("STREAM.UPDATE", &config).await?;
+                return Ok(Some(format!("lowering {} from {current} to {replicas} replicas", api.stream())));
+            }
+        }
+        Ok(None)
+    }
+
     /// Takes one step towards an even spread over `cores`, and describes it. `None` once the spread is even.
     pub async fn rebalance(&self, cores: &[String]) -> Result<Option<String>, ApiError> {
         let generation = self.commits.writers.generation();
         let apis = self.writes.all(generation.partitions());
         let mut placed = Vec::new();
-        for api in &apis {
-            let Some(holders) = cores_of(api).await else {
-                return Ok(Some(format!("waiting for the replicas of {}", api.stream())));
+        // Closed partitions are not moved, but they too must be complete before another core node may stop.
+        for (api, info) in self.describe_all().await? {
+            let Some(holders) = settled_cores(&info) else {
+                let reason = describe_unsettled(&info);
+                return Ok(Some(format!("waiting for the replicas of {}: {reason}", api.stream())));
             };
-            placed.push(holders);
+            if apis.iter().any(|open| open.stream() == api.stream()) {
+                placed.push(holders);
+            }
+        }
+        if placed.len() != apis.len() {
+            return Ok(Some("waiting for the new partitions".to_owned()));
         }
         // Buckets and partitions carry different loads, so each kind is spread by itself.
         let buckets = apis.len() - usize::from(generation.count);
