@@ -1,6 +1,7 @@
 //! Installing, configuring, observing and backing up a broker.
 
 mod alarm_events;
+mod backup_cost;
 pub mod backups;
 mod devices;
 mod diagnosis;

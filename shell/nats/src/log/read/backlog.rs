@@ -73,6 +73,8 @@ pub(in crate::log) struct Reader {
     /// The reader has a stored cursor, so its filters have queues.
     stored: bool,
     history: Selection,
+    /// The caller matches the messages itself.
+    is_unfiltered: bool,
     /// Everything up to this sequence has been returned to the caller.
     position: Seq,
     /// Everything up to this sequence has been read from the sources.
@@ -99,6 +101,7 @@ impl Reader {
             filters,
             stored,
             history: Selection::default(),
+            is_unfiltered: false,
             position: after,
             covered,
             found: BTreeMap::new(),
@@ -110,6 +113,11 @@ impl Reader {
     /// Includes the history of streams.
     pub fn with_history(self, history: Selection) -> Reader {
         Reader { history, ..self }
+    }
+
+    /// Returns all messages of the chunks that it loads, for a caller that has an index of its many filters.
+    pub fn unfiltered(self) -> Reader {
+        Reader { is_unfiltered: true, ..self }
     }
 
     /// The stream subjects to read, each with the stream sequence before its first message.
@@ -153,6 +161,9 @@ impl Reader {
         if entry.seq <= self.covered {
             return None;
         }
+        if self.is_unfiltered {
+            return Some(LogEntry { seq: entry.seq, message: cached.message, spilled: false });
+        }
         if self.read.spill_of.is_none() {
             cached.spill = None;
         }
@@ -170,7 +181,7 @@ impl Reader {
     }
 
     /// Starts a scan of the subjects that have unread messages.
-    async fn open_scan(&self, log: &Log, upto: Seq) -> Scan {
+    pub async fn open_scan(&self, log: &Log, upto: Seq) -> Scan {
         let api = &log.reads.partition(upto.partition());
         let anchor = &log.names().marker(upto.partition(), log.node(), "fence");
         let starts = self.subjects(log, self.covered);

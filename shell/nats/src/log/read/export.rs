@@ -1,9 +1,9 @@
 //! Reads a tenant's sessions and messages for a backup. A cluster has no snapshot: each session is read as of one moment,
 //! and the log after all of them.
-//!
-//! The log is read through the sessions' filters, each from its floor. The filters are sorted by floor and read in batches.
-//! A message can match several batches, so only the first of them exports it.
 
+mod undelivered;
+
+use self::undelivered::Undelivered;
 use super::backlog::{self, Reader};
 use super::history::Selection;
 use super::sessions::key_of;
@@ -24,7 +24,6 @@ use mast_core::store::port::{LogFilter, LogRead};
 use mast_core::store::position::{Partition, Position, Seq};
 use mast_core::tenant::registry::OWN;
 use mast_core::time::Wall;
-use mast_core::topic::{Subscriber, TopicIndex};
 use mast_core::transfer::Transfer;
 use mast_store::export::{Each, Export, Logged, deleted_tenant};
 use std::collections::{BTreeMap, BTreeSet};
@@ -41,22 +40,6 @@ const BATCH: usize = 64;
 async fn step<T>(work: impl Future<Output = Result<T, ApiError>>) -> io::Result<T> {
     let result = tokio::time::timeout(TIMEOUT, work).await.unwrap_or(Err(ApiError::Silence));
     result.map_err(|error| io::Error::other(format!("the cores did not complete a read: {error}")))
-}
-
-/// The number of the batch in which a filter is read, and the sequence after which it is read.
-#[derive(Clone, Copy, Debug)]
-struct FilterStart(usize, Seq);
-
-impl Subscriber for FilterStart {
-    type Key = ();
-    fn key(&self) {}
-}
-
-/// The matching filter with the lowest floor. Its queue has all of the topic's undelivered messages.
-fn first_match(index: &TopicIndex<FilterStart>, topic: &str) -> Option<FilterStart> {
-    let mut lists = Vec::new();
-    index.matches(topic, &mut lists);
-    lists.iter().flat_map(|list| index.list(*list)).copied().min_by_key(|start| (start.0, start.1))
 }
 
 fn read_of<'a>(tenant: TenantId, filters: impl Iterator<Item = (&'a str, Seq)>) -> LogRead {
@@ -154,65 +137,10 @@ impl Log {
         }
         Ok(())
     }
-
-    /// Exports a tenant's undelivered messages in the partition that ends at `upto`. `in_flight` lists the
-    /// unacknowledged messages, each with the filters through which it was delivered.
-    async fn export_partition(
-        &self,
-        tenant: TenantId,
-        floors: &BTreeMap<&str, Position>,
-        in_flight: &BTreeMap<Seq, BTreeSet<&str>>,
-        upto: Seq,
-        each: Each<'_, Logged>,
-    ) -> io::Result<()> {
-        let partition = upto.partition();
-        let floors =
-            floors.iter().map(|(filter, floor)| (floor.get(partition).max(partition.start()), *filter));
-        let mut filters = Vec::from_iter(floors.filter(|(floor, _)| *floor < upto));
-        filters.sort_unstable();
-        let mut index = TopicIndex::new(self.now().0);
-        for (at, (floor, filter)) in filters.iter().enumerate() {
-            index.insert(filter, FilterStart(at / BATCH, *floor));
-        }
-        for batch in Vec::from_iter(in_flight.range(partition.start()..=upto)).chunks(BATCH) {
-            let through = BTreeSet::from_iter(batch.iter().flat_map(|(_, filters)| filters.iter().copied()));
-            let read = read_of(tenant, through.into_iter().map(|filter| (filter, Seq(0))));
-            let seqs = Vec::from_iter(batch.iter().map(|(seq, _)| **seq));
-            for entry in step(backlog::at(self, &read, &seqs)).await? {
-                // Export only in-flight messages below every floor here. They precede the rest of their topic, which is
-                // read below.
-                if first_match(&index, entry.message.topic())
-                    .is_none_or(|FilterStart(_, floor)| entry.seq <= floor)
-                {
-                    each(Logged::Message(entry.seq, entry.message, None))?;
-                }
-            }
-        }
-        for (number, batch) in filters.chunks(BATCH).enumerate() {
-            let read = read_of(tenant, batch.iter().map(|(floor, filter)| (*filter, *floor)));
-            // A replay's backlog can be in the history of a stream.
-            let history = Selection::new(self, &read, Wall(0), false);
-            let mut reader = Reader::new(self, &read, batch[0].0, true)
-                .map_err(|_| deleted_tenant())?
-                .with_history(history);
-            while let Some(found) = step(reader.next(self, upto)).await? {
-                if found.trimmed > 0 {
-                    each(Logged::Lost(found.trimmed))?;
-                }
-                let Some(entry) = found.entry else { continue };
-                if first_match(&index, entry.message.topic())
-                    .is_some_and(|FilterStart(first, _)| first == number)
-                {
-                    each(Logged::Message(entry.seq, entry.message, found.only))?;
-                }
-            }
-        }
-        Ok(())
-    }
 }
 
 impl NatsClient {
-    fn run<T>(&self, work: impl AsyncFnOnce(&Log) -> io::Result<T>) -> io::Result<T> {
+    pub(in crate::log) fn run<T>(&self, work: impl AsyncFnOnce(&Log) -> io::Result<T>) -> io::Result<T> {
         let log =
             self.log().ok_or_else(|| io::Error::other("this store has no partitioned log to back up"))?;
         self.runtime.block_on(work(log))
@@ -310,7 +238,7 @@ impl Export for NatsClient {
         let in_flight = sessions.in_flight();
         self.run(async |log| {
             for (_, upto) in head.iter() {
-                log.export_partition(tenant, &floors, &in_flight, upto, each).await?;
+                Undelivered::new(log, tenant, &floors, upto)?.export(&in_flight, each).await?;
             }
             Ok(())
         })

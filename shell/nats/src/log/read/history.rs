@@ -162,6 +162,10 @@ impl Selection {
         Selection { streams, since, skips_offline_queues }
     }
 
+    pub const fn is_empty(&self) -> bool {
+        self.streams.is_empty()
+    }
+
     /// `from`, but not before the start of a restored history.
     pub fn start(&self, from: &Position) -> Position {
         let mut start = from.clone();
