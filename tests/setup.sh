@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Installs the counterparts that tests use. By default, these are only nats-server and paho-mqtt, which need no root.
 # --all adds Mosquitto, HAProxy, PostgreSQL, PgBouncer, InfluxDB, Chromium, Java and Maven from the distribution, Kafka, Keycloak,
-# the ClickHouse engine, and clients for Python, Node.js, Java and Go.
+# the ClickHouse engine, rclone as an S3 server, and clients for Python, Node.js, Java and Go.
 # --system-packages installs only those of the distribution, and --console only the console's npm packages.
 # Whatever is not a system package goes into <target directory>/real-clients, or into
 # shell/console/node_modules. It can run repeatedly, and uses sudo only for apt and only if a package is missing.
@@ -184,6 +184,7 @@ pip_install chdb chdb.session --no-deps 'chdb-core==26.11.*'
 bash tests/counterparts/nats-server.sh --upgrade
 bash tests/counterparts/kafka.sh
 bash tests/counterparts/keycloak.sh
+bash tests/counterparts/rclone.sh
 bash tests/counterparts/clients.sh
 
 if [[ ! -d "$place/node/node_modules/mqtt" ]]; then

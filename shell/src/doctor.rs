@@ -105,6 +105,14 @@ pub fn examine(sources: &Sources) -> Vec<Finding> {
 /// A running broker raises an alarm instead, because a network file system can hang.
 pub(crate) fn backup_problem(config: &Config) -> Option<String> {
     let directory = config.settings().backup.dir.as_ref()?;
+    match mast_admin::jobs::s3::Location::of(directory) {
+        Ok(None) => {}
+        Ok(Some(location)) => {
+            let error = mast_admin::jobs::backup_bucket::BackupBucket::open(&location).err()?;
+            return Some(format!("backup.dir: scheduled backups will fail with this environment: {error}"));
+        }
+        Err(error) => return Some(format!("backup.dir: {error}, so scheduled backups will fail")),
+    }
     let problem = match rustix::fs::access(directory, rustix::fs::Access::WRITE_OK) {
         _ if !directory.is_dir() => "is not a directory",
         Err(_) => "is not writable for this user",

@@ -34,6 +34,7 @@ pub mod pressure;
 pub mod raw;
 pub mod recorded;
 pub mod registry;
+pub mod s3;
 pub mod shaper;
 pub mod slow_consumer;
 mod stop;

@@ -1,12 +1,14 @@
 //! `mast backup` and `mast restore`.
 
 use super::admin::{Access, download};
+use super::backup_s3;
 use super::partial::Partial;
 use super::{ConfigArgs, Failure, print};
 use crate::engine::{offline, restore::Backup};
 use crate::identity;
 use crate::ownership::KeepOwner;
 use clap::Args;
+use mast_admin::jobs::backup_bucket::Tee;
 use mast_base::clock::Clock;
 use mast_config::{Config, EXIT_CONFIG, LogFormat, LogLevel, Role};
 use mast_core::ids::TenantId;
@@ -18,11 +20,11 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 /// Shorter runs print no progress.
-const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
+pub(super) const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
 
 #[derive(Debug, Args)]
 pub struct BackupArgs {
-    /// The file to create, or - for standard output.
+    /// The file to create, - for standard output, s3://BUCKET/PREFIX, or s3://BUCKET/NAME.backup.
     file: PathBuf,
     /// Back up only this tenant.
     #[arg(short, long)]
@@ -47,7 +49,7 @@ const BROKER_FLAGS: [&str; 7] =
     false => arg,
 })]
 pub struct RestoreArgs {
-    /// The backup.
+    /// The backup: a file, s3://BUCKET/NAME.backup, or s3://BUCKET/PREFIX for the newest one there.
     file: PathBuf,
     /// Replace existing data: all of it, or that of the backup's tenant.
     #[arg(long)]
@@ -75,16 +77,6 @@ fn load(config: ConfigArgs) -> Result<Config, Failure> {
     config.sources().load().map_err(|error| Failure { message: error.to_string(), code: EXIT_CONFIG })
 }
 
-/// A reader that also writes everything it reads.
-struct Tee<R, W>(R, W);
-
-impl<R: Read, W: Write> Read for Tee<R, W> {
-    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        let read = self.0.read(buffer)?;
-        self.1.write_all(&buffer[..read]).map(|()| read)
-    }
-}
-
 /// Copies a backup and checks it on the way.
 fn copy(input: impl Read, out: impl Write) -> Result<Totals, FileError> {
     let mut reader = Reader::new(BufReader::with_capacity(1 << 16, Tee(input, out)))?;
@@ -105,8 +97,6 @@ fn write_backup(args: &BackupArgs, out: impl Write) -> Result<Totals, Failure> {
     let config =
         load(ConfigArgs { data_dir: Some(data_dir), ..ConfigArgs::of_file(args.access.config.clone()) })?;
     let _owner = KeepOwner::of(&config.data_dir);
-    // The store logs any lost data as warnings.
-    let _log = mast_obs::log::start(LogLevel::Warn, LogFormat::Text);
     let (input, pipe) = io::pipe().map_err(|error| failed(&error))?;
     std::thread::scope(|scope| {
         let writer = scope.spawn(|| offline::back_up(&config, args.tenant.clone(), BufWriter::new(pipe)));
@@ -119,6 +109,8 @@ fn write_backup(args: &BackupArgs, out: impl Write) -> Result<Totals, Failure> {
 }
 
 pub fn backup(args: &BackupArgs) -> Result<(), Failure> {
+    // Warnings show the data that a stopped node's store has lost, and repeated S3 requests.
+    let _log = mast_obs::log::start(LogLevel::Warn, LogFormat::Text);
     let failed = |error: io::Error| Failure::new(format!("{}: {error}", args.file.display()));
     if args.file == Path::new("-") {
         if args.access.json {
@@ -130,6 +122,15 @@ pub fn backup(args: &BackupArgs) -> Result<(), Failure> {
         io::stdout().flush().map_err(failed)?;
         eprintln!("mast: backup complete: {totals}");
         return Ok(());
+    }
+    if let Some(location) = backup_s3::location(&args.file)? {
+        let target = backup_s3::Target::open(&location, args.tenant.is_some(), args.force)?;
+        let (url, totals) = target.store(|file| write_backup(args, file).map(drop))?;
+        let mut json = serde_json::json!(totals);
+        json["file"] = url.as_str().into();
+        let text =
+            if args.access.json { json.to_string() } else { format!("backup complete in {url}: {totals}") };
+        return print(format!("{text}\n").as_bytes());
     }
     if args.file.exists() && (!args.force || !args.file.is_file()) {
         let hint =
@@ -149,16 +150,25 @@ pub fn backup(args: &BackupArgs) -> Result<(), Failure> {
     print(format!("{text}\n").as_bytes())
 }
 
+/// Opens or downloads a backup, and returns it with its name. With `lists`, it prints all backups under an S3 prefix.
+fn open(path: &Path, lists: bool) -> Result<(File, String), Failure> {
+    let opened = match backup_s3::location(path)? {
+        Some(location) => backup_s3::download(&location, lists),
+        None => path.metadata().and_then(|metadata| match metadata.is_file() {
+            true => Ok((File::open(path)?, path.display().to_string())),
+            false => Err(io::Error::other("it is not a regular file, and a restore reads it twice")),
+        }),
+    };
+    opened.map_err(|error| Failure::new(format!("{}: {error}; nothing was written", path.display())))
+}
+
 pub fn restore(args: RestoreArgs, before: ConfigArgs) -> Result<(), Failure> {
     let config = (!args.check).then(|| load(args.config.merged_with(before))).transpose()?;
-    let checked = args.file.metadata().and_then(|metadata| match metadata.is_file() {
-        true => File::open(&args.file),
-        false => Err(io::Error::other("it is not a regular file, and a restore reads it twice")),
-    });
-    let backup =
-        checked.map_err(FileError::from).and_then(|file| Backup::check(file, &mut progress("checking")));
-    let backup = backup
-        .map_err(|error| Failure::new(format!("{}: {error}; nothing was written", args.file.display())))?;
+    // Warnings show what a connection to S3 or the cluster is waiting for.
+    let _log = mast_obs::log::start(LogLevel::Warn, LogFormat::Text);
+    let (file, name) = open(&args.file, args.check)?;
+    let backup = Backup::check(file, &mut progress("checking"))
+        .map_err(|error| Failure::new(format!("{name}: {error}; nothing was written")))?;
     let Some(mut config) = config else {
         let manifest = &backup.manifest;
         let scope =
@@ -176,8 +186,6 @@ pub fn restore(args: RestoreArgs, before: ConfigArgs) -> Result<(), Failure> {
             "a cluster is restored through an edge: use --role edge, or an edge's configuration",
         ));
     }
-    // Warnings show what a connection to the cluster is waiting for.
-    let _log = mast_obs::log::start(LogLevel::Warn, LogFormat::Text);
     config.node_name = identity::check_restore(&config)
         .map_err(|refusal| Failure { message: refusal.to_string(), code: EXIT_CONFIG })?;
     let _owner = KeepOwner::of(&config.data_dir);

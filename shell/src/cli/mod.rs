@@ -3,6 +3,7 @@
 mod admin;
 mod authz;
 mod backup;
+mod backup_s3;
 mod broker;
 mod client;
 mod config;

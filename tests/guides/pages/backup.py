@@ -9,6 +9,7 @@ from guide import Guide
 from terminal import run, until
 
 ANN = "-u ann -P secret"
+S3_TESTS = "tests/tests/operations/s3_backups.rs runs it"
 SCHEDULED = Path("/var/backups/mast")
 
 
@@ -16,6 +17,7 @@ def follow(guide: Guide) -> None:
     broker.install_package()
     _take_backups(guide)
     scheduled = _schedule(guide)
+    guide.skip('dir = "s3://', "mast backup s3://", reason=S3_TESTS)
 
     restore = f"{AS_MAST} {guide.take('mast restore')}"
     run("chown mast mast.backup")
@@ -27,6 +29,7 @@ def follow(guide: Guide) -> None:
         run(f"find /var/lib/mast -mindepth 1 -delete; cp {file} mast.backup")
         run(restore)
         _expect_restored()
+    guide.skip("production --check", "production -c", reason=S3_TESTS)
 
 
 def _take_backups(guide: Guide) -> None:

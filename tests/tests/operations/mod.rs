@@ -19,6 +19,7 @@ mod open_metrics;
 mod recording;
 mod recording_while_running;
 mod requests;
+mod s3_backups;
 mod scheduled_backups;
 mod service_manager;
 mod soak;

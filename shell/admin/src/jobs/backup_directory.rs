@@ -14,6 +14,7 @@ const PARTIAL: &str = ".mast-backup.partial";
 #[derive(Clone, Debug)]
 pub struct BackupFile {
     number: u64,
+    /// A file's path, or an object's `s3://` URL.
     pub path: PathBuf,
     pub bytes: u64,
     /// When it began, in milliseconds since the epoch.
@@ -30,6 +31,24 @@ fn parse_name(name: &str) -> Option<(u64, u64)> {
     Some((number.parse::<u32>().ok()?.into(), created.parse().ok()?))
 }
 
+impl BackupFile {
+    /// `None` unless the last part of `path` is the name of a scheduled backup.
+    pub(super) fn at(path: PathBuf, bytes: u64) -> Option<BackupFile> {
+        let (number, created) = parse_name(path.file_name()?.to_str()?)?;
+        Some(BackupFile { number, path, bytes, created })
+    }
+}
+
+pub(super) fn sort_newest_first(files: &mut [BackupFile]) {
+    files.sort_by_key(|file| std::cmp::Reverse((file.number, file.created)));
+}
+
+/// The name of the backup that follows `earlier`, which is sorted.
+pub(super) fn next_name(earlier: &[BackupFile], now: u64) -> String {
+    let number = earlier.first().map_or(1, |newest| newest.number + 1);
+    format!("mast-{number:06}-{now:013}.backup")
+}
+
 /// The backups in a directory, newest first.
 pub(crate) fn list(directory: &Path) -> io::Result<Vec<BackupFile>> {
     let mut files = Vec::new();
@@ -41,7 +60,7 @@ pub(crate) fn list(directory: &Path) -> io::Result<Vec<BackupFile>> {
             files.push(BackupFile { number, path: entry.path(), bytes: metadata.len(), created });
         }
     }
-    files.sort_by_key(|file| std::cmp::Reverse(file.number));
+    sort_newest_first(&mut files);
     Ok(files)
 }
 
@@ -77,8 +96,7 @@ pub(crate) fn add(
     fs::remove_file(&partial).unwrap_or_default();
     write_verified(&partial, write).inspect_err(|_| fs::remove_file(&partial).unwrap_or_default())?;
     let earlier = list(directory)?;
-    let number = earlier.first().map_or(1, |newest| newest.number + 1);
-    let path = directory.join(format!("mast-{number:06}-{now:013}.backup"));
+    let path = directory.join(next_name(&earlier, now));
     fs::rename(partial, &path)?;
     File::open(directory)?.sync_all()?;
     earlier.iter().skip(keep - 1).try_for_each(|file| fs::remove_file(&file.path))?;

@@ -1,12 +1,14 @@
 //! Writes a backup whenever the newest one in `backup.dir` is older than `backup.interval`.
 
+use super::backup_bucket::BackupBucket;
 use super::backup_directory::{self, BackupFile};
+use super::s3::Location;
 use crate::Admin;
 use mast_base::sync::lock;
 use mast_base::ticks::until_tick;
 use mast_base::timestamp::rfc3339;
-use std::io;
-use std::path::{Path, PathBuf};
+use std::io::{self, Write};
+use std::path::PathBuf;
 use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 use tokio::time::Instant;
@@ -14,6 +16,8 @@ use tokio::time::Instant;
 const POLL_INTERVAL: Duration = Duration::from_secs(5);
 /// The pause after a failed write, unless the interval is shorter.
 const RETRY_PAUSE: Duration = Duration::from_secs(600);
+/// The longest pause between two listings of a bucket, each of which costs money.
+const BUCKET_PAUSE: Duration = Duration::from_secs(60);
 
 #[derive(Default)]
 struct Status {
@@ -21,7 +25,20 @@ struct Status {
     /// When the schedule began, or the time of the last backup that could be listed, in milliseconds since the epoch.
     since: Option<u64>,
     error: Option<String>,
-    retry_at: Option<(PathBuf, Instant)>,
+    pause: Option<Pause>,
+}
+
+/// No check runs until this time, unless the settings change.
+struct Pause {
+    schedule: Schedule,
+    until: Instant,
+}
+
+#[derive(Clone, PartialEq, Eq)]
+struct Schedule {
+    dir: PathBuf,
+    interval: Duration,
+    keep: usize,
 }
 
 impl Status {
@@ -52,59 +69,96 @@ impl BackupSchedule {
     }
 }
 
-/// Lists the directory, and returns whether a backup is due. One from the future counts as old, because the clock was set back.
-fn refresh(admin: &Admin, directory: &Path, interval: Duration) -> io::Result<bool> {
-    let files = backup_directory::list(directory).inspect_err(|_| lock(&admin.backups.0).forget_files())?;
-    let is_due = files
-        .first()
-        .is_none_or(|newest| Duration::from_millis(admin.now().abs_diff(newest.created)) >= interval);
-    lock(&admin.backups.0).files = files;
-    Ok(is_due)
+impl Schedule {
+    fn pause(&self, admin: &Admin, time: Duration) {
+        let until = Instant::now() + time.min(self.interval);
+        lock(&admin.backups.0).pause = Some(Pause { schedule: self.clone(), until });
+    }
+
+    /// Publishes a listing, and returns the time until a backup is due. One from the future counts as old, because the clock was
+    /// set back.
+    fn refresh(&self, admin: &Admin, listing: io::Result<Vec<BackupFile>>) -> io::Result<Duration> {
+        let files = listing.inspect_err(|_| lock(&admin.backups.0).forget_files())?;
+        let age = files.first().map(|newest| Duration::from_millis(admin.now().abs_diff(newest.created)));
+        lock(&admin.backups.0).files = files;
+        Ok(age.map_or(Duration::ZERO, |age| self.interval.saturating_sub(age)))
+    }
+
+    /// Takes a backup if one is due and `exclude` has excluded the other nodes. Returns the time until the next one.
+    fn back_up_if_due<Guard>(
+        &self,
+        admin: &Admin,
+        list: impl Fn() -> io::Result<Vec<BackupFile>>,
+        exclude: impl FnOnce() -> io::Result<Option<Guard>>,
+        add: impl FnOnce() -> io::Result<PathBuf>,
+    ) -> io::Result<Duration> {
+        let left = self.refresh(admin, list())?;
+        if !left.is_zero() {
+            return Ok(left);
+        }
+        let Some(_guard) = exclude()? else { return Ok(Duration::ZERO) };
+        if self.refresh(admin, list())?.is_zero() {
+            let path = add().inspect_err(|_| self.pause(admin, RETRY_PAUSE))?;
+            mast_base::info!(file = %path.display(), "scheduled backup complete");
+        }
+        self.refresh(admin, list())
+    }
+
+    fn check_directory(&self, admin: &Admin) -> io::Result<()> {
+        let list = || backup_directory::list(&self.dir);
+        let add = || backup_directory::add(&self.dir, admin.now(), self.keep, |out| write(admin, out));
+        self.back_up_if_due(admin, list, || backup_directory::lock(&self.dir), add).map(drop)
+    }
+
+    fn check_bucket(&self, admin: &Admin, location: &Location) -> io::Result<()> {
+        self.pause(admin, BUCKET_PAUSE);
+        let bucket = BackupBucket::open(location)?;
+        let claim = || match admin.control.shared_store() {
+            Some(cluster) => Ok(cluster.claim(&location.to_string())?.map(Some)),
+            None => Ok(Some(None)),
+        };
+        let add = || bucket.add(admin.now(), self.keep, |out| write(admin, out));
+        let left = self.back_up_if_due(admin, || bucket.list(), claim, add)?;
+        self.pause(admin, left.min(BUCKET_PAUSE));
+        Ok(())
+    }
+
+    fn check(&self, admin: &Admin) -> Result<(), String> {
+        // An invalid URL is not repeated, because it may contain a key.
+        let checked = match Location::of(&self.dir).map_err(|error| format!("backup.dir: {error}"))? {
+            Some(location) => self.check_bucket(admin, &location),
+            None => self.check_directory(admin),
+        };
+        checked.map_err(|error| format!("{}: {error}", self.dir.display()))
+    }
 }
 
-fn back_up_if_due(admin: &Admin, directory: &Path, interval: Duration, keep: usize) -> io::Result<()> {
-    if refresh(admin, directory, interval)?
-        && let Some(_lock) = backup_directory::lock(directory)?
-        && refresh(admin, directory, interval)?
-    {
-        let written = super::backup::of_running(admin, None).and_then(|contents| {
-            backup_directory::add(directory, admin.now(), keep, |out| {
-                mast_runtime::backup::write(admin.control.store(), contents, out)
-            })
-        });
-        lock(&admin.backups.0).retry_at =
-            written.is_err().then(|| (directory.to_owned(), Instant::now() + interval.min(RETRY_PAUSE)));
-        let path = written?;
-        mast_base::info!(file = %path.display(), "scheduled backup complete");
-        refresh(admin, directory, interval)?;
-    }
-    Ok(())
+fn write(admin: &Admin, out: &mut dyn Write) -> io::Result<()> {
+    mast_runtime::backup::write(admin.control.store(), super::backup::of_running(admin, None)?, out)
 }
 
 async fn check(admin: Arc<Admin>) {
     let settings = admin.control.config().settings().backup.clone();
-    let Some(directory) = settings.dir else {
+    let Some(dir) = settings.dir else {
         *lock(&admin.backups.0) = Status::default();
         return;
     };
+    let schedule = Schedule { dir, interval: settings.interval, keep: settings.keep };
     lock(&admin.backups.0).since.get_or_insert(admin.now());
-    if lock(&admin.backups.0)
-        .retry_at
-        .as_ref()
-        .is_some_and(|(failed, at)| *failed == directory && Instant::now() < *at)
-    {
+    let pause = lock(&admin.backups.0).pause.take();
+    if let Some(pause) = pause.filter(|pause| pause.schedule == schedule && Instant::now() < pause.until) {
+        lock(&admin.backups.0).pause = Some(pause);
         return;
     }
-    let name = directory.display().to_string();
     let (sender, result) = tokio::sync::oneshot::channel();
     let own = Arc::clone(&admin);
-    let work = move || drop(sender.send(back_up_if_due(&own, &directory, settings.interval, settings.keep)));
+    let work = move || drop(sender.send(schedule.check(&own)));
     // The runtime would wait for a blocking task at shutdown.
     let result = match std::thread::Builder::new().name("mast-backup".to_owned()).spawn(work) {
-        Ok(_) => result.await.unwrap_or_else(|error| Err(io::Error::other(error))),
-        Err(error) => Err(error),
+        Ok(_) => result.await.unwrap_or_else(|error| Err(error.to_string())),
+        Err(error) => Err(error.to_string()),
     };
-    let error = result.err().map(|error| format!("{name}: {error}"));
+    let error = result.err();
     let mut status = lock(&admin.backups.0);
     if error.is_some() && error != status.error {
         mast_base::warn!(error, "scheduled backup failed; keeping the earlier ones");

@@ -3,12 +3,14 @@
 pub mod alarm_events;
 pub mod alarms;
 pub mod backup;
+pub mod backup_bucket;
 pub(crate) mod backup_directory;
 pub(crate) mod backup_schedule;
 pub mod erasures;
 pub mod handover;
 pub(crate) mod memberships;
 pub(crate) mod plans;
+pub mod s3;
 pub(crate) mod service_groups;
 pub mod tenant_changes;
 pub mod tenant_deletion;

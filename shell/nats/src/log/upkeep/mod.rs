@@ -1,5 +1,6 @@
 //! Work on the store as a whole: creating, migrating and growing it, and erasing data from its files.
 
+mod claims;
 pub mod core_janitor;
 pub(super) mod erasing;
 pub(super) mod generations;
