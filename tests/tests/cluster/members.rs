@@ -1,5 +1,8 @@
 //! Cluster membership when a core is renamed or two edges have the same name.
 
+mod alarms;
+mod shrinking;
+
 use mast_tests::cluster::{Cluster, example, member};
 use mast_tests::{Api, Broker};
 use serde_json::{Value, json};
