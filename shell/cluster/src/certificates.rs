@@ -3,17 +3,19 @@
 //! Open connections outlast their certificates, so an expired one is a problem but does not make the node unready.
 
 use crate::credentials::{Credentials, User};
+use crate::own_certificate::OwnCertificate;
 use crate::{Login, conf, connect, monitor};
 use mast_base::clock::Clock;
 use mast_base::sync::lock;
 use mast_base::task;
 use mast_base::timestamp::rfc3339;
-use mast_config::Cluster;
+use mast_config::{Cluster, Config};
 use mast_nats::api::Api;
 use mast_nats::timeout::AdaptiveTimeout;
 use mast_net::listen::member_tls::{FileValidity, MemberTls, Revision};
 use mast_obs::health::Component;
 use mast_obs::{Health, Metrics};
+use std::path::Path;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::task::JoinHandle;
@@ -63,6 +65,29 @@ impl CertificateWatch {
         metrics: &Metrics,
         health: &Health,
     ) -> Result<Option<CertificateWatch>, String> {
+        CertificateWatch::watch(cluster, None, metrics, health)
+    }
+
+    /// Issues the certificate of a node with a token in its server's directory `home`, names the files in `config`, and keeps
+    /// renewing them. `None` for other nodes.
+    pub(crate) fn issue(
+        config: &mut Config,
+        credentials: &Credentials,
+        home: &Path,
+        metrics: &Metrics,
+        health: &Health,
+    ) -> Result<Option<CertificateWatch>, String> {
+        let Some(token) = credentials.authority() else { return Ok(None) };
+        let own = OwnCertificate::install(config, token, home)?;
+        CertificateWatch::watch(&config.cluster, Some(own), metrics, health)
+    }
+
+    fn watch(
+        cluster: &Cluster,
+        own: Option<OwnCertificate>,
+        metrics: &Metrics,
+        health: &Health,
+    ) -> Result<Option<CertificateWatch>, String> {
         let Some(files) = MemberTls::of(cluster) else { return Ok(None) };
         let revision = files.revision();
         let active = Arc::new(Mutex::new(files.inspect().map_err(|error| error.to_string())?));
@@ -72,6 +97,8 @@ impl CertificateWatch {
             revision,
             active,
             failure: None,
+            own,
+            renewal_error: None,
             url: conf::own_url(cluster),
             login: Credentials::of(cluster)?.login(User::System),
         };
@@ -116,6 +143,9 @@ struct Watcher {
     /// The certificates that the server uses.
     active: Arc<Mutex<Vec<FileValidity>>>,
     failure: Option<Failure>,
+    /// `None` if the operator provides the files.
+    own: Option<OwnCertificate>,
+    renewal_error: Option<String>,
     url: String,
     login: Login,
 }
@@ -155,6 +185,7 @@ impl Watcher {
             let error = failure.error.lines().next().unwrap_or_default();
             problems.push(format!("this node still uses its previous TLS files: {error}"));
         }
+        problems.extend(self.renewal_error.clone());
         problems.join("; ")
     }
 
@@ -172,6 +203,7 @@ impl Watcher {
             }
             logged = problems;
             tokio::time::sleep(CHECK_INTERVAL).await;
+            self.renewal_error = self.own.as_mut().and_then(|own| own.renew_if_due().err());
             self.reload_if_due().await;
         }
     }

@@ -144,22 +144,44 @@ pub fn core(config: &Config, credentials: &Credentials, dir: &Path) -> String {
         quoted(&mast_nats::log::streams::placement::tag(&server_name(config)))
     );
     let (bind, tls) = (cluster.members_bind(), tls(cluster));
+    let host = advertised_host(config);
     if crate::replicas::has_had_peers(dir) {
-        text += &routes(cluster, credentials, credentials);
+        text += &routes(cluster, host.as_deref(), credentials, credentials);
     } else {
         // A new server takes the number of route URLs for the size of the cluster. Peers with the other secret dial it instead.
-        text += &routes(cluster, credentials, &credentials.without_second());
+        text += &routes(cluster, host.as_deref(), credentials, &credentials.without_second());
     }
     let leaf = leaf_logins(credentials);
     text += &format!(
-        "leafnodes {{\n  listen: {}\n{leaf}{LEAF_COMPRESSION}{tls}}}\n",
-        listen(bind, cluster.leaf_port)
+        "leafnodes {{\n  listen: {}\n{}{leaf}{LEAF_COMPRESSION}{tls}}}\n",
+        listen(bind, cluster.leaf_port),
+        advertise(host.as_deref(), cluster.leaf_port),
     );
     text
 }
 
+/// The host under which a core node with TLS announces itself. Servers that learn of it from a third one would otherwise dial
+/// one of its IP addresses, which its certificate may not name.
+fn advertised_host(config: &Config) -> Option<String> {
+    // A single address may stand for several nodes.
+    if config.cluster.tls_cert.is_none() || config.cluster.cores.len() < 2 {
+        return None;
+    }
+    let [host] = <[String; 1]>::try_from(crate::core_data::own_hosts(config)).ok()?;
+    Some(host)
+}
+
+fn advertise(host: Option<&str>, port: u16) -> String {
+    host.map(|host| format!("  advertise: {}\n", quoted(&format!("{host}:{port}")))).unwrap_or_default()
+}
+
 /// Without `no_advertise`, mast's connections could move to another node's server while their own restarts.
-fn routes(cluster: &Cluster, credentials: &Credentials, dial_with: &Credentials) -> String {
+fn routes(
+    cluster: &Cluster,
+    host: Option<&str>,
+    credentials: &Credentials,
+    dial_with: &Credentials,
+) -> String {
     if cluster.cores.is_empty() {
         return String::new();
     }
@@ -169,9 +191,10 @@ fn routes(cluster: &Cluster, credentials: &Credentials, dial_with: &Credentials)
     // With compression, the server registers a route only after a second INFO, which follows the login.
     let compression = if credentials.is_rotating() { "  compression: s2_auto\n" } else { "" };
     format!(
-        "cluster {{\n  name: {}, listen: {}, no_advertise: true, ping_interval: \"2s\"\n{}{tls}{compression}  routes: {}\n}}\n",
+        "cluster {{\n  name: {}, listen: {}, no_advertise: true, ping_interval: \"2s\"\n{}{}{tls}{compression}  routes: {}\n}}\n",
         quoted(&cluster.name),
         listen(bind, cluster.route_port),
+        advertise(host, cluster.route_port),
         route_login(credentials),
         urls("nats-route", User::Route.name(), &dial_with.dial_passwords(User::Route), &cluster.routes()),
     )
@@ -188,7 +211,7 @@ pub(crate) fn standby(config: &Config, credentials: &Credentials) -> String {
     let common = common_config(config, credentials, &server_name(config), &account);
     format!(
         "{common}jetstream {{ enabled: false, domain: \"{domain}-standby\" }}\n{}",
-        routes(&config.cluster, credentials, credentials)
+        routes(&config.cluster, advertised_host(config).as_deref(), credentials, credentials)
     )
 }
 

@@ -7,11 +7,13 @@ use super::members::{Member, Members, Part, Question, Reply, RequestHandler};
 use super::monitor::Monitor;
 use super::process::Server;
 use super::{Login, REQUEST_TIMEOUT, binary, connect};
+use crate::certificates::CertificateWatch;
 use crate::clocks::{Clocks, Voter};
 use crate::core_data::lists_only_itself;
 use crate::go_runtime::ServerRole;
 use crate::process::Standby;
 use crate::replicas::{self, Replicas};
+use crate::server_log::ServerLog;
 use async_nats::Client;
 use mast_base::clock::Clock;
 use mast_base::task;
@@ -37,6 +39,7 @@ pub struct CoreServer {
     clocks: Arc<Clocks>,
     members: Arc<Members>,
     tasks: Vec<JoinHandle<()>>,
+    _certificates: Option<CertificateWatch>,
     _home: ServerDir,
 }
 
@@ -125,6 +128,7 @@ impl CoreServer {
         let component = health.register("cluster");
         let home = ServerDir::open(&config.data_dir)?;
         let mut config = config.clone();
+        let certificates = CertificateWatch::issue(&mut config, &credentials, &home.dir, metrics, health)?;
         if lists_only_itself(&config.cluster) && !replicas::has_had_peers(&home.dir) {
             config.cluster.cores.clear();
             replicas::forget_election(&home.dir)
@@ -160,7 +164,8 @@ impl CoreServer {
         };
         let has_edge = cluster.role == mast_config::Role::CoreEdge;
         let role = if has_edge { ServerRole::CoreBesideEdge } else { ServerRole::Core };
-        let server = Server::start_as(role, program, file, Some(standby))
+        let log = ServerLog::of(cluster, &credentials);
+        let server = Server::start_as(role, program, file, Some(standby), log)
             .map_err(|e| format!("cannot start a thread: {e}"))?;
         let url = || conf::own_url(cluster);
         let system = connect_when_ready(&server, url(), &credentials.login(User::System)).await?;
@@ -220,7 +225,16 @@ impl CoreServer {
                 health: health.register("growth"),
             }))
         }));
-        Ok(CoreServer { server, monitor, members, account, tasks, clocks, _home: home })
+        Ok(CoreServer {
+            server,
+            monitor,
+            members,
+            account,
+            tasks,
+            clocks,
+            _certificates: certificates,
+            _home: home,
+        })
     }
 
     /// Connects this process's edge, once the server has started JetStream.

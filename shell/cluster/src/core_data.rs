@@ -1,7 +1,7 @@
 //! What a core node's directory shows about its cluster, without a running server.
 
 use crate::replicas;
-use mast_config::Cluster;
+use mast_config::{Cluster, Config};
 use std::net::{IpAddr, SocketAddr, ToSocketAddrs, UdpSocket};
 use std::path::Path;
 
@@ -52,14 +52,34 @@ pub fn would_run_alone(cluster: &Cluster, home: &Path) -> bool {
 
 /// Whether `cluster.cores` has one address, and this node would listen on it.
 pub(crate) fn lists_only_itself(cluster: &Cluster) -> bool {
-    let [only] = &cluster.routes()[..] else { return false };
+    matches!(&cluster.routes()[..], [only] if is_own_route(cluster, only))
+}
+
+/// The hosts in `cluster.cores` that stand for this node. It may block on name lookups.
+pub fn own_hosts(config: &Config) -> Vec<String> {
+    let cluster = &config.cluster;
+    let port = format!(":{}", cluster.route_port);
+    let hosts = Vec::from_iter(
+        cluster.routes().iter().filter_map(|route| route.strip_suffix(&port)).map(str::to_owned),
+    );
+    // The name comes first, because a new pod's address may not resolve yet.
+    let label = |name: &str| name.split('.').next().unwrap_or_default().to_ascii_lowercase();
+    let is_named_alike =
+        |host: &&String| host.parse::<IpAddr>().is_err() && label(host) == label(&config.node_name);
+    if let [only] = Vec::from_iter(hosts.iter().filter(is_named_alike))[..] {
+        return vec![only.clone()];
+    }
+    hosts.into_iter().filter(|host| is_own_route(cluster, &format!("{host}{port}"))).collect()
+}
+
+fn is_own_route(cluster: &Cluster, route: &str) -> bool {
     let bind = cluster.members_bind().parse::<IpAddr>();
     let is_own = |address: SocketAddr| {
         address.port() == cluster.route_port
             && bind.as_ref().is_ok_and(|bind| bind.is_unspecified() || *bind == address.ip())
             && UdpSocket::bind((address.ip(), 0)).is_ok()
     };
-    let addresses = Vec::from_iter(only.to_socket_addrs().into_iter().flatten());
+    let addresses = Vec::from_iter(route.to_socket_addrs().into_iter().flatten());
     // One name can stand for several nodes.
     addresses.iter().copied().any(is_own)
         && addresses.iter().all(|address| is_own(*address) || address.ip().is_loopback())

@@ -8,6 +8,7 @@
 use aws_lc_rs::hmac::{HMAC_SHA256, Key, sign};
 use mast_base::user_file::{self, Limit};
 use mast_config::Cluster;
+use mast_config::cluster_token::{self, Token};
 
 /// Starts the line with the second secret. A line break alone cannot, because a secret may have several lines.
 const SECOND_SECRET: &str = "also:";
@@ -44,6 +45,12 @@ pub struct Credentials {
     accepted: Key,
     /// The secret that other members may accept instead, during a rotation.
     second: Option<Key>,
+    /// The token from which this member issues its certificate, unless it has TLS files of its own.
+    authority: Option<Token>,
+}
+
+fn key(secret: &str) -> Key {
+    Key::new(HMAC_SHA256, secret.as_bytes())
 }
 
 fn derive_password(secret: &Key, user: User) -> String {
@@ -79,6 +86,14 @@ impl Credentials {
                 ));
             }
         }
+        if let Ok(Some(token)) = Token::configured(cluster) {
+            let (first, second) = token.secrets();
+            return Ok(Credentials {
+                accepted: key(first),
+                second: second.map(key),
+                authority: cluster.tls_cert.is_none().then_some(token),
+            });
+        }
         let read = |path: &std::path::PathBuf| {
             // Do not normalize valid UTF-8: running nodes have derived their passwords from exactly these bytes.
             let text = Limit::SMALL
@@ -107,9 +122,12 @@ impl Credentials {
     }
 
     fn parse(text: &str) -> Result<Credentials, String> {
-        let key = |secret: &str| Key::new(HMAC_SHA256, secret.as_bytes());
+        if cluster_token::is_token(text) {
+            let error = Token::parse(text).err().map(|error| error.to_string());
+            return Err(error.unwrap_or_else(|| "a cluster token must be in a regular file".to_owned()));
+        }
         if !text.lines().any(|line| line.trim_start().starts_with(SECOND_SECRET)) {
-            return Ok(Credentials { accepted: key(text), second: None });
+            return Ok(Credentials { accepted: key(text), second: None, authority: None });
         }
         let secrets = Vec::from_iter(text.split(SECOND_SECRET).map(str::trim));
         let [first, second] = secrets[..] else {
@@ -123,7 +141,7 @@ impl Credentials {
         if first == second {
             return Err(format!("the secrets before and after `{SECOND_SECRET}` are the same"));
         }
-        Ok(Credentials { accepted: key(first), second: Some(key(second)) })
+        Ok(Credentials { accepted: key(first), second: Some(key(second)), authority: None })
     }
 
     /// The user's password, in hexadecimal.
@@ -158,7 +176,11 @@ impl Credentials {
     }
 
     pub(crate) fn without_second(&self) -> Credentials {
-        Credentials { accepted: self.accepted.clone(), second: None }
+        Credentials { accepted: self.accepted.clone(), second: None, authority: self.authority.clone() }
+    }
+
+    pub(crate) const fn authority(&self) -> Option<&Token> {
+        self.authority.as_ref()
     }
 
     /// User and password.

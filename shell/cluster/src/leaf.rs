@@ -3,17 +3,20 @@
 //! The edge first tries every core node through a *scout*, a temporary leaf node server. It moves only if another node works
 //! and its own does not, so elections, a lost quorum and a slow link leave it where it is.
 
+use crate::certificates::CertificateWatch;
 use crate::conf::{self, ServerDir};
 use crate::core::{check_port, connect_when_ready};
 use crate::credentials::{Credentials, User};
 use crate::go_runtime::ServerRole;
 use crate::process::Server;
+use crate::server_log::ServerLog;
 use crate::{INFO_SUBJECT, REQUEST_TIMEOUT, binary, monitor};
 use futures_util::future::join_all;
 use mast_base::entropy::entropy;
 use mast_config::Config;
 use mast_nats::api::Api;
 use mast_nats::timeout::AdaptiveTimeout;
+use mast_obs::Metrics;
 use mast_obs::health::Health;
 use serde_json::Value;
 use std::path::PathBuf;
@@ -87,6 +90,7 @@ pub(crate) struct Leaf {
     program: PathBuf,
     config: Config,
     credentials: Credentials,
+    _certificates: Option<CertificateWatch>,
 }
 
 fn run_number() -> Result<u64, String> {
@@ -96,16 +100,19 @@ fn run_number() -> Result<u64, String> {
 }
 
 impl Leaf {
-    pub fn start(config: &Config) -> Result<Leaf, String> {
+    pub fn start(config: &Config, metrics: &Metrics, health: &Health) -> Result<Leaf, String> {
         let cluster = &config.cluster;
         let program = binary::find_for(config)?;
         let home = ServerDir::open(&config.data_dir)?;
         check_port("client_port", &cluster.client_bind, cluster.client_port)?;
         let credentials = Credentials::of(cluster)?;
-        let file = home.write(&conf::edge(config, &credentials, run_number()?))?;
-        let server = Server::start_as(ServerRole::Leaf, program.clone(), file, None)
+        let mut config = config.clone();
+        let certificates = CertificateWatch::issue(&mut config, &credentials, &home.dir, metrics, health)?;
+        let file = home.write(&conf::edge(&config, &credentials, run_number()?))?;
+        let log = ServerLog::of(&config.cluster, &credentials);
+        let server = Server::start_as(ServerRole::Leaf, program.clone(), file, None, log)
             .map_err(|error| format!("cannot start a thread: {error}"))?;
-        Ok(Leaf { server, home, program, config: config.clone(), credentials })
+        Ok(Leaf { server, home, program, config, credentials, _certificates: certificates })
     }
 
     pub const fn server(&self) -> &Server {
@@ -123,7 +130,8 @@ impl Leaf {
             &format!("scout-{index}.conf"),
             &conf::edge(&config, &self.credentials, run_number()?),
         )?;
-        let server = Server::start_as(ServerRole::Leaf, self.program.clone(), file, None)
+        let log = ServerLog::of(&config.cluster, &self.credentials);
+        let server = Server::start_as(ServerRole::Leaf, self.program.clone(), file, None, log)
             .map_err(|error| error.to_string())?;
         Ok((Probe::connect(&server, &config, &self.credentials).await?, server))
     }

@@ -6,10 +6,12 @@
 //! - [`link`](mod@link) connects an edge to the cluster.
 //! - `replicas` verifies a core node's data, `leaf` moves an edge away from a sick core node, and `clocks` compares clocks.
 //! - [`credentials`] derives the members' passwords, and [`certificates`] reloads their TLS files.
+//! - `authority` derives certificates from a cluster token, and `own_certificate` renews them.
 //! - [`members`] carries heartbeats and requests between nodes.
 //!
 //! This crate touches the server's process and directory, and NATS. It never reaches a shard or a client.
 
+mod authority;
 pub mod binary;
 mod catch_up;
 pub mod certificates;
@@ -29,6 +31,7 @@ mod leaf;
 pub mod link;
 pub mod members;
 pub mod monitor;
+mod own_certificate;
 pub mod process;
 pub mod recovery;
 mod replicas;

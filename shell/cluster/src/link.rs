@@ -169,7 +169,7 @@ pub async fn start_link_to(
             let client = core.connect_edge(conf::own_url(cluster), &login).await?;
             (client, Backend::Core(Box::new(core)))
         } else {
-            let leaf = Arc::new(Leaf::start(config)?);
+            let leaf = Arc::new(Leaf::start(config, metrics, health)?);
             let client = connect_when_ready(leaf.server(), conf::own_url(cluster), &login).await?;
             binary::warn_of_known_faults(&client);
             (client, Backend::Leaf(leaf))

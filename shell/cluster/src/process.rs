@@ -135,7 +135,7 @@ impl Server {
     /// # Errors
     /// The supervisor thread cannot be spawned.
     pub fn start(program: PathBuf, config: PathBuf) -> io::Result<Server> {
-        Server::start_as(ServerRole::Core, program, config, None)
+        Server::start_as(ServerRole::Core, program, config, None, ServerLog::default())
     }
 
     /// Like [`Server::start`], for any role.
@@ -144,6 +144,7 @@ impl Server {
         program: PathBuf,
         config: PathBuf,
         standby: Option<Standby>,
+        log: ServerLog,
     ) -> io::Result<Server> {
         let is_on_standby = standby.as_ref().is_some_and(|standby| standby.is_first);
         let shared = Arc::new(Shared {
@@ -154,7 +155,7 @@ impl Server {
             role,
             program,
             config,
-            log: ServerLog::default(),
+            log,
             running: Mutex::default(),
             has_started: AtomicBool::new(false),
             stopping: AtomicBool::new(false),

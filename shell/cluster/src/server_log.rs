@@ -1,7 +1,9 @@
 //! Forwards nats-server's log to mast's. Repeated lines are rate-limited, and known problems get a hint in terms of
 //! mast's configuration.
 
+use crate::credentials::Credentials;
 use mast_base::clock::Clock;
+use mast_config::Cluster;
 use mast_obs::log::RateLimited;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, PoisonError};
@@ -14,8 +16,31 @@ const EXPECTED: [&str; 3] =
 /// The errors after which the server stops a replica, or all of JetStream, until it is restarted.
 const WRITE_FAILURES: [&str; 3] = ["will be DISABLED", "ritical write error", "disabling JetStream"];
 
+/// During a rotation, peers refuse one of a core node's two passwords. That is reported only after this long without a healthy
+/// cluster.
+const REFUSAL_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// Where a node's certificate comes from.
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+enum Tls {
+    #[default]
+    Off,
+    Files,
+    Token,
+}
+
+/// The settings that decide what a refused connection means.
+#[derive(Clone, Copy, Default)]
+struct Security {
+    tls: Tls,
+    is_rotating: bool,
+}
+
 /// The log of one server.
 pub struct ServerLog {
+    security: Security,
+    /// When a route was first refused since the cluster was last healthy.
+    refused_since: Mutex<Option<Duration>>,
     limit: RateLimited<String>,
     clock: Clock,
     hint: Mutex<Option<String>>,
@@ -28,6 +53,8 @@ impl Default for ServerLog {
     fn default() -> ServerLog {
         let limit = RateLimited::new(Duration::from_secs(60), 256);
         ServerLog {
+            security: Security::default(),
+            refused_since: Mutex::default(),
             limit,
             clock: Clock::new(),
             hint: Mutex::default(),
@@ -45,8 +72,53 @@ fn split(line: &str) -> (&str, &str) {
         .map_or(("ERR", line), |(level, text)| (level, text.trim_start()))
 }
 
+/// Whether a peer has refused the password with which this server dialled it.
+fn is_refused_route(text: &str) -> bool {
+    text.contains(" - rid:") && text.contains("Authorization Violation")
+}
+
+fn tls_hint(text: &str, peer: &str, tls: Tls) -> Option<String> {
+    const REMEDY: &str =
+        "give all members the same cluster token, or set cluster.tls_cert on all of them or on none";
+    let rejected = text.split_once("failed to verify certificate: x509: ").map(|(_, cause)| cause);
+    let rejected_by_peer = text.split_once("remote error: tls: ").map(|(_, cause)| cause);
+    let rejected_by_peer = rejected_by_peer.filter(|cause| cause.contains("certificate"));
+    // The server takes a TLS handshake for a login without a user.
+    let is_unexpected_handshake = text.ends_with("authentication error") && !text.contains(" - cid:");
+    Some(match (tls, rejected, rejected_by_peer) {
+        (Tls::Off, ..) if is_unexpected_handshake || rejected.is_some() => {
+            format!("{peer} uses TLS, but this node does not: {REMEDY}")
+        }
+        (Tls::Files | Tls::Token, ..) if text.contains("does not look like a TLS handshake") => {
+            format!("{peer} does not use TLS, but this node does: {REMEDY}")
+        }
+        (Tls::Token, Some(cause), _) if cause.contains("unknown authority") => format!(
+            "{peer} has the token of another cluster, or one of both has missed a step of a rotation: give all members \
+             the same token"
+        ),
+        (Tls::Token, Some(cause), _) if cause.contains("not yet valid") => {
+            format!("this node rejects the certificate of {peer} ({cause}): correct the clock here or there")
+        }
+        (Tls::Token, Some(cause), _) => format!(
+            "this node rejects the certificate of {peer} ({cause}): dial it by an address that its token or its \
+             cluster.cores lists"
+        ),
+        (Tls::Token, None, Some(cause)) => format!(
+            "{peer} rejects this node's certificate ({cause}): it has the token of another cluster or none, a wrong \
+             clock, or dials an address that the token does not list"
+        ),
+        (_, Some(cause), _) => format!(
+            "this node rejects the certificate of {peer} ({cause}): check cluster.tls_cert there and cluster.tls_ca here"
+        ),
+        (_, None, Some(cause)) => format!(
+            "{peer} rejects this node's certificate ({cause}): check cluster.tls_cert here and cluster.tls_ca there"
+        ),
+        (_, None, None) => return None,
+    })
+}
+
 /// A hint for the operator, if the line reports a known problem.
-fn hint(text: &str) -> Option<String> {
+fn hint(text: &str, security: Security) -> Option<String> {
     // Omit the peer's port, which differs for each incoming connection.
     let peer = text.split_once(" - ").and_then(|(peer, _)| peer.rsplit_once(':'));
     let peer = peer.map_or_else(|| "another member".to_owned(), |(ip, _)| format!("a member at {ip}"));
@@ -55,21 +127,18 @@ fn hint(text: &str) -> Option<String> {
             "{peer} has a different cluster name: cluster.name must be the same on all members"
         ));
     }
-    if text.contains("Authorization Violation") || text.contains("authentication error") {
+    if let Some(hint) = tls_hint(text, &peer, security.tls) {
+        return Some(hint);
+    }
+    if is_refused_route(text) && security.is_rotating {
+        return Some(format!(
+            "{peer} refuses a secret of this node: if it does not connect, check that both are at most one step of the \
+             rotation apart"
+        ));
+    }
+    if text.contains("Authorization Violation") || text.contains("authentication error - ") {
         return Some(format!(
             "{peer} has a different secret: cluster.secret must be the same on all members, except during its rotation"
-        ));
-    }
-    if let Some((_, cause)) = text.split_once("failed to verify certificate: x509: ") {
-        return Some(format!(
-            "this node rejects the certificate of {peer} ({cause}): check cluster.tls_cert there and cluster.tls_ca here"
-        ));
-    }
-    if let Some((_, cause)) = text.split_once("remote error: tls: ")
-        && cause.contains("certificate")
-    {
-        return Some(format!(
-            "{peer} rejects this node's certificate ({cause}): check cluster.tls_cert here and cluster.tls_ca there"
         ));
     }
     if let Some((_, cause)) = text.split_once("invalid domain name: ") {
@@ -86,10 +155,40 @@ fn hint(text: &str) -> Option<String> {
 }
 
 impl ServerLog {
+    pub(crate) fn of(cluster: &Cluster, credentials: &Credentials) -> ServerLog {
+        let tls = match (credentials.authority(), &cluster.tls_cert) {
+            (Some(_), _) => Tls::Token,
+            (None, Some(_)) => Tls::Files,
+            (None, None) => Tls::Off,
+        };
+        ServerLog {
+            security: Security { tls, is_rotating: credentials.is_rotating() },
+            ..ServerLog::default()
+        }
+    }
+
+    /// Whether the line reports a refused password that a rotation explains.
+    fn is_part_of_rotation(&self, text: &str, now: Duration) -> bool {
+        // This node cannot know whether the peer is rotating. Core nodes dial each other, so if the secrets do differ, its own
+        // password is refused too.
+        if text.contains(" - rid:") && text.contains("authentication error - ") {
+            return true;
+        }
+        if !self.security.is_rotating || !is_refused_route(text) {
+            return false;
+        }
+        let since = *self.refused_since.lock().unwrap_or_else(PoisonError::into_inner).get_or_insert(now);
+        now.saturating_sub(since) < REFUSAL_TIMEOUT
+    }
+
     /// Logs one line of the server's output.
     pub fn tell(&self, line: &str) {
         let (level, text) = split(line.trim_end());
-        if matches!(level, "INF" | "DBG" | "TRC") || EXPECTED.iter().any(|known| text.contains(known)) {
+        let now = Duration::from_micros(self.clock.mono().0);
+        if matches!(level, "INF" | "DBG" | "TRC")
+            || EXPECTED.iter().any(|known| text.contains(known))
+            || self.is_part_of_rotation(text, now)
+        {
             mast_base::debug!("nats-server: {text}");
             return;
         }
@@ -99,10 +198,9 @@ impl ServerLog {
         } else if text.starts_with("Filestore [") {
             self.has_read_failure.store(true, Ordering::Relaxed);
         }
-        let hint = hint(text);
+        let hint = hint(text, self.security);
         // Ignore digits, so that lines that differ only in a port, connection id or attempt count share a rate limit.
         let cause = hint.as_deref().unwrap_or(text).chars().filter(|c| !c.is_ascii_digit()).collect();
-        let now = Duration::from_micros(self.clock.mono().0);
         let permitted = self.limit.permit(cause, now).is_some();
         match hint {
             Some(hint) => {
@@ -125,6 +223,7 @@ impl ServerLog {
 
     /// Clears the hint. Called when the cluster is healthy.
     pub fn forget(&self) {
+        *self.refused_since.lock().unwrap_or_else(PoisonError::into_inner) = None;
         *self.hint.lock().unwrap_or_else(PoisonError::into_inner) = None;
     }
 
@@ -153,14 +252,16 @@ mod tests {
 
     #[test]
     fn known_server_errors_get_a_hint_that_names_the_configuration_key() {
-        let hint_for = |line: &str| hint(split(line).1);
+        let security = Security { tls: Tls::Files, is_rotating: false };
+        let hint_for = |line: &str| hint(split(line).1, security);
         let name = "[1] [ERR] 10.0.0.1:6222 - rid:14 - Rejecting connection, cluster name \"b\" does not match \"a\"";
         assert!(hint_for(name).is_some_and(|h| h.contains("at 10.0.0.1 has") && h.contains("cluster.name")));
         let secret = "[1] [ERR] 10.0.0.1:6222 - rid:12 - Route Error 'Authorization Violation'";
         assert!(hint_for(secret).is_some_and(|h| h.contains("cluster.secret")));
         assert_eq!(hint_for("[1] [WRN] JetStream has not established contact with a meta leader"), None);
-        let handshake =
-            |error: &str| hint(&format!("10.0.0.1:6222 - rid:16 - TLS route handshake error: {error}"));
+        let handshake = |error: &str| {
+            hint(&format!("10.0.0.1:6222 - rid:16 - TLS route handshake error: {error}"), security)
+        };
         assert!(handshake("remote error: tls: bad certificate").is_some_and(|h| h.contains("tls_cert here")));
         assert_eq!(handshake("EOF"), None, "the monitor's probe of a port");
         assert_eq!(split("mast: no such file"), ("ERR", "mast: no such file"));

@@ -5,6 +5,7 @@ use std::{net::IpAddr, path::PathBuf, time::Duration};
 use hyper::http::uri::Authority;
 
 use super::{
+    cluster_token::Token,
     invalid,
     keys::Mqtt,
     kind::Kind,
@@ -54,10 +55,11 @@ section! {
         role: Role = "all-in-one", Kind::Choice(Role::WORDS);
         /// Name of the cluster, the same on all its members: letters, digits, `-` and `_`.
         name: String = "mast", Kind::Text;
-        /// Shared secret that authenticates cluster members, the same on all of them; at least 16 characters.
-        /// Optional only if all addresses are on loopback. It can be [rotated](cluster-operations.md#rotate-the-secret).
+        /// The cluster's token from `mast cluster init`, or a shared secret of at least 16 characters; the same on all
+        /// members. A token supplies `name`, `cores` and `join`, and turns TLS on. Optional only if all addresses are on
+        /// loopback.
         secret: Option<String> = "", Kind::Secret;
-        /// File with the secret, in place of `secret`.
+        /// File with the token or secret, in place of `secret`.
         secret_file: Option<PathBuf> = "", Kind::Text;
         /// On a core: addresses of all cores, `host` or `host:port` (their `route_port`). Empty: it is the only one.
         cores: Vec<String> = "", Kind::List;
@@ -110,11 +112,13 @@ section! {
         client_bind: String = "127.0.0.1", Kind::Text;
         /// Port for NATS clients.
         client_port: u16 = "4222", Kind::Int { min: 1, max: 65_535 };
-        /// Port on which a core listens for other cores.
+        /// Port on which a core listens for other cores. With a token, `leaf_port` is 1200 higher and `client_port` 2000
+        /// lower, unless they are set.
         route_port: u16 = "6222", Kind::Int { min: 1, max: 65_535 };
         /// Port on which a core listens for edges.
         leaf_port: u16 = "7422", Kind::Int { min: 1, max: 65_535 };
         /// PEM file with this member's certificate, for TLS between members; it needs `tls_key` and `tls_ca`, on all of them.
+        /// Empty: with a token, the node issues and renews its own.
         tls_cert: Option<PathBuf> = "", Kind::Text;
         /// PEM file with the private key of `tls_cert`.
         tls_key: Option<PathBuf> = "", Kind::Text;
@@ -144,6 +148,11 @@ pub fn with_port(text: &str, port: u16) -> Option<String> {
         own => own.strip_prefix(':')?.parse().ok()?,
     };
     Some(format!("{host}:{port}"))
+}
+
+/// Whether a cluster can have this name.
+pub(crate) fn is_name(text: &str) -> bool {
+    !text.is_empty() && text.bytes().all(|b| b.is_ascii_alphanumeric() || b == b'-' || b == b'_')
 }
 
 fn is_nats_url(url: &str) -> bool {
@@ -214,10 +223,7 @@ pub(super) fn check_telemetry(layers: &mut Layers, path: &[&str], filters: &[Str
 pub(super) fn check(layers: &mut Layers, cluster: &Cluster, mqtt: &Mqtt, remarks: &mut Vec<String>) {
     check_telemetry(layers, &["cluster", "telemetry"], &cluster.telemetry);
     let mut report = |key: &str, problem: String| invalid(layers, &["cluster", key], problem);
-    let named = |text: &str| {
-        !text.is_empty() && text.bytes().all(|b| b.is_ascii_alphanumeric() || b == b'-' || b == b'_')
-    };
-    if !named(&cluster.name) {
+    if !is_name(&cluster.name) {
         report("name", "the name may contain only letters, digits, - and _".into());
     }
     for (key, addresses) in [("cores", &cluster.cores), ("join", &cluster.join)] {
@@ -307,8 +313,9 @@ fn check_secret(cluster: &Cluster, report: &mut impl FnMut(&str, String)) {
     let outside = all.find(|address| !is_loopback(address));
     if let Some(address) = outside.filter(|_| cluster.role != Role::AllInOne) {
         let what = format!(
-            "{address} can be reached from other machines, so the members need a secret: set cluster.secret or \
-             cluster.secret_file, the same on all of them (`openssl rand -hex 32` generates one)"
+            "{address} can be reached from other machines, so the members need a secret: run `mast cluster init` and \
+             `mast cluster join`, or set cluster.secret or cluster.secret_file, the same on all of them \
+             (`openssl rand -hex 32` generates one)"
         );
         report("secret", what);
     }
@@ -330,6 +337,8 @@ fn check_role(cluster: &Cluster, report: &mut impl FnMut(&str, String)) {
         return;
     }
     match (&cluster.nats, cluster.join.is_empty()) {
+        // The token would name the cores. Its own error is reported instead.
+        (None, true) if Token::configured(cluster).is_err() => {}
         (None, true) => report(
             "join",
             "an edge needs a cluster: name its cores with --join (cluster.join), or an existing NATS with --nats \

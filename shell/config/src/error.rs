@@ -59,7 +59,7 @@ impl fmt::Display for ConfigErrors {
             if i > 0 {
                 f.write_str("\n")?;
             }
-            write!(f, "{error}")?;
+            f.write_str(&crate::cluster_token::mask(&error.to_string()))?;
         }
         Ok(())
     }

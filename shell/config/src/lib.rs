@@ -8,6 +8,7 @@ pub mod ban_match;
 pub mod bans;
 pub mod certificate_rule;
 pub mod cluster;
+pub mod cluster_token;
 pub mod connector;
 pub mod console;
 pub mod core_settings;
@@ -228,6 +229,9 @@ impl Sources {
         let http_auth = section!(HttpAuth, "http_auth");
         let flapping = section!(Flapping, "flapping");
         let mut cluster = section!(Cluster, "cluster");
+        if cluster_token::add_defaults(layers, &cluster) {
+            cluster = section!(Cluster, "cluster");
+        }
         let joins_local_core = cluster::join_local_core(layers, &mut cluster, &mut admin);
         let (names, tenant_sections) = identity::tenants(layers, &tenants);
         settings.default_limits =

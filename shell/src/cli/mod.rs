@@ -31,6 +31,7 @@ use clap::{
 };
 
 use mast_cluster::child::ChildArgs;
+use mast_config::cluster_token::reveals_secret;
 use mast_config::{FlagValue, LogLevel, Place, Role, Sources, default_file};
 
 /// A failed command, with its exit code. An empty message means that the error was already printed.
@@ -170,7 +171,7 @@ enum Command {
     Audit(admin::AuditArgs),
     /// Record the input to a running broker's core, for `mast replay`.
     Record(admin::RecordArgs),
-    /// Show, scale and upgrade a cluster, and remove lost cores.
+    /// Create, join, show, scale and upgrade a cluster.
     Cluster(admin::ClusterArgs),
     /// Log in to a cluster's NATS, or change the size limit on external NATS.
     Nats {
@@ -309,6 +310,14 @@ impl ConfigArgs {
 pub fn main(serve: impl FnOnce(&Sources) -> Result<(), Failure>) -> ExitCode {
     // clap ends the process itself: 2 for wrong usage, 0 for --help and --version.
     let arguments: Vec<OsString> = std::env::args_os().collect();
+    // Errors quote arguments, so this comes first.
+    if arguments.iter().any(|argument| reveals_secret(&argument.to_string_lossy())) {
+        eprintln!(
+            "mast: a cluster token must not be an argument, which other users can see; pass it on standard input, as in \
+             `mast cluster join < token`"
+        );
+        return ExitCode::from(2);
+    }
     let matches = match_arguments(&arguments).unwrap_or_else(|e| e.exit());
     let cli = || Cli::from_arg_matches(&matches).unwrap_or_else(|e| e.exit());
     // The Kafka client links a second TLS provider, so libraries cannot choose a default. Installing one fails only if

@@ -1,8 +1,10 @@
 //! `mast cluster`: shows and manages a cluster.
 
 mod drain;
+mod local_config;
 mod recovery;
 mod scaling;
+mod setup;
 mod verify;
 
 pub use drain::{DrainArgs, drain};
@@ -28,6 +30,8 @@ pub struct ClusterArgs {
 
 #[derive(Debug, Subcommand)]
 enum ClusterCommand {
+    #[command(flatten)]
+    Setup(setup::SetupCommand),
     /// Show the members, the streams with their leaders and replicas, and any problems.
     Status,
     /// Raise the number of log partitions. Clients stay connected.
@@ -86,6 +90,7 @@ enum ClusterCommand {
 pub fn cluster(args: ClusterArgs) -> Result<(), Failure> {
     let job = || args.access.job();
     match &args.command {
+        ClusterCommand::Setup(command) => setup::run(command, &args.access),
         ClusterCommand::AcceptDamage(node) => node.accept_damage(&args.access),
         ClusterCommand::Forget(node) => node.forget(&args.access),
         ClusterCommand::DeleteDamaged { node, force } => node.delete_damaged(&args.access, *force),
