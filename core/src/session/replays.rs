@@ -100,6 +100,11 @@ impl Table {
         if numbers.is_empty() {
             self.of.remove(&replay.filter);
         }
+        // A map that has become empty keeps its last node, and almost every session has had a replay.
+        if self.all.is_empty() {
+            self.all = BTreeMap::new();
+            self.of = BTreeMap::new();
+        }
     }
 
     /// Ends a replay that has nothing left to send. Returns true if it did.

@@ -511,6 +511,7 @@ impl Session {
         self.end_downgrades(head);
         self.replays.park();
         self.window.mark_all_unsent();
+        self.window.free_if_empty();
         self.feed.cancel_read();
         self.reloading = false;
         self.scans = 0;

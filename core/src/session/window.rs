@@ -176,6 +176,12 @@ impl DeliveryWindow {
         self.entries_mut().for_each(|entry| entry.sent = false);
     }
 
+    pub(super) fn free_if_empty(&mut self) {
+        if self.inflight.is_empty() {
+            self.inflight = Sparse::default();
+        }
+    }
+
     /// Records that a new connection has inherited all entries.
     pub fn inherit(&mut self) {
         self.left_over = self.inflight.len() as u32;

@@ -118,6 +118,10 @@ impl Dispatcher {
 
     pub(super) fn shrink(&mut self) {
         self.queue.shrink();
+        // A map that has become empty keeps its last node.
+        if self.flights.is_empty() {
+            self.flights = BTreeMap::new();
+        }
     }
 
     /// Adds the session's next pending message. One with an `outcome` is not sent.
