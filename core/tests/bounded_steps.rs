@@ -288,3 +288,21 @@ fn sessions_and_groups_stored_on_one_shard_resume_when_their_tenant_is_spread() 
         assert_eq!(node.messages(client), ["before", "after"], "{}", filter(n));
     }
 }
+
+#[test]
+fn the_low_water_mark_of_many_sessions_takes_several_steps() {
+    let mut node = node(1, STEP_BUDGET);
+    for n in 0..5 * STEP_BUDGET {
+        let client = node.connect(Version::V5, &format!("d{n}"), 3600);
+        node.subscribe(client, &format!("d/{n}"), 1);
+        node.drop_socket(client);
+    }
+    let publisher = connect(&mut node, NOISY, "p");
+    node.publish(publisher, "d/0", b"command", 1);
+    node.advance_ms(5200);
+    assert!(node.floors.is_empty());
+    node.advance_ms(1000);
+    assert!(node.floors.contains_key(&(0, NOISY)));
+    let needs = node.shards[0].take_log_needs().expect("the needs");
+    assert_eq!(needs.tenants[&NOISY].sessions.len(), 5 * STEP_BUDGET as usize);
+}

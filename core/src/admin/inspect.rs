@@ -15,7 +15,6 @@ use crate::store::partitioned::{HistoryReader, Measurement};
 use crate::store::port::{LogFilter, LogRead};
 use crate::store::position::{EMBEDDED, Position};
 use crate::store::reads::Reader;
-use crate::tenant_state::Tenants;
 use crate::topic;
 use alloc::boxed::Box;
 use alloc::collections::BTreeMap;
@@ -23,9 +22,9 @@ use alloc::vec::Vec;
 
 const HISTORY_PAGE_BYTES: u32 = 1 << 20;
 
-fn totals(clients: &Clients, tenants: &Tenants) -> Inspected {
+fn totals(cx: &Context) -> Inspected {
     let mut all = BTreeMap::new();
-    for (id, tenant) in tenants.with_ids() {
+    for (id, tenant) in cx.tenants.with_ids() {
         let counters = &tenant.counters;
         let totals = Totals {
             connections: counters.connected,
@@ -34,16 +33,16 @@ fn totals(clients: &Clients, tenants: &Tenants) -> Inspected {
             retained: counters.retained,
             published: counters.publish_in,
             delivered: counters.publish_out,
-            dropped: clients.drops.of(id).map_or(0, |drops| drops.sum()),
+            dropped: cx.clients.drops.of(id).map_or(0, |drops| drops.sum()),
             ..Totals::default()
         };
         all.insert(id, totals);
     }
-    for (_, _, session) in clients.sessions.iter() {
-        if let Some(totals) = all.get_mut(&session.tenant()) {
-            totals.queued += (session.feed().pending().len() + session.window().inflight().len()) as u64;
+    crate::context::survey::queued(cx, |tenant, count| {
+        if let Some(totals) = all.get_mut(&tenant) {
+            totals.queued += count;
         }
-    }
+    });
     Inspected::Totals(all.into_iter().filter(|(_, totals)| *totals != Totals::default()).collect())
 }
 
@@ -108,7 +107,7 @@ pub(crate) fn run(
     inspection: Inspection,
 ) -> Option<Answer> {
     Some(Answer::Inspected(match inspection {
-        Inspection::Totals => totals(&cx.clients, &cx.tenants),
+        Inspection::Totals => totals(cx),
         Inspection::CollectTraffic { from } => super::meters::collect_traffic(cx, from),
         Inspection::Meters { from } => super::meters::read(cx, from),
         Inspection::Subscriptions { tenant, from, topic } => {

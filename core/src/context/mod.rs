@@ -4,6 +4,7 @@
 #[cfg(test)]
 pub(crate) mod fixture;
 pub(crate) mod meter;
+pub(crate) mod survey;
 mod tenants;
 
 use crate::activity::{Kind, Recorder};
@@ -104,6 +105,9 @@ pub(crate) struct Context {
     /// The store has reported that it cannot commit until more of its nodes return. What can do without it does not wait.
     pub lacks_quorum: Added<bool, 8>,
     pub custody: Added<Custody, 9>,
+    pub survey: Added<survey::Survey, 10>,
+    /// A complete pass whose needs the driver has yet to take.
+    finished_survey: Option<Box<survey::Pass>>,
     pub activity: Recorder,
     /// Connections whose buffered input can be processed again.
     pub resumable: Vec<ConnId>,
@@ -130,9 +134,9 @@ pub(crate) struct Context {
 crate::field::fields! {
     Context {
         me, shards, rng, hash_seed, interest_seed, clients, tenants, tenancy, rules_version, meter, membership, links, demand,
-        restoring, restoring_shards, restrictions, options, serials, decisions, short_lease, drain_ends, lacks_quorum, custody, draining, resumable, readmit, ops, wheel, own_messages, batches, armed, next_token;
+        restoring, restoring_shards, restrictions, options, serials, decisions, short_lease, drain_ends, lacks_quorum, custody, survey, draining, resumable, readmit, ops, wheel, own_messages, batches, armed, next_token;
         activity(put_skipped, take_default), effects(put_skipped, take_default), requests(put_skipped, take_default),
-        lists(put_skipped, take_default), props(put_skipped, take_default)
+        lists(put_skipped, take_default), props(put_skipped, take_default), finished_survey(put_skipped, take_default)
     }
 }
 
@@ -180,6 +184,8 @@ impl Context {
             drain_ends: Added::default(),
             lacks_quorum: Added::default(),
             custody: Added::default(),
+            survey: Added::default(),
+            finished_survey: None,
             serials: Added::default(),
             decisions: Added::default(),
             props: None,

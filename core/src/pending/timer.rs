@@ -13,6 +13,8 @@ pub(crate) enum Timer {
     Flush,
     /// Reports the log's low-water marks and runs periodic maintenance.
     Floor,
+    /// Continues the pass that finds the low-water marks.
+    Survey,
     /// Publishes the `$SYS` topics.
     Sys,
     /// Retries a session's failed cursor write or log read.

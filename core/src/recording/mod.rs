@@ -299,6 +299,12 @@ impl Recorded {
         self.shard.activity()
     }
 
+    /// See [`Shard::take_log_needs`].
+    #[doc(hidden)]
+    pub fn take_log_needs(&mut self) -> Option<crate::store::needs::LogNeeds> {
+        self.shard.take_log_needs()
+    }
+
     /// See [`Shard::has_published`].
     pub fn has_published(&mut self, conn: ConnId) -> bool {
         self.shard.has_published(conn)

@@ -1,61 +1,60 @@
-//! Finds the logged messages that a shard's sessions and groups still need.
+//! Tells the store which logged messages a shard's sessions and groups still need.
 
-use crate::context::Context;
-use crate::delivery::discards::Discards;
-use crate::group::Groups;
-use crate::identity::ClientType;
-use crate::store::needs::{LogNeeds, Progress};
-use crate::store::position::EMBEDDED;
+use crate::context::survey::{self, Floors};
+use crate::effect::Effect;
+use crate::ids::TenantId;
+use crate::pending::timer::Timer;
+use crate::shard::Shard;
+use crate::store::needs::LogNeeds;
+use crate::store::position::Position;
 
-/// A session with more subscriptions counts as subscribed to everything, which bounds the work for one connection.
-const MAX_SUBSCRIPTIONS: usize = 1024;
-
-/// `None` during a restore.
-pub(super) fn collect(cx: &Context, groups: &Groups, discards: &Discards) -> Option<LogNeeds> {
-    if cx.restoring || !cx.restoring_shards.is_empty() {
-        return None;
-    }
-    let head = &cx.clients.head;
-    let mut needs = LogNeeds { head: head.get(EMBEDDED).0, ..LogNeeds::default() };
-    for (_, _, session) in cx.clients.sessions.iter() {
-        let listed = needs.inflight.len();
-        needs.inflight.extend(session.window().inflight().iter().filter_map(|entry| Some(entry.pos?.1.0)));
-        let after = session.feed().floor(head).get(EMBEDDED).0;
-        let unfinished_after =
-            needs.inflight[listed..].iter().map(|seq| seq.saturating_sub(1)).fold(after, u64::min);
-        if unfinished_after >= needs.head {
-            continue;
+impl Shard {
+    /// Starts a pass over the sessions, unless one is running. At its end, each tenant's low-water mark (its *floor*) is
+    /// reported: the log position up to which no session or group on this shard needs any message.
+    pub(super) fn report_low_water_marks(&mut self) {
+        self.groups.delete_memberless(&mut self.cx);
+        if !self.cx.survey.is_running() {
+            self.continue_survey();
         }
-        let is_connector = session.is_privileged();
-        let is_application =
-            is_connector || session.client_type(&cx.clients.settings) == ClientType::Application;
-        let progress = Progress { holder: session.client_id(), after, unfinished_after, is_application };
-        let tenant = needs.tenants.entry(session.tenant()).or_default();
-        tenant.readers.push((session.uid(), after));
-        // A merged filter could cover an erased client's queue, which would then stay on the disk.
-        if cx.options.erasures(session.tenant()).is_some() {
-            for (filter, _) in session.durable_subscriptions() {
-                tenant.add_exact_subscription(filter, progress);
+    }
+
+    pub(super) fn continue_survey(&mut self) {
+        match survey::step(&mut self.cx) {
+            Some((head, floors)) => self.report_floors(&head, floors),
+            None => self.cx.set_timer(self.cx.clients.now.mono.after_millis(1), Timer::Survey),
+        }
+    }
+
+    /// `floors` are those of the sessions.
+    fn report_floors(&mut self, head: &Position, mut floors: Floors) {
+        // Drivers start a round of reports at ID 0, even if that tenant was deleted.
+        if self.cx.tenants.is_deleted(TenantId(0)) {
+            floors.insert(TenantId(0), head.clone());
+        }
+        for (tenant, _, own) in self.groups.floors(head) {
+            if let Some(floor) = floors.get_mut(&tenant) {
+                floor.lower_to(&own);
             }
-            continue;
         }
-        // Most subscriptions of a connector only record its waiting topics, and queue nothing.
-        let has_too_many = if is_connector {
-            session.durable_subscriptions().nth(MAX_SUBSCRIPTIONS).is_some()
-        } else {
-            session.subscriptions().len() > MAX_SUBSCRIPTIONS
-        };
-        if has_too_many {
-            tenant.add_all_topics(progress);
-            continue;
+        for backlog in self.discards.unread() {
+            if let Some(floor) = floors.get_mut(&backlog.tenant()) {
+                floor.lower_to(backlog.floor());
+            }
         }
-        for (filter, _) in session.durable_subscriptions() {
-            tenant.add_subscription(filter, progress);
+        for (tenant, floor) in floors {
+            self.cx.effects.push(Effect::Floor { tenant, floor });
         }
     }
-    groups.add_needs(head, &mut needs);
-    for backlog in discards.unread() {
-        backlog.add_needs(cx, &mut needs);
+
+    /// The driver of a single node passes this to the store with the low-water marks. `None` during a restore. It has no
+    /// influence on any output.
+    #[doc(hidden)]
+    pub fn take_log_needs(&mut self) -> Option<LogNeeds> {
+        let (head, mut needs) = survey::take_needs(&mut self.cx)?;
+        self.groups.add_needs(&head, &mut needs);
+        for backlog in self.discards.unread() {
+            backlog.add_needs(&self.cx, &mut needs);
+        }
+        Some(needs)
     }
-    Some(needs)
 }

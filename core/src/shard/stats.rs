@@ -39,12 +39,6 @@ pub struct Census {
 }
 
 impl Shard {
-    /// The driver of a single node passes this to the store with the low-water marks. `None` during a restore.
-    #[doc(hidden)]
-    pub fn log_needs(&self) -> Option<crate::store::needs::LogNeeds> {
-        super::log_needs::collect(&self.cx, &self.groups, &self.discards)
-    }
-
     /// The messages that the store has to count for a pending read.
     #[doc(hidden)]
     #[must_use]

@@ -4,15 +4,12 @@
 use crate::cluster::links::RESEND_MS;
 use crate::context::meter::SESSION_WORK;
 use crate::delivery::{offline, pages};
-use crate::effect::Effect;
-use crate::ids::TenantId;
 use crate::pending::timer::Timer;
 use crate::persistence::{self, filters};
 use crate::report::sys_topics;
 use crate::session::deadlines::Due;
 use crate::shard::{Shard, timeouts};
 use crate::time::Mono;
-use alloc::collections::BTreeMap;
 
 /// The interval of `Timer::Floor`, in ms. That timer is named after its first task, reporting the log's
 /// low-water marks (*floors*), but it runs all of the shard's periodic housekeeping.
@@ -122,6 +119,7 @@ impl Shard {
                 self.groups.expire_backlogs(&mut self.cx);
                 self.cx.set_timer(now.after_millis(FLOOR_MS), Timer::Floor);
             }
+            Timer::Survey => self.continue_survey(),
             Timer::Sys => {
                 sys_topics::publish_sys(&mut self.cx);
                 let every = self.cx.clients.settings.sys_interval_ms;
@@ -173,47 +171,6 @@ impl Shard {
             Timer::Claim { session, repeats } => self.claims.repeat(&mut self.cx, session, repeats),
             Timer::Claims => self.claim_next_clients(),
             Timer::Move => self.redirect_due_clients(),
-        }
-    }
-
-    /// Reports each tenant's low-water mark (its *floor*) to the store: the log position up to which no
-    /// session or group on this shard needs any message. The store uses it to trim the log.
-    pub(crate) fn report_low_water_marks(&mut self) {
-        self.groups.delete_memberless(&mut self.cx);
-        let head = self.cx.clients.head.clone();
-        // Messages after the head may be needed by a session that does not exist yet.
-        let mut floors =
-            BTreeMap::from_iter(self.cx.tenants.ids_from(0).map(|tenant| (tenant, head.clone())));
-        // Drivers start a round of reports at ID 0, even if that tenant was deleted.
-        if self.cx.tenants.is_deleted(TenantId(0)) {
-            floors.insert(TenantId(0), head.clone());
-        }
-        for (_, _, session) in self.cx.clients.sessions.iter() {
-            if session.needs_log()
-                && let Some(floor) = floors.get_mut(&session.tenant())
-            {
-                // Otherwise a declared group's anchor, which is always offline, would keep the whole log.
-                let only_shares =
-                    self.cx.options.declared(session.tenant()).is_some() && session.only_shares();
-                floor.lower_to(&if only_shares || session.subscriptions().is_empty() {
-                    session.inflight_floor(&head)
-                } else {
-                    session.floor(&head)
-                });
-            }
-        }
-        for (tenant, _, own) in self.groups.floors(&head) {
-            if let Some(floor) = floors.get_mut(&tenant) {
-                floor.lower_to(&own);
-            }
-        }
-        for backlog in self.discards.unread() {
-            if let Some(floor) = floors.get_mut(&backlog.tenant()) {
-                floor.lower_to(backlog.floor());
-            }
-        }
-        for (tenant, floor) in floors {
-            self.cx.effects.push(Effect::Floor { tenant, floor });
         }
     }
 }

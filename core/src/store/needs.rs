@@ -14,7 +14,7 @@ const EXACT_APPLICATION_FILTERS: usize = 2048;
 const MAX_FILTERS: usize = 4096;
 
 /// The report of one shard. A message up to `head` is needed only if it is listed here.
-#[derive(Debug, Default)]
+#[derive(Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct LogNeeds {
     pub head: u64,
@@ -40,7 +40,7 @@ impl LogNeeds {
     }
 }
 
-#[derive(Debug, Default)]
+#[derive(Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct TenantNeeds {
     /// By filter. Here a wildcard also matches a topic that starts with `$`.
@@ -52,7 +52,7 @@ pub struct TenantNeeds {
 }
 
 /// The messages of a filter after a sequence.
-#[derive(Debug)]
+#[derive(Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Need {
     pub after: u64,
@@ -62,6 +62,12 @@ pub struct Need {
     pub unfinished_after: u64,
     /// The filter also stands for other filters than itself.
     pub is_merged: bool,
+}
+
+crate::field::fields! {
+    LogNeeds { head, tenants, inflight, discarded_end }
+    TenantNeeds { sessions, groups, readers }
+    Need { after, holder, unfinished_after, is_merged }
 }
 
 /// A session or group, and how far it has read.

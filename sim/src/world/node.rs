@@ -407,7 +407,8 @@ impl World {
                 self.store.floor(shard, shards, tenant, Some(floor));
                 if tenant.0 == 0
                     && !keeps
-                    && let Some(needs) = self.locate(shard).and_then(|(node, at)| node.shards[at].log_needs())
+                    && let Some(needs) =
+                        self.locate(shard).and_then(|(node, at)| node.shards[at].take_log_needs())
                 {
                     self.store.report_needs(shard, shards, needs);
                 }

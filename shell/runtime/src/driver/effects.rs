@@ -165,7 +165,7 @@ impl Driver {
                 self.store.set_floor(self.setup.shard, tenant, Some(floor));
                 // The floors of all tenants come together.
                 if let (StoreHandle::Own(store), 0) = (&self.store, tenant.0)
-                    && let Some(needs) = self.shard.log_needs()
+                    && let Some(needs) = self.shard.take_log_needs()
                 {
                     store.report_needs(self.setup.shard, needs);
                 }

@@ -1,0 +1,304 @@
+//! Finds what a shard's sessions need from the log, in passes whose steps do not grow with the number of sessions.
+//!
+//! A pass fixes the log's head at its start, so every later message counts as needed. It only ever lowers a position, and each
+//! step first revisits the sessions that have changed since the one before. A position that moves back during the pass, or a
+//! session that is loaded into a slot that it has passed, therefore lowers its result.
+
+use super::Context;
+use crate::identity::ClientType;
+use crate::ids::TenantId;
+use crate::options::ShardOptions;
+use crate::session::Session;
+use crate::settings::Settings;
+use crate::store::needs::{LogNeeds, Progress};
+use crate::store::position::{EMBEDDED, Position};
+use alloc::boxed::Box;
+use alloc::collections::BTreeMap;
+
+/// A session with more subscriptions counts as subscribed to everything, which bounds the work for one connection.
+const MAX_SUBSCRIPTIONS: usize = 1024;
+
+/// The position up to which a shard needs none of a tenant's messages.
+pub(crate) type Floors = BTreeMap<TenantId, Position>;
+
+/// It is empty on a shard whose sessions fit into one step.
+#[derive(Debug, Default, PartialEq)]
+pub(crate) struct Survey {
+    pass: Option<Box<Pass>>,
+    /// [`Pass::queued`] of the last complete pass.
+    queued: Option<BTreeMap<TenantId, u64>>,
+}
+
+#[derive(Debug, PartialEq)]
+pub(crate) struct Pass {
+    head: Position,
+    /// The first slot that it has not visited.
+    next: u32,
+    floors: Floors,
+    /// `None` if the store does not get them from this pass.
+    needs: Option<LogNeeds>,
+    /// The messages in the sessions' queues and windows.
+    queued: BTreeMap<TenantId, u64>,
+}
+
+crate::field::fields! {
+    Survey { pass, queued }
+    Pass { head, next, floors, needs, queued }
+}
+
+/// The number of slots in one step.
+fn step_size(cx: &Context) -> u32 {
+    cx.clients.settings.step_budget.max(1)
+}
+
+fn fits_one_step(cx: &Context) -> bool {
+    cx.clients.sessions.end() <= step_size(cx)
+}
+
+fn is_restoring(cx: &Context) -> bool {
+    cx.restoring || !cx.restoring_shards.is_empty()
+}
+
+fn no_needs(head: &Position) -> LogNeeds {
+    LogNeeds { head: head.get(EMBEDDED).0, ..LogNeeds::default() }
+}
+
+fn queued_of(session: &Session) -> u64 {
+    (session.feed().pending().len() + session.window().inflight().len()) as u64
+}
+
+impl Pass {
+    fn begin(cx: &Context) -> Pass {
+        let head = cx.clients.head.clone();
+        // Messages after the head may be needed by a session that does not exist yet.
+        let floors = Floors::from_iter(cx.tenants.ids_from(0).map(|tenant| (tenant, head.clone())));
+        let has_needs = !fits_one_step(cx) && !cx.is_clustered() && !is_restoring(cx);
+        Pass { needs: has_needs.then(|| no_needs(&head)), head, next: 0, floors, queued: BTreeMap::new() }
+    }
+
+    /// A second visit of an unchanged session changes no position.
+    fn visit(&mut self, session: &Session, options: &ShardOptions, settings: &Settings) {
+        if session.needs_log()
+            && let Some(floor) = self.floors.get_mut(&session.tenant())
+        {
+            // Otherwise a declared group's anchor, which is always offline, would keep the whole log.
+            let only_shares = options.declared(session.tenant()).is_some() && session.only_shares();
+            floor.lower_to(&if only_shares || session.subscriptions().is_empty() {
+                session.inflight_floor(&self.head)
+            } else {
+                session.floor(&self.head)
+            });
+        }
+        if let Some(needs) = &mut self.needs {
+            add_needs(needs, session, &self.head, options, settings);
+        }
+    }
+
+    fn revisit_changed(&mut self, cx: &mut Context) {
+        let settings = &cx.clients.settings;
+        cx.clients.sessions.end_watch(self.next, |session| self.visit(session, &cx.options, settings));
+    }
+
+    /// Returns true if it has reached the last slot.
+    fn step(&mut self, cx: &mut Context) -> bool {
+        self.revisit_changed(cx);
+        let end = self.next.saturating_add(step_size(cx)).min(cx.clients.sessions.end());
+        for session in cx.clients.sessions.between(self.next, end) {
+            self.visit(session, &cx.options, &cx.clients.settings);
+            if let count @ 1.. = queued_of(session) {
+                *self.queued.entry(session.tenant()).or_default() += count;
+            }
+        }
+        self.next = end;
+        end == cx.clients.sessions.end()
+    }
+}
+
+impl Survey {
+    pub const fn is_running(&self) -> bool {
+        self.pass.is_some()
+    }
+}
+
+/// Continues the running pass, or starts one. A complete pass returns its head and the floors of the sessions.
+pub(crate) fn step(cx: &mut Context) -> Option<(Position, Floors)> {
+    cx.finished_survey = None;
+    let mut pass = cx.survey.pass.take().unwrap_or_else(|| Box::new(Pass::begin(cx)));
+    if !pass.step(cx) {
+        cx.clients.sessions.watch(pass.next);
+        cx.survey.pass = Some(pass);
+        return None;
+    }
+    let queued = core::mem::take(&mut pass.queued);
+    cx.survey.queued = if fits_one_step(cx) { None } else { Some(queued) };
+    let head = pass.head.clone();
+    let mut floors = core::mem::take(&mut pass.floors);
+    floors.retain(|tenant, _| !cx.tenants.is_deleted(*tenant));
+    if pass.needs.is_some() {
+        cx.clients.sessions.watch(pass.next);
+        cx.finished_survey = Some(pass);
+    }
+    Some((head, floors))
+}
+
+/// The needs of all sessions, with the head that they refer to. `None` during a restore.
+pub(crate) fn take_needs(cx: &mut Context) -> Option<(Position, LogNeeds)> {
+    let mut finished = cx.finished_survey.take();
+    if let Some(pass) = &mut finished {
+        pass.revisit_changed(cx);
+        for session in cx.clients.sessions.between(pass.next, u32::MAX) {
+            pass.visit(session, &cx.options, &cx.clients.settings);
+        }
+    }
+    if is_restoring(cx) {
+        return None;
+    }
+    // A pass can still list a session that has ended. An erasure would then leave that session's queue on the disk.
+    if let Some(pass) = finished
+        && let Pass { head, needs: Some(needs), .. } = *pass
+        && needs.tenants.keys().all(|tenant| cx.options.erasures(*tenant).is_none())
+    {
+        return Some((head, needs));
+    }
+    let head = cx.clients.head.clone();
+    let mut needs = no_needs(&head);
+    for (_, _, session) in cx.clients.sessions.iter() {
+        add_needs(&mut needs, session, &head, &cx.options, &cx.clients.settings);
+    }
+    Some((head, needs))
+}
+
+/// The messages in each tenant's queues and windows. On a shard with many sessions, they are those of the last pass.
+pub(crate) fn queued(cx: &Context, mut add: impl FnMut(TenantId, u64)) {
+    match &cx.survey.queued {
+        Some(queued) => queued.iter().for_each(|(tenant, count)| add(*tenant, *count)),
+        None => {
+            cx.clients.sessions.iter().for_each(|(_, _, session)| add(session.tenant(), queued_of(session)))
+        }
+    }
+}
+
+fn add_needs(
+    needs: &mut LogNeeds,
+    session: &Session,
+    head: &Position,
+    options: &ShardOptions,
+    settings: &Settings,
+) {
+    let listed = needs.inflight.len();
+    needs.inflight.extend(session.window().inflight().iter().filter_map(|entry| Some(entry.pos?.1.0)));
+    let after = session.feed().floor(head).get(EMBEDDED).0;
+    let unfinished_after =
+        needs.inflight[listed..].iter().map(|seq| seq.saturating_sub(1)).fold(after, u64::min);
+    if unfinished_after >= needs.head {
+        return;
+    }
+    let is_connector = session.is_privileged();
+    let is_application = is_connector || session.client_type(settings) == ClientType::Application;
+    let progress = Progress { holder: session.client_id(), after, unfinished_after, is_application };
+    let tenant = needs.tenants.entry(session.tenant()).or_default();
+    tenant.readers.push((session.uid(), after));
+    // A merged filter could cover an erased client's queue, which would then stay on the disk.
+    if options.erasures(session.tenant()).is_some() {
+        for (filter, _) in session.durable_subscriptions() {
+            tenant.add_exact_subscription(filter, progress);
+        }
+        return;
+    }
+    // Most subscriptions of a connector only record its waiting topics, and queue nothing.
+    let has_too_many = if is_connector {
+        session.durable_subscriptions().nth(MAX_SUBSCRIPTIONS).is_some()
+    } else {
+        session.subscriptions().len() > MAX_SUBSCRIPTIONS
+    };
+    if has_too_many {
+        tenant.add_all_topics(progress);
+        return;
+    }
+    for (filter, _) in session.durable_subscriptions() {
+        tenant.add_subscription(filter, progress);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::codec::SubOptions;
+    use crate::context::fixture::{TENANT, connect, context};
+    use crate::ids::SessionId;
+    use crate::message::QoS;
+    use crate::session::Subscription;
+    use crate::session::feed::Feed;
+    use crate::store::position::Seq;
+    use alloc::format;
+    use alloc::vec::Vec;
+
+    fn at(seq: u64) -> Position {
+        let mut position = Position::start();
+        position.raise(EMBEDDED, Seq(seq));
+        position
+    }
+
+    fn subscriber(cx: &mut Context, name: &str) -> SessionId {
+        let id = connect(cx, name);
+        let subscription = Subscription::new(SubOptions::new(QoS::AtLeastOnce), 0, 1, &at(0), None, false);
+        cx.clients.session(id).expect("a session").subscribe(name.into(), subscription);
+        id
+    }
+
+    fn move_back(cx: &mut Context, id: SessionId, seq: u64) {
+        *cx.clients.session(id).expect("a session").feed_mut() = Feed::reading_from(at(seq));
+    }
+
+    /// Ten sessions that have read up to the head, and steps of three.
+    fn fleet() -> (Context, Vec<SessionId>) {
+        let mut cx = context(1);
+        cx.clients.settings.step_budget = 3;
+        cx.clients.head = at(100);
+        let ids = Vec::from_iter((0..10).map(|n| subscriber(&mut cx, &format!("d{n}"))));
+        (cx, ids)
+    }
+
+    #[test]
+    fn a_position_that_moves_back_during_a_pass_lowers_its_result() {
+        let changes: [fn(&mut Context, SessionId); 3] = [
+            |cx, id| move_back(cx, id, 7),
+            |cx, id| {
+                let mut session = cx.clients.sessions.remove(id.idx, id.generation).expect("a session");
+                *session.feed_mut() = Feed::reading_from(at(7));
+                cx.clients.sessions.insert(session);
+            },
+            |cx, id| {
+                let session = cx.clients.sessions.values_mut().nth(id.idx as usize).expect("a session");
+                *session.feed_mut() = Feed::reading_from(at(7));
+            },
+        ];
+        for change in changes {
+            for (steps_before, moved) in (1..=4).flat_map(|steps| (0..10).map(move |moved| (steps, moved))) {
+                let (mut cx, ids) = fleet();
+                let mut result = None;
+                for steps in 1..=4 {
+                    assert!(result.is_none());
+                    result = step(&mut cx);
+                    if steps == steps_before {
+                        change(&mut cx, ids[moved]);
+                    }
+                }
+                let (_, floors) = result.expect("a complete pass");
+                assert_eq!(floors[&TENANT], at(if steps_before < 4 { 7 } else { 100 }));
+                let (_, needs) = take_needs(&mut cx).expect("needs");
+                assert_eq!(needs.tenants[&TENANT].sessions[&*format!("d{moved}")].after, 7);
+            }
+        }
+    }
+
+    #[test]
+    fn a_pass_says_nothing_about_the_messages_after_its_start() {
+        let (mut cx, _) = fleet();
+        assert!(step(&mut cx).is_none());
+        cx.clients.head = at(200);
+        let (head, floors) = (0..3).find_map(|_| step(&mut cx)).expect("a complete pass");
+        assert_eq!([&head, &floors[&TENANT]], [&at(100), &at(100)]);
+        assert_eq!(take_needs(&mut cx).expect("needs").1.head, 100);
+    }
+}
