@@ -6,9 +6,9 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 section! {
-    /// Scheduled backups. In a cluster, set them on one edge, or on several with a shared directory.
+    /// Scheduled backups. In a cluster, set them on one edge, or on several with a shared directory or bucket.
     Backup {
-        /// The directory for the backups, preferably on another disk. It must exist. Empty: no backup is scheduled.
+        /// The directory for the backups, preferably on another disk, or s3://BUCKET/PREFIX. It must exist. Empty: no backup is scheduled.
         dir: Option<PathBuf> = "", Kind::Text;
         /// The time between two backups. An alarm is raised when the newest one is twice as old.
         interval: Duration = "1d", Kind::Time { min_ms: 1_000, max_ms: 366 * 86_400_000 };
