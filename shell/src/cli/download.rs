@@ -76,8 +76,8 @@ fn install(args: &DownloadArgs) -> Result<Installed, Box<dyn Error>> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let get = |file: &str| {
         let url = format!("{}/{VERSION}/{file}", args.from.trim_end_matches('/'));
-        runtime
-            .block_on(async { tokio::time::timeout(TIMEOUT, fetch(&url)).await? })
+        let download = || runtime.block_on(async { tokio::time::timeout(TIMEOUT, fetch(&url)).await? });
+        super::admin::progress::while_waiting(&format!("downloading {file}"), download)
             .map_err(|error| format!("{url}: {error}"))
     };
     let expected = match (&args.sha256, known_sum) {

@@ -306,6 +306,16 @@ fn a_connector_rewind_sends_the_history_again_with_the_same_ids() {
 }
 
 #[test]
+fn a_connector_rewind_gives_up_while_the_target_is_down() {
+    let server = Server::start(|_| Response::with(503, ""));
+    let (broker, _) = started(json!({ "url": [server.url("/")], "topics": ["m/#"] }));
+    sh(&broker, CREATE);
+    send(&broker, 0..15_000, 0);
+    let error = sh_fails(&broker, "mast connector rewind c --to earliest --timeout 1s");
+    assert_contains(&error, &["no progress for", "waiting for the connector to deliver its backlog"]);
+}
+
+#[test]
 fn many_replays_of_one_packet_all_start_and_all_end() {
     for broker in
         crate::support::node_and_cluster("[tenant.other]\n[tenant.default.limits]\nshared_groups = 1000")

@@ -1,8 +1,8 @@
 //! `mast connector`: bridges and integrations.
 
-use super::args::{Access, TenantArg};
+use super::args::{Access, TenantArg, duration};
 use super::http::{escape, parse};
-use super::progress::Progress;
+use super::progress::Steps;
 use super::report::{counted, its};
 use crate::cli::Failure;
 use base64::Engine;
@@ -15,7 +15,10 @@ use mast_config::kind::Kind;
 use mast_config::selector::Selector;
 use mast_core::identity::SHARED_MARK;
 use serde_json::{Map, Value, json};
+use std::time::Duration;
 
+/// How long to go on while no dead letter can be taken.
+const DEAD_LETTER_TIMEOUT: Duration = Duration::from_secs(60);
 const COLUMNS: [&str; 15] = [
     "name",
     "type",
@@ -224,6 +227,9 @@ enum ConnectorCommand {
         /// An age such as 2h, a date, a time such as 2026-12-01T08:00Z, or earliest.
         #[arg(long, value_name = "TIME")]
         to: String,
+        /// How long to wait while the connector's backlog has no room.
+        #[arg(long, value_name = "DURATION", default_value = "10m", value_parser = duration)]
+        timeout: Duration,
     },
     /// Take a connector from its tenant, who then sees only its state and counters. Needs a global token.
     Lock(Named),
@@ -361,8 +367,10 @@ fn preview(job: &super::Job, path: &str, sample: &Sample) -> Result<(), Failure>
 }
 
 /// Each request sends as much as the connector's backlog has room for.
-fn rewind(job: &super::Job, path: &str) -> Result<(), Failure> {
-    let (mut after, mut total, mut progress) = (String::new(), 0, Progress::start());
+fn rewind(job: &super::Job, path: &str, timeout: Duration) -> Result<(), Failure> {
+    let mut after = String::new();
+    let mut total = 0;
+    let mut progress = Steps::start(timeout);
     let mut withheld = 0;
     loop {
         let step = job.client.send("POST", &format!("{path}{after}"), &())?;
@@ -376,8 +384,8 @@ fn rewind(job: &super::Job, path: &str) -> Result<(), Failure> {
         let Some(next) = step["next"].as_str() else { break };
         let waiting =
             if step["count"] == 0 { "; waiting for the connector to deliver its backlog" } else { "" };
-        progress.update(format_args!("{total} messages added{waiting}"));
-        after = format!("&after={}", escape(next));
+        let previous = std::mem::replace(&mut after, format!("&after={}", escape(next)));
+        progress.update(after != previous, format_args!("{total} messages added{waiting}"))?;
     }
     drop(progress);
     super::warn_withheld(withheld);
@@ -416,6 +424,7 @@ pub fn run(args: ConnectorArgs) -> Result<(), Failure> {
     // A request takes as many as it has time for.
     let take = |method: &str, Oldest { name, count, id }: Oldest, action: &str, label: &str| {
         let (mut wanted, mut total) = (count, 0);
+        let mut progress = Steps::start(DEAD_LETTER_TIMEOUT);
         while wanted != Some(0) {
             let query = match &id {
                 Some(id) => format!("?id={}", escape(id)),
@@ -426,7 +435,10 @@ pub fn run(args: ConnectorArgs) -> Result<(), Failure> {
             let taken: DeadLettersTaken = parse(&taken)?;
             total += taken.count;
             wanted = Some(taken.remaining);
+            let state = format!("{label} {total} dead letters; {} remain", taken.remaining);
+            progress.update(taken.count > 0 || taken.remaining == 0, state)?;
         }
+        drop(progress);
         job.report(format!("{label} {} of the connector {name}", counted(total, "dead letter")));
         job.show(&json!({ label: total }))
     };
@@ -503,8 +515,8 @@ pub fn run(args: ConnectorArgs) -> Result<(), Failure> {
         }
         ConnectorCommand::Resend(oldest) => take("POST", oldest, "/resend", "resent"),
         ConnectorCommand::Purge(oldest) => take("DELETE", oldest, "", "deleted"),
-        ConnectorCommand::Rewind { name, to } => {
-            rewind(&job, &format!("{}/rewind?to={}", at(&name), escape(&to)))
+        ConnectorCommand::Rewind { name, to, timeout } => {
+            rewind(&job, &format!("{}/rewind?to={}", at(&name), escape(&to)), timeout)
         }
         ConnectorCommand::Lock(Named { name }) => {
             job.change("POST", &format!("{}/lock", at(&name)), &(), format!("locked the connector {name}"))

@@ -20,7 +20,7 @@ mod manifest;
 mod messages;
 mod operators;
 mod plans;
-mod progress;
+pub(super) mod progress;
 mod recordings;
 mod report;
 mod retire;

@@ -114,12 +114,40 @@ impl Wait {
     }
 }
 
+/// Follows work that takes many requests. It may take any time, as long as it advances.
+pub(super) struct Steps {
+    progress: Progress,
+    timeout: Duration,
+    advanced_at: Duration,
+}
+
+impl Steps {
+    pub fn start(timeout: Duration) -> Steps {
+        Steps { progress: Progress::start(), timeout, advanced_at: Duration::ZERO }
+    }
+
+    /// Shows `state`. Fails if the work has not advanced within the timeout.
+    pub fn update(&mut self, has_advanced: bool, state: impl Display) -> Result<(), Failure> {
+        let now = self.progress.elapsed();
+        if has_advanced {
+            self.advanced_at = now;
+        } else if now - self.advanced_at >= self.timeout {
+            return Err(Failure::new(format!(
+                "no progress for {} s: {state}",
+                (now - self.advanced_at).as_secs()
+            )));
+        }
+        self.progress.update(format_args!("{state}"));
+        Ok(())
+    }
+}
+
 thread_local! {
     static IS_WAITING: Cell<bool> = const { Cell::new(false) };
 }
 
 /// Shows the time that a single request takes. If calls are nested, the outer text is shown.
-pub(super) fn while_waiting<T>(text: &str, request: impl FnOnce() -> T) -> T {
+pub(in crate::cli) fn while_waiting<T>(text: &str, request: impl FnOnce() -> T) -> T {
     if IS_WAITING.replace(true) {
         return request();
     }
