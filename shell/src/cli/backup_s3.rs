@@ -64,7 +64,6 @@ pub(super) struct Target {
     bucket: BackupBucket,
     name: String,
     url: String,
-    exists: bool,
 }
 
 impl Target {
@@ -85,7 +84,7 @@ impl Target {
         if exists && !force {
             return Err(Failure::new(format!("{location} exists; pass --force to replace it")));
         }
-        Ok(Target { bucket, url: location.url(&name), name, exists })
+        Ok(Target { bucket, url: location.url(&name), name })
     }
 
     /// Uploads what `write` produces, and returns the object's URL.
@@ -97,7 +96,7 @@ impl Target {
         let mut file = Temporary::create().map_err(failed)?;
         write(&mut file)?;
         let file = file.rewound().map_err(failed)?;
-        let totals = self.bucket.upload(&self.name, self.exists, file, &mut progress()).map_err(failed)?;
+        let totals = self.bucket.upload(&self.name, file, &mut progress()).map_err(failed)?;
         Ok((self.url, totals))
     }
 }

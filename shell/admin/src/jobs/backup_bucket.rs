@@ -108,15 +108,9 @@ impl BackupBucket {
         self.client.read(&self.location.key(name), &mut Measured::new(out, "downloading", progress))
     }
 
-    /// Uploads a backup and reads it back. A new object that fails is deleted. With `replaces`, it stays, because it may still be
-    /// the old one.
-    pub fn upload(
-        &self,
-        name: &str,
-        replaces: bool,
-        input: impl Read,
-        progress: Progress<'_>,
-    ) -> io::Result<Totals> {
+    /// Uploads a backup and reads it back. A numbered one that fails is deleted. A named object stays, because it may be an older
+    /// backup, or that of another command.
+    pub fn upload(&self, name: &str, input: impl Read, progress: Progress<'_>) -> io::Result<Totals> {
         let key = self.location.key(name);
         let mut sent = Measured::new(Upload::start(&self.client, &key)?, "uploading", progress);
         let buffered = BufReader::with_capacity(BUFFER_BYTES, Tee(input, &mut sent));
@@ -134,7 +128,7 @@ impl BackupBucket {
             Err(io::Error::other("the stored object differs from the uploaded backup"))
         });
         if verified.is_err()
-            && !replaces
+            && self.location.name().is_none()
             && let Err(error) = self.client.delete(&key)
         {
             mast_base::warn!(%error, key, "an unverified backup may remain in the bucket");
@@ -158,7 +152,7 @@ impl BackupBucket {
             let write = || write(&mut BufWriter::with_capacity(BUFFER_BYTES, pipe));
             let writer =
                 std::thread::Builder::new().name("mast-backup".to_owned()).spawn_scoped(scope, write)?;
-            let uploaded = self.upload(&name, false, input, &mut |_, _| {});
+            let uploaded = self.upload(&name, input, &mut |_, _| {});
             match writer.join() {
                 Ok(Err(error)) if error.kind() != io::ErrorKind::BrokenPipe => Err(error),
                 _ => uploaded,
