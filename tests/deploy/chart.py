@@ -1,6 +1,7 @@
 """Renders the chart, and checks what needs no server."""
 
 import json
+import re
 import shutil
 import tomllib
 from pathlib import Path
@@ -15,7 +16,10 @@ ROOT = HERE.parent.parent
 CHART = ROOT / "shell/deploy/helm/mast"
 IMAGE = "--set=image.repository=registry.example/mast"
 ALL_FEATURES = f"--values={HERE / 'all-features.yaml'}"
+# Three core pods and two separate edges.
 CLUSTER = "--set=mode=cluster,edge.kind=StatefulSet"
+# The default cluster: three identical pods.
+COMBINED = "--set=mode=cluster"
 
 # An argument of --set, and what the error must mention.
 BAD_VALUES = {
@@ -25,6 +29,8 @@ BAD_VALUES = {
     "core.replicas=2": "/core/replicas",
     "core.updateStrategy=Never": "/core/updateStrategy",
     "core.admissionPolicy=sometimes": "/core/admissionPolicy",
+    "edge.enabled=sometimes": "/edge/enabled",
+    "edge.replicas=many": "/edge/replicas",
     "edge.kind=DaemonSet": "/edge/kind",
     "standalone.extraVolumes[0].name=data": "the name data is already in use",
     "standalone.extraVolumeMounts[0].name=x,standalone.extraVolumeMounts[0].mountPath=/x": "add the volume x",
@@ -54,7 +60,7 @@ def of_kind(manifests: list[Manifest], *kinds: str) -> dict[str, Manifest]:
 
 
 def check_lint() -> None:
-    for arguments in ([], [CLUSTER], [ALL_FEATURES], [ALL_FEATURES, CLUSTER]):
+    for arguments in ([], [COMBINED], [CLUSTER], [ALL_FEATURES], [ALL_FEATURES, CLUSTER]):
         run("helm", "lint", "--strict", CHART, IMAGE, *arguments)
     version = tomllib.loads((ROOT / "Cargo.toml").read_text())["workspace"]["package"]["version"]
     app_version = run("yq", ".appVersion", CHART / "Chart.yaml").strip()
@@ -84,6 +90,51 @@ def check_restarts() -> None:
         expect(replaced == expected, f"{value} replaces the pods of {replaced}, expected {expected}")
 
 
+def check_layout(directory: Path) -> None:
+    """A new cluster has three identical pods, but neither an installed release nor earlier values lose their edges."""
+    chart = shutil.copytree(CHART, directory / "layout")
+    lookup = 'lookup "apps/v1" "StatefulSet" .Release.Namespace (include "mast.workload" (dict "root" . "role" "core"))'
+    lookups = (CHART / "templates/_installed.tpl").read_text().replace(lookup, '.Files.Get "installed" | fromJson')
+    (chart / "templates/_installed.tpl").write_text(lookups)
+    combined, separate = (of_kind(render(mode), "StatefulSet")["mast-core"]["metadata"] for mode in (COMBINED, CLUSTER))
+    earlier = {"name": "mast-core"}
+    for installed, value, expected in [
+        (None, "core.replicas=3", ["core,edge"]),
+        (None, "edge.enabled=true", ["core", "edge"]),
+        (None, "edge.replicas=2", ["core", "edge"]),
+        (None, "edge.replicas=null", ["core", "edge"]),
+        (None, "edge.podLabels.team=iot", ["core", "edge"]),
+        (None, "cluster.secretName=own", ["core", "edge"]),
+        (None, "cluster.secretName=own,edge.enabled=false", ["core,edge"]),
+        (earlier, "core.replicas=3", ["core", "edge"]),
+        (earlier, "edge.enabled=null", ["core", "edge"]),
+        (separate, "core.replicas=3", ["core", "edge"]),
+        (separate, "edge.enabled=false", ["core,edge"]),
+        (combined, "cluster.secretName=own", ["core,edge"]),
+        (combined, "edge.enabled=true", ["core", "edge"]),
+        (combined, "edge.replicas=2", []),
+    ]:
+        (chart / "installed").write_text(json.dumps({"metadata": installed} if installed else {}))
+        result = attempt("helm", "template", "mast", chart, IMAGE, COMBINED, "--set", value)
+        roles = re.findall(r'^ +role = "(.*)"$', result.stdout, re.MULTILINE)
+        expect(roles == expected, f"{value} over {installed} gives {roles}, expected {expected}: {result.stderr}")
+        if not expected:
+            expect_failure(result, "set edge.enabled=true")
+
+
+def check_readiness_probes() -> None:
+    """Only a pod without a core node may be ready without a quorum, because updates rely on readiness."""
+    for mode, expected in {
+        COMBINED: {"mast-core": "/readyz"},
+        CLUSTER: {"mast-core": "/readyz", "mast-edge": "/readyz?clients"},
+    }.items():
+        found = {
+            name: workload["spec"]["template"]["spec"]["containers"][0]["readinessProbe"]["httpGet"]["path"]
+            for name, workload in of_kind(render(mode), "StatefulSet").items()
+        }
+        expect(found == expected, f"{mode} gives the probes {found}, expected {expected}")
+
+
 def check_edge_kind(directory: Path) -> None:
     """The edges' kind changes only on request, even if Helm cannot see the installed one."""
     chart = shutil.copytree(CHART, directory / "edge-kind")
@@ -93,6 +144,7 @@ def check_edge_kind(directory: Path) -> None:
         ("", "edge.replicas=2", "Deployment"),
         ("", "edge.replicas=1", "Deployment"),
         ("", "edge.replicas=null", "Deployment"),
+        ("", "edge.enabled=true", "Deployment"),
         ("Deployment", "edge.kind=null", "Deployment"),
         ("Deployment", "edge.kind=StatefulSet", "StatefulSet"),
         ("StatefulSet", "edge.replicas=null", "StatefulSet"),
@@ -108,9 +160,9 @@ def check_extra_volumes() -> None:
     """A volume reaches the pods of its role, and no others."""
     volume = {"name": "backups", "persistentVolumeClaim": {"claimName": "backups"}}
     mount = {"name": "backups", "mountPath": "/backups"}
-    for role, mode in {"standalone": "standalone", "core": "cluster", "edge": "cluster"}.items():
+    for role, mode in {"standalone": "--set=mode=standalone", "core": CLUSTER, "edge": CLUSTER}.items():
         values = f"{role}.extraVolumes={json.dumps([volume])},{role}.extraVolumeMounts={json.dumps([mount])}"
-        manifests = render(f"--set=mode={mode}", "--set-json", values)
+        manifests = render(mode, "--set-json", values)
         for name, workload in of_kind(manifests, "StatefulSet", "Deployment").items():
             pod = workload["spec"]["template"]["spec"]
             wanted = workload["metadata"]["labels"]["app.kubernetes.io/component"] == role
@@ -145,7 +197,7 @@ def check_selectors(manifests: list[Manifest]) -> None:
     def select(selector: dict[str, str], objects: dict[str, Manifest]) -> set[str]:
         return {name for name, item in objects.items() if selector.items() <= item["metadata"]["labels"].items()}
 
-    brokers = set(pods) - {"mast-core"}
+    brokers = (set(pods) - {"mast-core"}) or {"mast-core"}
     intended = {"mast": brokers, "mast-admin": brokers, "mast-metrics": set(pods), "mast-core": {"mast-core"}}
     intended["mast-edge"] = brokers
     for name, service in services.items():

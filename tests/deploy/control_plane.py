@@ -6,7 +6,7 @@ from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
 
-from chart import CHART, CLUSTER, IMAGE, Manifest, of_kind
+from chart import CHART, CLUSTER, COMBINED, IMAGE, Manifest, of_kind
 from processes import NETWORK, attempt, create_certificate, expect, expect_failure, get, run, server, wait_for
 
 # Accepts any fields: it stands in for the Prometheus Operator's definition.
@@ -58,7 +58,7 @@ class ControlPlane:
         for manifest in existing:
             self.create(manifest, namespace)
         run(*self.upgrade(namespace, *arguments))
-        count = 5 if CLUSTER in arguments else 1
+        count = 5 if CLUSTER in arguments else 3 if COMBINED in arguments else 1
         wait_for(f"{count} pods in {namespace}", lambda: len(of_kind(self.objects(namespace), "Pod")) == count)
         expect_failure(attempt(*self.kubectl("run", "-n", namespace, "root", "--image=none")), "violates PodSecurity")
         return self.objects(namespace)
@@ -71,8 +71,9 @@ class ControlPlane:
 
         before = secret()
         expect_failure(attempt(*self.upgrade(namespace)), "cannot change mode")
-        expect_failure(attempt(*self.upgrade(namespace, CLUSTER, "--set=core.replicas=7")), "cannot raise")
-        run(*self.upgrade(namespace, CLUSTER, "--set=core.replicas=5,image.tag=next,edge.replicas=null"))
+        expect_failure(attempt(*self.upgrade(namespace, COMBINED, "--set=core.replicas=7")), "cannot raise")
+        expect_failure(attempt(*self.upgrade(namespace, CLUSTER)), "set edge.enabled=true")
+        run(*self.upgrade(namespace, CLUSTER, "--set=core.replicas=5,edge.enabled=true,edge.replicas=null"))
         expect_failure(attempt(*self.upgrade(namespace, CLUSTER)), "cannot lower")
         expect(secret() == before, "an upgrade changed the generated cluster secret")
         run(*self.helm("uninstall", "-n", namespace, "mast"))

@@ -83,7 +83,9 @@ def check_docker(guest: Guest, release: Path, _previous: Path) -> None:
 
 def check_compose(guest: Guest, release: Path, _previous: Path) -> None:
     guest.copy(ROOT / "shell/deploy/compose/compose.yaml", "compose.yaml")
-    guest.run(f"MAST_IMAGE={load_image(guest, release)} MAST_CLUSTER_SECRET={'5e' * 32} docker compose up --wait")
+    image = load_image(guest, release)
+    token = f"$(docker run --rm {image} cluster init --print core1 core2 core3)"
+    guest.run(f"MAST_IMAGE={image} MAST_CLUSTER_SECRET={token} docker compose up --wait")
     mast = check_power_cut(guest, "mast-edge1-1")
     guest.wait_for("[ $(docker ps -q -f health=healthy | wc -l) = 5 ]")
     guest.run(f"{mast} cluster verify")

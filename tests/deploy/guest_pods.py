@@ -25,9 +25,12 @@ POD_NETWORK = {
     "isDefaultGateway": True,
     "ipam": {"type": "host-local", "subnet": "10.88.0.0/24"},
 }
+# Releases up to 0.1.4 have no cluster tokens.
+SECRET = {"apiVersion": "v1", "kind": "Secret", "metadata": {"name": "plain"}, "stringData": {"secret": "5e" * 32}}
 # One small machine holds all pods.
 VALUES = [
     CLUSTER,
+    "--set=cluster.secretName=plain",
     "--set=core.antiAffinity=preferred,core.minReadySeconds=5",
     "--set=core.resources.requests.cpu=100m,core.resources.requests.memory=256Mi",
     "--set=edge.resources.requests.cpu=100m,edge.resources.requests.memory=256Mi",
@@ -79,7 +82,7 @@ def check_chart(guest: Guest, plane: ControlPlane) -> None:
         return kubectl("exec", "-i", "statefulset/mast-edge", "--", "/usr/bin/mast", *arguments, stdin=stdin)
 
     print("  install the previous release", flush=True)
-    plane.install("iot", [], *VALUES, "--set=image.tag=previous")
+    plane.install("iot", [SECRET], *VALUES, "--set=image.tag=previous")
     wait_for_pods()
     kubectl("patch", "service/mast", "-p", json.dumps({"spec": {"externalIPs": [ADDRESS]}}))
     token = json.loads(mast("token", "reset", "--json"))["token"]

@@ -8,6 +8,7 @@ import base64
 import json
 import os
 import re
+import socket
 import subprocess
 from contextlib import ExitStack
 from pathlib import Path
@@ -28,7 +29,7 @@ from processes import (
 
 MAST = os.environ["MAST_BIN"]
 METRICS_TOKEN = "metrics-token-for-tests"
-ADDRESSES = [f"{NETWORK}.{host}" for host in range(10, 30)]
+ADDRESSES = [f"{NETWORK}.{host}" for host in range(10, 40)]
 UNUSED_ADDRESSES = iter(ADDRESSES)
 LOGIN = ["-u", "ann", "-P", "secret"]
 
@@ -153,6 +154,12 @@ class LocalPod:
         for flag, name in {"--cafile": "ca.crt", "--cert": "tls.crt", "--key": "tls.key"}.items():
             words += [flag, str(self._credentials / name)]
         return [*words, "-p", str(self._ports["mqtts"])]
+
+    def check_mutual_tls(self) -> None:
+        """nats-server's greeting on the port for edges states what it requires."""
+        with socket.create_connection((self.address, self._ports["leaf"]), timeout=10) as connection:
+            greeting = json.loads(connection.makefile().readline().removeprefix("INFO"))
+        expect(greeting.get("tls_required") and greeting.get("tls_verify"), f"{self.name} lacks mutual TLS: {greeting}")
 
     def check_nats_memory_limit(self) -> None:
         assert self._process

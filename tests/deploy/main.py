@@ -15,7 +15,7 @@ import metrics_reference
 import monitoring
 import quorum
 import rollouts
-from chart import ALL_FEATURES, CLUSTER, Manifest
+from chart import ALL_FEATURES, CLUSTER, COMBINED, Manifest
 from control_plane import ControlPlane, control_plane
 from processes import CheckError
 
@@ -26,8 +26,9 @@ OTHER_PORTS = "--set=listeners.mqtt.port=21883,admin.port=28080,cluster.routePor
 RELEASES = {
     "standalone": [ALL_FEATURES],
     "cluster": [ALL_FEATURES, CLUSTER],
+    "combined": [ALL_FEATURES, COMBINED, "--set=edge.enabled=false"],
     "default-standalone": [OTHER_PORTS],
-    "default-cluster": [OTHER_PORTS, CLUSTER],
+    "default-cluster": [OTHER_PORTS, COMBINED],
 }
 
 
@@ -69,13 +70,23 @@ def check_all_features(directory: Path, releases: dict[str, list[Manifest]], qui
             pod.terminate()
 
 
-def check_defaults(directory: Path, releases: dict[str, list[Manifest]]) -> None:
-    for name in ("default-standalone", "default-cluster"):
-        step(f"{name}: create a token and a user, then deliver a message")
-        with ExitStack() as stack:
-            pods = local_pods.start_pods(stack, releases[name], directory / name, directory / "credentials")
-            brokers = [pod for pod in pods if pod.role != "core"]
-            local_pods.check_first_user(brokers[0], brokers[-1])
+def check_defaults(directory: Path, name: str, manifests: list[Manifest]) -> None:
+    step(f"{name}: create a token and a user, then deliver a message")
+    with ExitStack() as stack:
+        pods = local_pods.start_pods(stack, manifests, directory / name, directory / "credentials")
+        local_pods.check_first_user(pods[0], pods[-1])
+        for pod in pods:
+            if pod.role == "core":
+                pod.check_mutual_tls()
+                pod.check_nats_memory_limit()
+
+
+def check_combined(directory: Path, manifests: list[Manifest]) -> None:
+    step("three identical pods with TLS and passwords, and a drain on SIGTERM")
+    with ExitStack() as stack:
+        first, second, _ = local_pods.start_pods(stack, manifests, directory / "combined", directory / "credentials")
+        local_pods.check_delivery(first, second)
+        local_pods.check_drain(directory, first, second, local_pods.create_token(second))
 
 
 def check_rollouts(directory: Path, plane: ControlPlane) -> None:
@@ -85,6 +96,7 @@ def check_rollouts(directory: Path, plane: ControlPlane) -> None:
     rollouts.check_failure_during_an_update(plane)
     rollouts.check_without_helm_upgrade(plane)
     rollouts.check_released_chart(plane, directory)
+    rollouts.check_released_defaults(plane, directory)
 
 
 def check(directory: Path, quick: bool) -> None:
@@ -92,11 +104,13 @@ def check(directory: Path, quick: bool) -> None:
     chart.check_lint()
     chart.check_bad_values()
     chart.check_restarts()
+    chart.check_layout(directory)
+    chart.check_readiness_probes()
     chart.check_edge_kind(directory)
     chart.check_extra_volumes()
-    rendered = {name: chart.render(*RELEASES[name]) for name in ("standalone", "cluster")}
-    for manifests in rendered.values():
-        chart.check_selectors(manifests)
+    rendered = {name: chart.render(*RELEASES[name]) for name in RELEASES}
+    for name in ("standalone", "cluster", "combined"):
+        chart.check_selectors(rendered[name])
 
     step("chart: memory limits, and upgrades that would stop a second core node")
     chart.check_memory_limits()
@@ -114,7 +128,9 @@ def check(directory: Path, quick: bool) -> None:
             releases = {name: plane.install(name, secrets, *arguments) for name, arguments in RELEASES.items()}
             plane.check_upgrades("default-cluster")
             check_rollouts(directory, plane)
-        check_defaults(directory, releases)
+        check_defaults(directory, "default-standalone", releases["default-standalone"])
+        check_combined(directory, releases["combined"])
+    check_defaults(directory, "default-cluster", releases["default-cluster"])
     check_all_features(directory, releases, quick)
 
 

@@ -367,7 +367,8 @@ check_compose() {
   local config=("$compose" -f shell/deploy/compose/compose.yaml config) service group token number=10
   local -A address
   expect_failure MAST_CLUSTER_SECRET "${config[@]}"
-  MAST_CLUSTER_SECRET=0123456789abcdef0123456789abcdef "${config[@]}" --format json >"$work/compose.json"
+  token="$(chroot --userspec=65532:65532 "$image_root" /usr/bin/mast cluster init --print core1 core2 core3)"
+  MAST_CLUSTER_SECRET="$token" "${config[@]}" --format json >"$work/compose.json"
   expect "images" "mast:$version" "$(jq -r '[.services[].image] | unique[]' "$work/compose.json")"
 
   ip link add name compose up type bridge

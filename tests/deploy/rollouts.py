@@ -2,16 +2,18 @@
 
 import json
 import time
+import tomllib
 from pathlib import Path
 
-from chart import CHART, CLUSTER, IMAGE, ROOT, Manifest
+from chart import CHART, COMBINED, IMAGE, ROOT, Manifest, of_kind
 from control_plane import ControlPlane
 from processes import attempt, expect, expect_failure, run, wait_for
 from quorum import NOT_READY, NOT_REMOVED, RESTARTING
 
 # The first release with a chart. Its chart has none of the checks.
 RELEASED = "97677fd"
-VALUES = [CLUSTER, "--set=core.minReadySeconds=1,edge.replicas=0"]
+# The released chart must accept these too.
+VALUES = ["--set=mode=cluster,core.minReadySeconds=1,edge.replicas=0"]
 # Time for the controller to delete a pod that it should not.
 SETTLE_SECONDS = 1
 
@@ -184,10 +186,36 @@ def check_without_helm_upgrade(plane: ControlPlane) -> None:
     release.expect_replaced(before, 4)
 
 
-def check_released_chart(plane: ControlPlane, directory: Path) -> None:
-    """A deployer with rights only in the namespace upgrades a release of the earlier chart with its values."""
+def released_chart(directory: Path) -> Path:
     archive = directory / "released.tgz"
     run("git", "-C", ROOT, "archive", "--prefix=mast/", "-o", archive, f"{RELEASED}:{CHART.relative_to(ROOT)}")
+    return archive
+
+
+def check_released_defaults(plane: ControlPlane, directory: Path) -> None:
+    """The values that now give three identical pods leave an earlier release its edges, roles and plain secret."""
+    release = Release(plane, "released-defaults")
+
+    def state() -> tuple[object, ...]:
+        objects = plane.objects(release.namespace)
+        return (
+            of_kind(objects, "Secret")["mast-cluster"]["data"],
+            of_kind(objects, "Service")["mast"]["spec"]["selector"],
+            tomllib.loads(of_kind(objects, "ConfigMap")["mast-core"]["data"]["mast.toml"])["cluster"],
+            run(*release.kubectl("get", "deployment/mast-edge", "-o", "jsonpath={.metadata.uid} {.spec.replicas}")),
+        )
+
+    run(*release.helm("install", "mast", str(released_chart(directory)), IMAGE, COMBINED))
+    before = state()
+    # The second upgrade reads what the first has recorded.
+    for _ in range(2):
+        run(*plane.upgrade(release.namespace, COMBINED))
+        expect(state() == before, "an upgrade changed the secret, the roles or the edges of an earlier release")
+
+
+def check_released_chart(plane: ControlPlane, directory: Path) -> None:
+    """A deployer with rights only in the namespace upgrades a release of the earlier chart with its values."""
+    archive = released_chart(directory)
     release = Release(plane, "released")
     resources = "pods,pvc,services,configmaps,secrets,statefulsets,deployments,poddisruptionbudgets"
     run(*release.kubectl("create", "role", "deployer", "--verb=*", f"--resource={resources}"))

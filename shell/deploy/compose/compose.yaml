@@ -12,8 +12,9 @@ x-node: &node
   # node.drain_timeout, plus time to release the lease and stop nats-server.
   stop_grace_period: 45s
 
+# A cluster token turns on mutual TLS. A plain secret works too, without TLS; only it needs CORES and JOIN below.
 x-secret: &secret
-  MAST__CLUSTER__SECRET: ${MAST_CLUSTER_SECRET:?set it to the output of openssl rand -hex 32}
+  MAST__CLUSTER__SECRET: ${MAST_CLUSTER_SECRET:?set it to the output of mast cluster init --print core1 core2 core3}
 
 x-core: &core
   <<: *node

@@ -27,5 +27,5 @@ def kubernetes(guide: Guide) -> None:
     reason = "needs a Kubernetes cluster"
     guide.skip("mode: cluster", "helm upgrade --install", reason=reason)
     guide.skip("token reset", "port-forward", "user create", reason=reason)
-    guide.skip("secretName", "extraSecrets", "extraVolumes", reason=reason)
+    guide.skip("enabled: true", "secretName", "init --print", "extraSecrets", "extraVolumes", reason=reason)
     guide.skip("OnDelete", "delete pod", "wait --for", "helm upgrade", reason=reason)

@@ -1,4 +1,4 @@
-# "standalone": one broker with a volume. "cluster": core nodes with volumes, and edges that serve clients.
+# "standalone": one broker with a volume. "cluster": three identical pods with volumes; see `core` and `edge`.
 mode: standalone
 
 image:
@@ -67,7 +67,7 @@ shutdown:
   # Time from SIGTERM to exit (node.drain_timeout).
   drainSeconds: 30
 
-# Sections of mast.toml, as YAML. Core nodes receive only the keys that apply to them.
+# Sections of mast.toml, as YAML. With separate edges, core nodes receive only the keys that apply to them.
 config:
   node:
     # mast's default is one shard per CPU core of the machine, regardless of the pod's CPU request.
@@ -89,7 +89,7 @@ podSecurityContext:
 # standalone, core and edge also take podAnnotations, podLabels, nodeSelector, tolerations, affinity,
 # topologySpreadConstraints, priorityClassName, extraVolumes and extraVolumeMounts.
 # mast sheds load as it approaches the memory limit.
-# nats-server gets a share of that limit as GOMEMLIMIT: 80% on a core node and 25% on an edge.
+# nats-server gets a share of that limit as GOMEMLIMIT: 50%, or with separate edges 80% on a core node and 25% on an edge.
 standalone:
   # An empty storageClass selects the default class.
   storage: {size: 10Gi, storageClass: ""}
@@ -98,13 +98,15 @@ standalone:
     limits: {memory: 1Gi}
 
 cluster:
-  # Secret with the key `secret`, at least 16 characters. Empty: generated at installation and kept on upgrades.
+  # Secret with the key `secret`: a cluster token, which turns on mutual TLS between nodes, or a plain secret of at least
+  # 16 characters, which does not. Empty: a token is generated at installation, and upgrades keep the installed value.
   secretName: ""
-  # Secret with tls.crt, tls.key and ca.crt, for mutual TLS between nodes.
+  # Secret with tls.crt, tls.key and ca.crt, to use your own certificates between nodes.
   tlsSecretName: ""
   routePort: 6222
   leafPort: 7422
 
+# The pods that store the data. Without separate edges, they also serve the clients.
 core:
   replicas: 3
   # Allow twice config.cluster.max_bytes (8 GiB by default) plus 1 GiB.
@@ -123,12 +125,16 @@ core:
     requests: {cpu: "1", memory: 2Gi}
     limits: {memory: 2Gi}
 
+# Separate pods that serve the clients and store nothing.
 edge:
+  # "auto": an upgrade keeps the installed layout. A new release, and `helm template`, have separate edges only if
+  # another value under `edge` is changed or cluster.secretName is set. A change interrupts all clients.
+  enabled: auto
   # "StatefulSet": edges keep their names. "Deployment": an update starts each new edge before it stops an old one.
   # "auto": the installed kind; without one, or under `helm template`, Deployment. A change replaces all edges at once.
   kind: auto
-  # null leaves the count to an autoscaler.
-  replicas: 2
+  # "auto" is 2. null leaves the count to an autoscaler.
+  replicas: auto
   antiAffinity: preferred
   minReadySeconds: 10
   disruptionBudget: true

@@ -43,6 +43,7 @@ which mast rejects, so values are written as JSON instead.
 {{/* The keys that the chart derives from its values, as YAML. Takes root, role and, optionally, a count of cores. */}}
 {{- define "mast.chartConfig" -}}
 {{- $values := .root.Values -}}
+{{- $servesClients := eq .role (include "mast.clientRole" .root) -}}
 node:
   data_dir: /var/lib/mast
   drain_timeout: {{ int $values.shutdown.drainSeconds }}s
@@ -61,7 +62,7 @@ cluster:
   role: all-in-one
   {{- else }}
   {{- $core := include "mast.workload" (dict "root" .root "role" "core") }}
-  role: {{ .role }}
+  role: {{ .role }}{{ if and (eq .role "core") $servesClients }},edge{{ end }}
   secret_file: /etc/mast-secrets/_cluster/secret
   leaf_port: {{ int $values.cluster.leafPort }}
   {{- if eq .role "core" }}
@@ -79,7 +80,7 @@ cluster:
   tls_ca: /etc/mast-secrets/_cluster-tls/ca.crt
   {{- end }}
   {{- end }}
-{{- if ne .role "core" }}
+{{- if $servesClients }}
 auth:
   allow_anonymous: {{ $values.auth.allowAnonymous }}
   {{- if $values.auth.passwordSecretName }}
@@ -111,7 +112,7 @@ tls:
 {{- $chart := include "mast.chartConfig" . | fromYaml -}}
 {{- $user := deepCopy (.root.Values.config | default dict) -}}
 {{- include "mast.rejectOverrides" (dict "path" "config" "chart" $chart "user" $user) -}}
-{{- if eq .role "core" -}}
+{{- if ne .role (include "mast.clientRole" .root) -}}
   {{- /* Changes to client settings must not restart the core nodes. */ -}}
   {{- $user = dict
     "node" (pick ($user.node | default dict) "log_level" "log_format")

@@ -9,13 +9,14 @@
 
 {{/*
 GOMEMLIMIT for the nats-server of a core or edge pod, which inherits mast's environment. Go does not read the
-container's limit, and would let its heap grow to twice the live data. On an edge, most memory is for mast itself.
+container's limit, and would let its heap grow to twice the live data. A pod that serves clients needs more for mast itself.
 Empty if there is no limit, or if extraEnv sets the variable. Takes root and role.
 */}}
 {{- define "mast.goMemoryLimit" -}}
 {{- $limits := ((get .root.Values .role).resources | default dict).limits | default dict -}}
-{{- $percent := get (dict "core" 80 "edge" 25) .role | default 0 -}}
-{{- if eq .role "edge" -}}
+{{- $servesClients := eq .role (include "mast.clientRole" .root) -}}
+{{- $percent := get (dict "core" ($servesClients | ternary 50 80) "edge" 25) .role | default 0 -}}
+{{- if $servesClients -}}
   {{- range .root.Values.extraEnv }}{{ if eq .name "GOMEMLIMIT" }}{{ $percent = 0 }}{{ end }}{{ end -}}
 {{- end -}}
 {{- with div (mul (div (include "mast.bytes" ($limits.memory | default 0)) 1048576) $percent) 100 }}{{ . }}MiB{{ end -}}

@@ -10,7 +10,18 @@
 
 {{/* The role of the pods that serve clients. */}}
 {{- define "mast.clientRole" -}}
-{{ eq .Values.mode "cluster" | ternary "edge" "standalone" }}
+{{ include "mast.roles" . | splitList " " | last }}
+{{- end }}
+
+{{/* The roles that have pods, separated by spaces. The last one serves clients. */}}
+{{- define "mast.roles" -}}
+{{- if ne .Values.mode "cluster" -}}
+  standalone
+{{- else if eq (include "mast.hasEdges" .) "true" -}}
+  core edge
+{{- else -}}
+  core
+{{- end -}}
 {{- end }}
 
 {{/* Name of a role's workload and ConfigMap. Takes root and role. */}}

@@ -9,7 +9,7 @@ _admin-tls: {{ quote $values.admin.tlsSecretName }}
 _cluster: {{ include "mast.clusterSecret" .root | quote }}
 _cluster-tls: {{ quote $values.cluster.tlsSecretName }}
 {{- end }}
-{{- if ne .role "core" }}
+{{- if eq .role (include "mast.clientRole" .root) }}
 _tls: {{ quote $values.tls.secretName }}
 _client-ca: {{ quote $values.tls.clientCASecretName }}
 _passwords: {{ quote $values.auth.passwordSecretName }}
@@ -24,7 +24,8 @@ _passwords: {{ quote $values.auth.passwordSecretName }}
 {{- $values := .root.Values -}}
 {{- $own := get $values .role -}}
 {{- $isCore := eq .role "core" -}}
-{{- $delay := $isCore | ternary 0 (int $values.shutdown.delaySeconds) -}}
+{{- $servesClients := eq .role (include "mast.clientRole" .root) -}}
+{{- $delay := $servesClients | ternary (int $values.shutdown.delaySeconds) 0 -}}
 {{- $scheme := empty $values.admin.tlsSecretName | ternary "HTTP" "HTTPS" -}}
 {{- $secrets := list -}}
 {{- range $directory, $name := include "mast.secretMounts" . | fromYaml -}}
@@ -88,7 +89,7 @@ spec:
         - name: GOMEMLIMIT
           value: {{ . }}
         {{- end }}
-        {{- if and $values.extraEnv (not $isCore) }}
+        {{- if and $values.extraEnv $servesClients }}
         {{- toYaml $values.extraEnv | nindent 8 }}
         {{- end }}
       ports:
@@ -96,7 +97,8 @@ spec:
         {{- if $isCore }}
         - {name: route, containerPort: {{ int $values.cluster.routePort }}}
         - {name: leaf, containerPort: {{ int $values.cluster.leafPort }}}
-        {{- else }}
+        {{- end }}
+        {{- if $servesClients }}
         {{- range $name, $listener := $values.listeners }}
         {{- if $listener.enabled }}
         - {name: {{ $name }}, containerPort: {{ int $listener.port }}}
@@ -114,12 +116,21 @@ spec:
         periodSeconds: 10
         timeoutSeconds: 5
         failureThreshold: 6
-      # Tolerates a leader election, which affects all pods at once.
       readinessProbe:
+        {{- if eq .role "edge" }}
+        # Passes without a quorum too, because clean sessions still work then.
+        httpGet: {path: "/readyz?clients", port: admin, scheme: {{ $scheme }}}
+        # Fails within the five seconds in which a drained edge still accepts clients.
+        periodSeconds: 2
+        failureThreshold: 2
+        {{- else }}
+        # Updates and disruption budgets rely on this to keep the quorum, even if the pod also serves clients.
         httpGet: {path: /readyz, port: admin, scheme: {{ $scheme }}}
+        # Tolerates a leader election, which affects all pods at once.
         periodSeconds: 5
-        timeoutSeconds: 3
         failureThreshold: 4
+        {{- end }}
+        timeoutSeconds: 3
       {{- if $delay }}
       lifecycle:
         preStop:

@@ -1,4 +1,4 @@
-{{- range $role := eq .Values.mode "cluster" | ternary (list "core" "edge") (list "standalone") }}
+{{- range $role := include "mast.roles" . | splitList " " }}
 {{- $context := dict "root" $ "role" $role }}
 ---
 apiVersion: v1

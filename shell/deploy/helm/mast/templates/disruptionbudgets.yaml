@@ -1,4 +1,4 @@
-{{- range $role := list "core" "edge" }}
+{{- range $role := include "mast.roles" . | splitList " " }}
 {{- if and (eq $.Values.mode "cluster") (get $.Values $role).disruptionBudget }}
 {{- $context := dict "root" $ "role" $role }}
 ---

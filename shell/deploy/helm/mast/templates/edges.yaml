@@ -1,4 +1,4 @@
-{{- if eq .Values.mode "cluster" }}
+{{- if eq (include "mast.hasEdges" .) "true" }}
 {{- $context := dict "root" . "role" "edge" }}
 {{- $kind := include "mast.edgeKind" . }}
 apiVersion: apps/v1
@@ -7,7 +7,7 @@ metadata:
   {{- include "mast.metadata" (set $context "name" (include "mast.workload" $context)) | nindent 2 }}
 spec:
   {{- if not (kindIs "invalid" .Values.edge.replicas) }}
-  replicas: {{ int .Values.edge.replicas }}
+  replicas: {{ eq (toString .Values.edge.replicas) "auto" | ternary 2 .Values.edge.replicas | int }}
   {{- end }}
   minReadySeconds: {{ int .Values.edge.minReadySeconds }}
   {{- if eq $kind "StatefulSet" }}

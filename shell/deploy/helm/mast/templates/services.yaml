@@ -62,6 +62,8 @@ spec:
   ports:
     - {name: route, port: {{ int .Values.cluster.routePort }}, targetPort: route}
     - {name: leaf, port: {{ int .Values.cluster.leafPort }}, targetPort: leaf}
+{{- end }}
+{{- if eq (include "mast.hasEdges" .) "true" }}
 {{- $edge := dict "root" . "role" "edge" }}
 ---
 # Names each edge for a load balancer, which checks readiness itself.

@@ -10,6 +10,7 @@ metadata:
   # Read by the next upgrade.
   annotations:
     checksum/pod: {{ include "mast.corePodChecksum" . | quote }}
+    mast/separate-edges: {{ include "mast.hasEdges" . | quote }}
     mast/admission-policy: {{ include "mast.hasAdmissionPolicy" . | quote }}
   {{- end }}
 spec:

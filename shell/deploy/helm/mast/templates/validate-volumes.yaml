@@ -1,5 +1,5 @@
 {{- /* Kubernetes would accept some of these mistakes in a StatefulSet, and then fail to replace its pod. Renders nothing. */ -}}
-{{- range $role := eq .Values.mode "cluster" | ternary (list "core" "edge") (list "standalone") -}}
+{{- range $role := include "mast.roles" . | splitList " " -}}
   {{- $own := get $.Values $role -}}
   {{- $names := list "config" "data" -}}
   {{- range $own.extraVolumes -}}

@@ -53,4 +53,8 @@
 {{- if and .Release.IsUpgrade (eq .Values.mode "cluster" | ternary $standalone $cores) -}}
   {{- fail (printf "cannot change mode to %s: the broker would start without its data; install a new release instead" .Values.mode) -}}
 {{- end -}}
+{{- $isAutomatic := eq (dig "enabled" "auto" .Values.edge | toString) "auto" -}}
+{{- if and $isAutomatic (eq (include "mast.clientRole" .) "core") (eq (include "mast.edgeIsCustomized" .) "true") -}}
+  {{- fail "the values under `edge` would have no effect, because this release has no separate edges: set edge.enabled=true to add them, or change the values under `core`" -}}
+{{- end -}}
 {{- if eq .Values.mode "cluster" }}{{ include "mast.checkQuorum" . }}{{ end -}}
