@@ -5,7 +5,6 @@ Nodes restart in turn during the first half. They stay up in the second, because
 
 import argparse
 import itertools
-import secrets
 import shutil
 import signal
 import subprocess
@@ -14,12 +13,13 @@ import tempfile
 import threading
 import time
 from collections import Counter
+from collections.abc import Callable
 from contextlib import ExitStack
 from pathlib import Path
 
 from growth import PERIODS, Growth
 from network import Network
-from nodes import CORES, EDGES, TIMEOUT_SECONDS, Node, SoakError
+from nodes import CORES, EDGES, LISTENER, TIMEOUT_SECONDS, Node, SoakError
 
 
 def positive(text: str) -> int:
@@ -35,14 +35,19 @@ def program(text: str) -> str:
     return str(Path(found).absolute())
 
 
-def parse_arguments() -> argparse.Namespace:
-    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.ArgumentDefaultsHelpFormatter)
+def common_options(description: str | None) -> argparse.ArgumentParser:
+    parser = argparse.ArgumentParser(description=description, formatter_class=argparse.ArgumentDefaultsHelpFormatter)
     parser.add_argument("--mast", type=program, default="mast", help="the binary to test")
     parser.add_argument("--nats-server", type=program, help="needed unless mast finds one")
-    parser.add_argument("--duration", type=positive, default=3600, help="seconds")
     parser.add_argument("--delay", type=positive, default=2, help="milliseconds between any two hosts, each way")
-    parser.add_argument("--restart-every", type=positive, default=60, help="seconds between restarts")
     parser.add_argument("--rate", type=positive, default=200, help="messages per second")
+    return parser
+
+
+def parse_arguments() -> argparse.Namespace:
+    parser = common_options(__doc__)
+    parser.add_argument("--duration", type=positive, default=3600, help="seconds")
+    parser.add_argument("--restart-every", type=positive, default=60, help="seconds between restarts")
     return parser.parse_args()
 
 
@@ -84,13 +89,16 @@ def exercise(options: argparse.Namespace, nodes: list[Node], checker: subprocess
 
 def soak(options: argparse.Namespace, directory: Path, stack: ExitStack) -> None:
     network = Network(CORES + EDGES, options.delay / 1000, directory)
-    (directory / "secret").touch(mode=0o600)
-    (directory / "secret").write_text(secrets.token_hex(32))
+    token = directory / "token"
+    token.touch(mode=0o600)
+    token.write_bytes(subprocess.check_output([options.mast, "cluster", "init", "--print", *CORES]))
     command = [options.mast, *(["--nats-server", options.nats_server] if options.nats_server else [])]
     nodes = []
     for name in CORES + EDGES:
-        nodes.append(Node(name, command, network, directory))
+        role = 'role = "core"\n' if name in CORES else f'role = "edge"\n{LISTENER}'
+        nodes.append(Node(name, command, network, directory, f'secret_file = "{token}"\n{role}'))
         stack.callback(nodes[-1].kill)
+        nodes[-1].start()
     for node in nodes:
         node.wait_ready()
 
@@ -115,15 +123,14 @@ def soak(options: argparse.Namespace, directory: Path, stack: ExitStack) -> None
         raise SoakError(f"mast soak exited with {checker.returncode}: {reason}")
 
 
-def main() -> int:
-    options = parse_arguments()
+def run(scenario: Callable[[argparse.Namespace, Path, ExitStack], None], options: argparse.Namespace) -> int:
     # Unwind on these signals too, so that the nodes are stopped.
     for number in (signal.SIGTERM, signal.SIGHUP):
         signal.signal(number, signal.default_int_handler)
     directory = Path(tempfile.mkdtemp(prefix="mast-soak-"))
     try:
         with ExitStack() as stack:
-            soak(options, directory, stack)
+            scenario(options, directory, stack)
     except (SoakError, OSError, subprocess.SubprocessError, KeyboardInterrupt) as error:
         print(f"soak failed: {str(error) or 'interrupted'}\nLogs and data are in {directory}", file=sys.stderr)
         return 1
@@ -132,4 +139,4 @@ def main() -> int:
 
 
 if __name__ == "__main__":
-    sys.exit(main())
+    sys.exit(run(soak, parse_arguments()))

@@ -1,4 +1,4 @@
-"""Network namespaces joined by a router that delays packets.
+"""Hosts with their own names and network namespaces, joined by a router that delays packets.
 
 The router uses TUN devices, because not every kernel has netem. The namespaces have no names and no link to the
 machine's network, so they vanish with their processes.
@@ -20,7 +20,10 @@ from pathlib import Path
 
 LIBC = ctypes.CDLL(None, use_errno=True)
 CLONE_NEWNS = 0x00020000
+CLONE_NEWUTS = 0x04000000
 CLONE_NEWNET = 0x40000000
+# What each host has to itself, by the name in /proc/PID/ns.
+NAMESPACES = {"net": CLONE_NEWNET, "uts": CLONE_NEWUTS}
 TUNSETIFF = 0x400454CA
 IFF_TUN_NO_PI = 0x1001
 MTU = 9000
@@ -44,7 +47,7 @@ class Network:
         self._names = [*nodes, CLIENTS]
         self._delay = delay
         self._moves = dict.fromkeys(self._names, 0)
-        self._namespaces: dict[str, int] = {}
+        self._namespaces: dict[str, dict[str, int]] = {}
         self._devices: list[int] = []
         self._hosts = directory / "hosts"
         self._hosts.touch()
@@ -52,8 +55,9 @@ class Network:
         subprocess.run(["mount", "--make-rprivate", "/"], check=True)
         subprocess.run(["mount", "--bind", self._hosts, "/etc/hosts"], check=True)
         for name in self._names:
-            check_call(LIBC.unshare(CLONE_NEWNET))
-            self._namespaces[name] = os.open("/proc/thread-self/ns/net", os.O_RDONLY)
+            check_call(LIBC.unshare(CLONE_NEWNET | CLONE_NEWUTS))
+            socket.sethostname(name)
+            self._namespaces[name] = {kind: os.open(f"/proc/thread-self/ns/{kind}", os.O_RDONLY) for kind in NAMESPACES}
             device = os.open("/dev/net/tun", os.O_RDWR)
             fcntl.ioctl(device, TUNSETIFF, struct.pack("16sH22x", b"lan", IFF_TUN_NO_PI))
             self._devices.append(device)
@@ -62,13 +66,17 @@ class Network:
             self.assign_new_address(name)
         threading.Thread(target=self._route, daemon=True).start()
 
+    def _enter(self, name: str) -> None:
+        for kind, descriptor in self._namespaces[name].items():
+            check_call(LIBC.setns(descriptor, NAMESPACES[kind]))
+
     @contextmanager
     def inside(self, name: str) -> Iterator[None]:
-        check_call(LIBC.setns(self._namespaces[name], CLONE_NEWNET))
+        self._enter(name)
         try:
             yield
         finally:
-            check_call(LIBC.setns(self._namespaces[CLIENTS], CLONE_NEWNET))
+            self._enter(CLIENTS)
 
     def connect(self, name: str, port: int) -> socket.socket:
         """Connects to a port on a node's loopback address."""

@@ -18,6 +18,7 @@ ADMIN_PORT = 18083
 NATS_PORT = 4222
 TIMEOUT_SECONDS = 180
 MIB = 1 << 20
+LISTENER = '[auth]\nallow_anonymous = true\n[listener.main]\nbind = ["0.0.0.0"]\nport = 1883\n'
 
 
 class SoakError(Exception):
@@ -25,34 +26,53 @@ class SoakError(Exception):
 
 
 class Node:
-    def __init__(self, name: str, command: list[str], network: Network, directory: Path) -> None:
+    def __init__(self, name: str, command: list[str], network: Network, directory: Path, settings: str) -> None:
+        """Writes the node's configuration, which ends with `settings` in the section [cluster]."""
         self.name = name
+        self.data = directory / name / "data"
+        self.config = directory / name / "mast.toml"
         self._network = network
-        self._data = directory / name
         self._log = directory / f"{name}.log"
-        config = directory / f"{name}.toml"
-        config.write_text(self._config(directory / "secret"))
-        self._command = [*command, "-c", str(config)]
-        self._process = self._spawn()
-
-    def _config(self, secret: Path) -> str:
-        common = (
-            f'[node]\nname = "{self.name}"\ndata_dir = "{self._data}"\nshards = 2\n'
+        self._command = [*command, "-c", str(self.config)]
+        self._process: subprocess.Popen[bytes] | None = None
+        self.config.parent.mkdir()
+        self.config.write_text(
+            f'[node]\ndata_dir = "{self.data}"\nshards = 2\n'
             f'[admin]\nbind = ["127.0.0.1:{ADMIN_PORT}"]\n'
-            f'[cluster]\nsecret_file = "{secret}"\nclient_port = {NATS_PORT}\nmax_bytes = "1GiB"\n'
-        )
-        if self.name in CORES:
-            return f'{common}role = "core"\ncores = {json.dumps(CORES)}\n'
-        return (
-            f'{common}role = "edge"\njoin = {json.dumps(CORES)}\n'
-            '[auth]\nallow_anonymous = true\n[listener.main]\nbind = ["0.0.0.0"]\nport = 1883\n'
+            f'[cluster]\nclient_port = {NATS_PORT}\nmax_bytes = "1GiB"\n{settings}'
         )
 
-    def _spawn(self) -> subprocess.Popen[bytes]:
+    def start(self) -> None:
         with self._log.open("ab") as log, self._network.inside(self.name):
-            return subprocess.Popen(self._command, stdout=log, stderr=log, start_new_session=True)
+            self._process = subprocess.Popen(self._command, stdout=log, stderr=log, start_new_session=True)
+
+    def stop(self) -> None:
+        assert self._process
+        self._process.terminate()
+        if self._process.wait(TIMEOUT_SECONDS):
+            raise SoakError(f"{self.name} exited with {self._process.returncode} after SIGTERM")
+
+    def run(self, *arguments: str, stdin: str = "", admin_token: str = "") -> subprocess.CompletedProcess[str]:
+        """Runs a command of mast on the node's host."""
+        with self._network.inside(self.name):
+            return subprocess.run(
+                [self._command[0], *arguments, "-c", self.config],
+                input=stdin,
+                env=os.environ | {"MAST_TOKEN": admin_token},
+                capture_output=True,
+                text=True,
+                timeout=2 * TIMEOUT_SECONDS,
+                check=False,
+            )
+
+    def get(self, path: str) -> bytes:
+        """The admin port's whole response."""
+        with self._network.connect(self.name, ADMIN_PORT) as admin:
+            admin.sendall(f"GET {path} HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n".encode())
+            return admin.makefile("rb").read()
 
     def check_running(self) -> None:
+        assert self._process
         if self._process.poll() is not None:
             raise SoakError(f"{self.name} exited with {self._process.returncode}")
 
@@ -60,26 +80,23 @@ class Node:
         deadline = time.monotonic() + TIMEOUT_SECONDS
         while time.monotonic() < deadline:
             self.check_running()
-            with suppress(OSError), self._network.connect(self.name, ADMIN_PORT) as admin:
-                admin.sendall(b"GET /readyz HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n")
-                if b" 200 " in admin.makefile("rb").readline():
+            with suppress(OSError):
+                if self.get("/readyz").startswith(b"HTTP/1.1 200 "):
                     return
             time.sleep(0.5)
         raise SoakError(f"{self.name} was not ready within {TIMEOUT_SECONDS} s")
 
     def replace(self) -> None:
         """Restarts the node as Kubernetes would: at a new address, and an edge without its files."""
-        self._process.terminate()
-        if self._process.wait(TIMEOUT_SECONDS):
-            raise SoakError(f"{self.name} exited with {self._process.returncode} after SIGTERM")
+        self.stop()
         if self.name in EDGES:
-            shutil.rmtree(self._data)
+            shutil.rmtree(self.data)
         self._network.assign_new_address(self.name)
-        self._process = self._spawn()
+        self.start()
         self.wait_ready()
 
     def kill(self) -> None:
-        if self._process.poll() is None:
+        if self._process and self._process.poll() is None:
             for pid in self._pids():
                 with suppress(ProcessLookupError):
                     os.kill(pid, signal.SIGKILL)
@@ -87,6 +104,7 @@ class Node:
 
     def _pids(self) -> list[int]:
         """mast and its nats-server."""
+        assert self._process
         pids = [self._process.pid]
         for entry in filter(str.isdigit, os.listdir("/proc")):
             with suppress(OSError):
@@ -100,7 +118,7 @@ class Node:
             with suppress(OSError):
                 descriptors += len(os.listdir(f"/proc/{pid}/fd"))
                 memory += int(Path(f"/proc/{pid}/statm").read_text().split()[1]) * os.sysconf("SC_PAGE_SIZE")
-        for directory, _, files in os.walk(self._data):
+        for directory, _, files in os.walk(self.data):
             for file in files:
                 with suppress(FileNotFoundError):
                     disk += Path(directory, file).stat().st_blocks * 512
@@ -112,7 +130,7 @@ class Node:
 
     def keys(self) -> dict[str, float]:
         """Asks a core node for the number of subjects in each JetStream stream."""
-        config = next(self._data.glob("*/nats-server.conf")).read_text()
+        config = next(self.data.glob("*/nats-server.conf")).read_text()
         login = re.search(r'MAST \{.*?user: (\S+), password: "(.*?)"', config)
         if not login:
             raise SoakError(f"nats-server.conf of {self.name} has no user in the account MAST")

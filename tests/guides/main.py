@@ -1,4 +1,4 @@
-"""Runs the guides under "Start" and "Deploy" in the README as they are written.
+"""Runs the guides under "Start" and "Deploy" in the README, and the cluster pages, as they are written.
 
 Needs root and `tests/setup.sh --all`. MAST_BIN names the binary; the default is the debug build.
 """

@@ -7,6 +7,8 @@ from pathlib import Path
 
 ROOT = Path(__file__).resolve().parents[2]
 SECTIONS = ("Start", "Deploy")
+# The pages of the row "Cluster" that have procedures.
+CLUSTER_PAGES = ("cluster", "cluster-operations", "cluster-scaling", "cluster-failures")
 # Further runs of a guide that offers alternatives, and their pages.
 VARIANTS = {"build-a-product-on-a-cluster": "build-a-product"}
 
@@ -15,12 +17,12 @@ BLOCK = re.compile(
     r"|(?<=\n\n)(?P<indented>(?: {4}[^\n]*\n)+)",
     re.MULTILINE | re.DOTALL,
 )
-COMMAND = re.compile(r"^ *[^#\s](?:\\\n|.)*", re.MULTILINE)
+COMMAND = re.compile(r"^for .*; do\n(?: .*\n)+done$|^ *[^#\s](?:\\\n|.)*", re.MULTILINE)
 
 
 @dataclass(frozen=True)
 class Step:
-    """One line of a shell block with its continuation lines, or a whole block of another language."""
+    """One loop or line of a shell block with its continuation lines, or a whole block of another language."""
 
     line: int
     language: str
@@ -34,7 +36,7 @@ def guide_names() -> list[str]:
         row = re.search(rf"^\| {section} \|.*", readme, re.MULTILINE)
         assert row, f"README.md has no row {section}"
         names += [Path(link).stem for link in re.findall(r"\]\(([^)#]+)", row[0])]
-    return [*names, *VARIANTS]
+    return [*names, *CLUSTER_PAGES, *VARIANTS]
 
 
 def steps(page: str) -> list[Step]:

@@ -4,12 +4,16 @@ from collections.abc import Callable
 
 from guide import Guide
 
-from . import backup, elsewhere, emqx, getting_started, mosquitto, postgresql, product, service
+from . import backup, cluster, elsewhere, emqx, getting_started, mosquitto, postgresql, product, service
 
 TESTS: dict[str, Callable[[Guide], None]] = {
     "backup": backup.follow,
     "build-a-product": product.on_a_node,
     "build-a-product-on-a-cluster": product.on_a_cluster,
+    "cluster": cluster.set_up,
+    "cluster-failures": cluster.failures,
+    "cluster-operations": cluster.operations,
+    "cluster-scaling": cluster.scaling,
     "device-recipes": postgresql.device_recipes,
     "embedding": elsewhere.embedding,
     "getting-started": getting_started.follow,
