@@ -1,5 +1,6 @@
 """The jobs that `tests/run.sh --ci` adds to the tests and their repeated passes."""
 
+import os
 import subprocess
 import sys
 from pathlib import Path
@@ -17,6 +18,7 @@ def jobs(target: Path, seeds: int, long: bool) -> list[Job]:
         *scripts(),
         *product_seeds(seeds, long),
         *guides(),
+        cluster_lifecycle(target),
         *mosquitto_comparison(),
         *simulation_seeds(target, seeds),
     ]
@@ -67,6 +69,13 @@ def guides() -> list[Job]:
     listing = [*PYTHON, "-c", "import markdown; print(*markdown.guide_names())"]
     names = subprocess.check_output(listing, cwd=ROOT / "tests/guides", text=True).split()
     return [Job(f"guides::{name}", [*PYTHON, "tests/guides/main.py", name], ROOT, shows_output=True) for name in names]
+
+
+def cluster_lifecycle(target: Path) -> Job:
+    """Up to five nodes, each in its own network."""
+    mast = os.environ.get("MAST_BIN", target / "debug/mast")
+    programs = [f"--mast={mast}", f"--nats-server={target}/real-clients/nats/bin/nats-server"]
+    return Job("cluster_soak::as_root_lifecycle", [*PYTHON, "tests/cluster_soak/lifecycle.py", *programs], ROOT, slots=4)
 
 
 def mosquitto_comparison() -> list[Job]:

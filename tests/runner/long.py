@@ -28,6 +28,8 @@ PATTERNS = (
     r"broker::cluster::damage::an_operator_can_start_a_damaged_node_that_has",
     r"broker::cluster::clocks::three_clocks",
     r".*::a_sudden_slowdown_",
+    r"cluster_soak::",
+    r"guides::cluster-(operations|failures)",
     # The simulation has these scenarios too.
     r"broker::cluster::pressure::(a_tenant_that_fills|trimming)",
     # Larger sizes and further topologies.

@@ -50,6 +50,8 @@ LONGEST_FIRST = (
     "a_killed_core_node_revives_nothing",
     "compile::",
     "erased_data_leaves_the_files_of_three_core_nodes",
+    "cluster_soak::",
+    "guides::cluster",
     "browser_tests",
     "keycloak_tests",
     "connectors::kafka::",
