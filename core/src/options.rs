@@ -5,7 +5,7 @@ use crate::declared::{Declared, GroupPolicy, StreamPolicy};
 use crate::erasure::{Erasure, is_erased};
 use crate::field::Added;
 use crate::history::StreamIdentity;
-use crate::ids::TenantId;
+use crate::ids::{NodeId, TenantId};
 use crate::message::Message;
 use crate::store::position::Position;
 use crate::time::Wall;
@@ -34,6 +34,8 @@ const MATCH_ONE_BY_ONE: usize = 16;
 /// stores QoS 0.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ShardOptions {
+    /// See [`ShardOptions::add_loader`]. The values are unused.
+    loaders: Added<BTreeMap<NodeId, bool>, 41>,
     /// The tenants with receipts. The values are unused.
     receipts: Added<BTreeMap<TenantId, bool>, 31>,
     cursor_fields: Added<bool, 13>,
@@ -64,7 +66,7 @@ pub struct ShardOptions {
     presence: BTreeMap<TenantId, bool>,
 }
 
-crate::field::fields! { ShardOptions { receipts, cursor_fields, emqx_prefixes, erasure_numbers, history_qos0, history_gaps, history_starts, checks_owners, qos0_backlog_bytes, erasures, services, sparkplug, cursor_pages, timeline, identities, adds_origin, hides_usernames, stored_qos0, declared, presence } }
+crate::field::fields! { ShardOptions { loaders, receipts, cursor_fields, emqx_prefixes, erasure_numbers, history_qos0, history_gaps, history_starts, checks_owners, qos0_backlog_bytes, erasures, services, sparkplug, cursor_pages, timeline, identities, adds_origin, hides_usernames, stored_qos0, declared, presence } }
 
 impl ShardOptions {
     /// Makes ages follow steady time. Set it before the first record is restored.
@@ -74,6 +76,21 @@ impl ShardOptions {
 
     pub(crate) fn timeline(&self) -> &Timeline {
         &self.timeline
+    }
+
+    /// Names the owner of the sessions and groups that a restore is still writing. It has no lease, yet the shards leave its
+    /// records alone. They take them over once the options no longer name it.
+    #[doc(hidden)]
+    pub fn add_loader(&mut self, node: NodeId) {
+        self.loaders.insert(node, true);
+    }
+
+    pub(crate) fn loaders(&self) -> impl Iterator<Item = NodeId> {
+        self.loaders.keys().copied()
+    }
+
+    pub(crate) fn is_loader(&self, node: NodeId) -> bool {
+        self.loaders.contains_key(&node)
     }
 
     /// Promises that the driver responds to [`Shard::owner_check`](crate::shard::Shard::owner_check).

@@ -60,7 +60,6 @@ mod damage;
 pub mod edge_role;
 mod link_metrics;
 mod logins;
-mod merge;
 pub(crate) mod offline;
 mod opening;
 mod read_only;

@@ -49,6 +49,11 @@ fn every_injected_bug_is_found() {
             Bug::RestartNotAnnounced | Bug::TakenConnectorReclaimed => (Job::Ownership, "stable owner"),
             Bug::CutOffEdgeDelivers => (Job::Ownership, "cut-off edge"),
             Bug::ClearedBeforePublished | Bug::RestartSkipsOpenAlarms => (Job::Alarms, "last event"),
+            Bug::RestoreSkipsDeletion
+            | Bug::FailedLoadOpens
+            | Bug::FailedLoadRepeated
+            | Bug::LoadNotGuarded => (Job::Restores, "whole or closed"),
+            Bug::RunningRestoreReplaced => (Job::Restores, "one at a time"),
         };
         inject(Some(bug));
         let found = (0..SEEDS).find_map(|seed| job.run(seed).failure);

@@ -90,6 +90,10 @@ def crash(world, edge, idle):
 
 def load_backup(world: World, file: Path, *options: str) -> None:
     world.deployment.restore(file, *options)
+    note_restore(world)
+
+
+def note_restore(world: World) -> None:
     with world:
         world.tenant.note_restore()
     if world.tenant.stream and world.has_had_wrong_clock:
@@ -142,6 +146,29 @@ def restore(world, into, live, scheduled):
     world.is_target_up = was_up
 
 
+def write_after_backup(world: World, name: str) -> Message:
+    """Gives both tenants a user and a message. Returns the message that the restore undoes."""
+    for tenant in ("acme", "default"):
+        world.api("POST", f"/tenants/{tenant}/users", {"name": f"{name}-{tenant}", "hash": password_hash()})
+    number = next(world.numbers)
+    undone = world.tenant.messages[number] = Message(number, "m/1/v", marker(number), 1, "http", False, instant())
+    world.api("POST", f"{TENANT}/publish", {"topic": undone.topic, "payload": undone.payload, "qos": 1})
+    if not world.tenant.has_max_age:
+        world.api("POST", "/tenants/default/publish", {"topic": "m/1/v", "payload": name, "qos": 1})
+        world.neighbour_backlog.append(name)
+    return undone
+
+
+def check_tenant_restore(world: World, name: str, undone: Message, edge: int) -> None:
+    undone.forbidden = "not restored"
+    if world.position:
+        world.position.deployment = None
+    resume(world, has_statistics=False)
+    world.check_login(mqtt.connect_packet(name, f"{name}-default"), edge, 0)
+    status, user = world.deployment.call("GET", f"{TENANT}/users/{name}-acme")
+    require(status == 404, "not restored", user)
+
+
 @step("restores", edge=[0, 1])
 def restore_tenant(world, edge):
     """Restores one tenant into the existing data. It loses what followed its backup, and the neighbour does not."""
@@ -152,27 +179,31 @@ def restore_tenant(world, edge):
     name = f"late-{next(world.numbers)}"
     file = world.root / f"{name}.backup"
     deployment.command(edge, "backup", file, "--tenant", "acme")
-
-    for tenant in ("acme", "default"):
-        world.api("POST", f"/tenants/{tenant}/users", {"name": f"{name}-{tenant}", "hash": password_hash()})
-    number = next(world.numbers)
-    undone = world.tenant.messages[number] = Message(number, "m/1/v", marker(number), 1, "http", False, instant())
-    world.api("POST", f"{TENANT}/publish", {"topic": undone.topic, "payload": undone.payload, "qos": 1})
-    if not world.tenant.has_max_age:
-        world.api("POST", "/tenants/default/publish", {"topic": "m/1/v", "payload": name, "qos": 1})
-        world.neighbour_backlog.append(name)
+    undone = write_after_backup(world, name)
     for process in deployment.edges:
         process.stop(signal.SIGTERM)
 
     load_backup(world, file, "--force")
-    undone.forbidden = "not restored"
-    if world.position:
-        world.position.deployment = None
-    resume(world, has_statistics=False)
+    check_tenant_restore(world, name, undone, edge)
     world.is_target_up = was_up
-    world.check_login(mqtt.connect_packet(name, f"{name}-default"), edge, 0)
-    status, user = deployment.call("GET", f"{TENANT}/users/{name}-acme")
-    require(status == 404, "not restored", user)
+
+
+@step("restores", routes=["POST /restores", "PUT /restores/{id}"], edge=[0, 1])
+def restore_online(world: World, edge: int) -> None:
+    """Like `restore_tenant`, but the broker keeps running."""
+    deployment = world.deployment
+    was_up = world.is_target_up
+    world.is_target_up = False
+    interrupt(world, deployment.edges, is_abrupt=True)
+    name = f"late-{next(world.numbers)}"
+    file = world.root / f"{name}.backup"
+    deployment.command(edge, "backup", file, "--tenant", "acme")
+    undone = write_after_backup(world, name)
+
+    deployment.command(edge, "restore", file, "--online", "--force")
+    note_restore(world)
+    check_tenant_restore(world, name, undone, edge)
+    world.is_target_up = was_up
 
 
 @step("partitions", weight=1, topologies=["p1", "p4", "c3"], routes=["PUT /cluster/partitions"])

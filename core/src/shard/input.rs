@@ -78,7 +78,8 @@ pub enum Input<'a> {
         answer: AuthAnswer,
     },
     /// A record loaded from the store at startup. These precede all connections and end with
-    /// [`Restored::End`].
+    /// [`Restored::End`]. A running single node also accepts the keys of a tenant without sessions, if every shard gets
+    /// all of them before any gets the end.
     Restore(Restored),
     /// A broadcast from another node of the cluster.
     Cast {

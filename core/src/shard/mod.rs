@@ -222,6 +222,7 @@ impl Shard {
                 service_checks::follow_options(&mut self.cx, &former);
                 self.follow_presence(&former);
                 self.adapt_lease();
+                self.follow_loaders(&former);
                 self.groups.follow_declarations(&mut self.cx);
             }
             Event::Notices(notices) => {

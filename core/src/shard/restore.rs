@@ -1,10 +1,13 @@
 //! Rebuilds a shard's state from the store: sessions, subscriptions, cursors, in-flight windows, wills and
 //! retained messages. A session's records can arrive in any order, so they are assembled at the end.
+//!
+//! A running single node loads the sessions of a restored tenant in the same way. From the first key on, every shard counts
+//! as restoring again, so that no message is missed and no group's cursor is deleted before its members have joined.
 
 use crate::codec::SubOptions;
 use crate::delivery::{offline, permissions, sharing};
 use crate::effect::LogEvent;
-use crate::ids::{SessionId, SessionUid, TenantId};
+use crate::ids::{SessionId, SessionUid, ShardIx, TenantId};
 use crate::invariant::DebugExpect;
 use crate::peer::{GroupJoin, InterestChange, MemberRef, PeerMsg};
 use crate::persistence::started;
@@ -28,7 +31,7 @@ use crate::tenant::mount::Mount;
 use crate::tenant_state::Retained;
 use crate::topic;
 use alloc::boxed::Box;
-use alloc::collections::BTreeMap;
+use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 use bytes::Bytes;
 use smallvec::SmallVec;
@@ -78,6 +81,14 @@ pub(crate) struct Restoring {
 
 crate::field::fields! { Restoring { sessions, watermarks } }
 
+/// The sessions that a restore has built.
+#[derive(Default)]
+struct Assembled {
+    sessions: Vec<SessionId>,
+    /// Those that owe a disconnect event.
+    owing: Vec<(SessionId, SessionRecord)>,
+}
+
 impl Shard {
     pub(crate) fn restore(&mut self, record: Restored) {
         match record {
@@ -86,6 +97,9 @@ impl Shard {
                 self.record_seen(&CommittedRecord { seq: revision, key, value: Some(value) });
             }
             Restored::Key { key, value, revision } => {
+                if !self.cx.restoring && self.cx.restoring_shards.insert(self.cx.me) {
+                    self.cx.restoring_shards.extend((0..self.cx.shards).map(ShardIx));
+                }
                 let space = key.split().map(|(space, _, _)| space);
                 if self.restore_key(&key, &value, revision).is_none() {
                     let space = space.map_or("unknown", space_name);
@@ -97,6 +111,15 @@ impl Shard {
                     return;
                 }
                 self.cx.set_stored_retained(partition, seq, &message);
+            }
+            Restored::End { .. } if !self.cx.restoring => {
+                if self.cx.restoring_shards.remove(&self.cx.me) {
+                    let tenants =
+                        BTreeSet::from_iter(self.restored.sessions.keys().map(|(tenant, _)| *tenant));
+                    let sessions = self.assemble_sessions(tenants);
+                    self.resume_sessions(sessions);
+                    self.groups.read_claimed(&mut self.cx);
+                }
             }
             Restored::End { head } => {
                 self.cx.clients.head = head;
@@ -157,9 +180,17 @@ impl Shard {
 
     fn finish_restoring(&mut self) {
         self.cx.restoring = false;
+        let sessions = self.assemble_sessions(self.cx.tenancy.registry.ids().collect());
+        self.begin_lease();
+        self.scans.cache().load_limited(&mut self.cx, &self.quotas);
+        self.resume_sessions(sessions);
+    }
+
+    /// Builds the sessions that have been collected, and reports the usage of `tenants`.
+    fn assemble_sessions(&mut self, tenants: BTreeSet<TenantId>) -> Assembled {
         let Restoring { sessions, watermarks } = core::mem::take(&mut self.restored);
         let mut orphans = Vec::new();
-        let mut owing = Vec::new();
+        let mut assembled = Assembled::default();
         let mut changes: BTreeMap<TenantId, Vec<InterestChange>> = BTreeMap::new();
         for ((tenant, client_id), parts) in sessions {
             let owner = parts.record.as_ref().map(|(record, _)| record.owner);
@@ -168,12 +199,12 @@ impl Shard {
             let record = parts.record.as_ref().map(|(record, _)| record);
             let owed = record.filter(|record| record.flags.owes_disconnect).cloned();
             let id = self.assemble_session(tenant, client_id, parts, watermark, &mut orphans, changes);
-            owing.extend(id.zip(owed));
+            assembled.sessions.extend(id);
+            assembled.owing.extend(id.zip(owed));
         }
         for changes in changes.into_values() {
             self.cx.announce(changes);
         }
-        let tenants: Vec<TenantId> = self.cx.tenancy.registry.ids().collect();
         for tenant in tenants {
             self.quotas.report_usage(&mut self.cx, tenant);
         }
@@ -182,17 +213,14 @@ impl Shard {
         }
         self.delete_in_portions(orphans);
         self.quotas.answer_early_requests(&mut self.cx);
-        self.begin_lease();
-        self.scans.cache().load_limited(&mut self.cx, &self.quotas);
-        let ids: Vec<SessionId> = self
-            .cx
-            .clients
-            .sessions
-            .iter()
-            .map(|(idx, generation, _)| SessionId { idx, generation })
-            .collect();
-        owing.into_iter().for_each(|(id, record)| self.report_failed_connection(id, &record));
-        for id in ids {
+        assembled
+    }
+
+    fn resume_sessions(&mut self, assembled: Assembled) {
+        for (id, record) in assembled.owing {
+            self.report_failed_connection(id, &record);
+        }
+        for id in assembled.sessions {
             self.after_restart(id);
         }
     }

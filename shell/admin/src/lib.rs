@@ -90,6 +90,8 @@ pub struct Admin {
     pub erasures: erasures::Progress,
     plan_failure: jobs::plans::Failure,
     #[doc(hidden)]
+    pub restores: jobs::restore::online::Restores,
+    #[doc(hidden)]
     pub services: resources::services::Services,
     login_throttle: identity::Throttle,
     ended_logins: ended_logins::EndedLogins,
@@ -165,6 +167,7 @@ impl Admin {
             backups: backup_schedule::BackupSchedule::default(),
             erasures: erasures::Progress::default(),
             plan_failure: jobs::plans::Failure::default(),
+            restores: jobs::restore::online::Restores::default(),
             services: resources::services::Services::default(),
             login_throttle: identity::Throttle::new(),
             ended_logins: ended_logins::EndedLogins::default(),

@@ -110,6 +110,9 @@ async fn alarms(
 ) -> Result<Response, Problem> {
     let (admin, only) = (&caller.admin, query.resolve(&caller)?);
     let mut alarms = if caller.tenant.is_none() { node_alarms(admin) } else { Vec::new() };
+    if caller.tenant.is_none() && forwarded.is_none() {
+        alarms.extend(super::restore::alarms(admin).await);
+    }
     if let Some(tenant) = &caller.tenant
         && let Some(message) =
             admin.control.tenant(tenant).and_then(|id| super::memory_alarm::of_tenant(admin, id))
@@ -148,6 +151,7 @@ async fn to_record(admin: Arc<Admin>) -> Result<Vec<Alarm>, Problem> {
         .extend(mast_admin::jobs::alarms::of_cluster(&admin, is_responsible, cluster_alarms(&caller)).await);
     if is_responsible {
         alarms.extend(shared_alarms::find(&admin).await);
+        alarms.extend(super::restore::alarms(&admin).await);
     }
     alarms.extend(limit_alarms(&caller, history::busiest(&admin, CHECKED_TENANTS).await?).await);
     Ok(alarms)

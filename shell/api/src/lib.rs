@@ -64,6 +64,8 @@ pub mod recordings;
 pub mod released;
 pub mod reload;
 mod request;
+#[doc(hidden)]
+pub mod restore;
 pub mod retained;
 pub mod rotations;
 pub mod rules;
@@ -138,6 +140,7 @@ fn routes(handle: &AdminHandle) -> Routes {
         .merge(listeners::routes())
         .merge(logins::routes(handle))
         .merge(recordings::routes())
+        .merge(restore::routes())
         .merge(retained::routes())
         .merge(rules::routes(handle))
         .merge(services::routes())

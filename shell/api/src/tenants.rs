@@ -10,10 +10,13 @@ use super::wire::{
 use axum::middleware::from_fn_with_state;
 use axum::response::Response;
 use mast_admin::Admin;
+use mast_admin::jobs::restore::online;
 use mast_admin::jobs::{tenant_deletion, unloaded_tenants};
+use mast_admin::objects::restores::RestoreObject;
 use mast_admin::resources::connectors::shared::membership;
 use mast_admin::resources::plans::copies::roll_out;
 use mast_admin::resources::plans::{self, Joining};
+use mast_admin::state::Kind;
 use mast_base::model::problem::Problem;
 use mast_base::model::records::{Object, TenantObject, UserObject};
 use mast_core::ask::{Answer, Ask};
@@ -34,7 +37,7 @@ pub struct TenantView {
     pub name: String,
     pub description: String,
     /// `serving`, `starting` until its plan and its shared connectors are in place, `suspended`, `ending` while it is being
-    /// deleted, or `unloaded` if it has stored data but was missing from the configuration at startup.
+    /// deleted, `restoring` until an online restore has finished, or `unloaded` if it has stored data but was missing from the configuration at startup.
     #[serde(deserialize_with = "intern")]
     #[schema(value_type = String)]
     pub state: Keyword,
@@ -166,8 +169,11 @@ fn find_tenant(admin: &Admin, name: &str) -> Option<TenantView> {
     let is_unloaded = admin.control.is_unloaded(name);
     let state = admin.state();
     let record = state.get::<TenantObject>(&[name]).map(|stored| (&stored.value, stored.revision));
+    let marker = state.get::<RestoreObject>(&[name]);
+    let record = record.or(marker.map(|marker| (&marker.value.record, marker.revision)));
     let view = (of_file || is_unloaded || record.is_some()).then(|| view(name, record, of_file))?;
     let state = match view.state {
+        _ if marker.is_some() => "restoring",
         "serving" if is_unloaded => "unloaded",
         "serving" if is_suspended => "suspended",
         "serving" if admin.is_starting(name) => "starting",
@@ -194,6 +200,7 @@ pub async fn list(caller: Caller, Params(part): Params<Part>) -> Result<Response
         Some(own) => vec![own],
         None => {
             let defined = config.tenants.iter().chain(state.tenants.keys().flatten());
+            let defined = defined.chain(RestoreObject::table(&state).keys().flatten());
             defined.chain(unloaded.iter().map(|(_, name)| name)).map(String::as_str).collect()
         }
     };
@@ -280,6 +287,7 @@ pub(super) async fn add(caller: Caller, new: TenantRequest) -> Result<Response, 
                     let hint = "wait for the deletion to finish; the name can then be reused";
                     return Err(Problem::new(409, "ending", "a tenant of this name is being deleted", hint));
                 }
+                Some("restoring") => return Err(online::problem(&new.name)),
                 Some("unloaded") => return Err(unloaded_tenants::problem(&new.name)),
                 Some(_) => return Err(Problem::exists("tenant", "choose another name").at("name")),
                 None => {}
@@ -416,6 +424,12 @@ pub async fn delete(caller: Caller, Names(name): Names<String>) -> Result<Respon
         .change(|admin| async move {
             owned_by_file(&admin, &name)?;
             let stored = admin.state().get::<TenantObject>(&[&name]).cloned();
+            let marker = admin.state().get::<RestoreObject>(&[&name]).cloned();
+            if let Some(marker) = marker {
+                caller.check_match(stored.map_or(marker.revision, |stored| stored.revision))?;
+                online::give_up(&admin, &who, marker.value).await?;
+                return find_tenant(&admin, &name).ok_or_else(|| Problem::missing("tenant"));
+            }
             let (object, revision) = match stored {
                 Some(stored) => (stored.value, stored.revision),
                 // The deletion needs a record, to resume after a crash.

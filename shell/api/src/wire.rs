@@ -269,6 +269,9 @@ impl Caller {
         if let Some(id) = self.admin.control.tenant(name) {
             return if id.0 < self.next_tenant.0 { Ok(id) } else { Err(Problem::missing("tenant")) };
         }
+        if self.admin.state().is_being_restored(name) {
+            return Err(mast_admin::jobs::restore::online::problem(name));
+        }
         if self.admin.state().get::<mast_base::model::records::TenantObject>(&[name]).is_some() {
             let hint = "wait for the deletion to finish; the name can then be reused";
             return Err(Problem::new(409, "ending", "this tenant is being deleted", hint));

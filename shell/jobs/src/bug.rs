@@ -33,10 +33,20 @@ pub enum Bug {
     ClearedBeforePublished,
     /// After a restart, open alarms are not announced again.
     RestartSkipsOpenAlarms,
+    /// A restore creates its tenant again without waiting for the deletion of the old data.
+    RestoreSkipsDeletion,
+    /// A restore opens its tenant although the load has failed.
+    FailedLoadOpens,
+    /// A restore loads again on top of a load that has failed.
+    FailedLoadRepeated,
+    /// The keys of a restore are not conditional on its marker.
+    LoadNotGuarded,
+    /// A restore replaces one that is running on another edge.
+    RunningRestoreReplaced,
 }
 
 impl Bug {
-    pub const ALL: [Bug; 11] = [
+    pub const ALL: [Bug; 16] = [
         Bug::SilentEdgesNotFenced,
         Bug::LateEdgeKeepsSessions,
         Bug::StaleEdgePurges,
@@ -48,6 +58,11 @@ impl Bug {
         Bug::CutOffEdgeDelivers,
         Bug::ClearedBeforePublished,
         Bug::RestartSkipsOpenAlarms,
+        Bug::RestoreSkipsDeletion,
+        Bug::FailedLoadOpens,
+        Bug::FailedLoadRepeated,
+        Bug::LoadNotGuarded,
+        Bug::RunningRestoreReplaced,
     ];
 
     pub(crate) fn is_injected(self) -> bool {

@@ -11,3 +11,4 @@ pub mod ownership;
 pub mod responsible;
 pub mod service_groups;
 pub mod tenant_deletion;
+pub mod tenant_restore;

@@ -140,6 +140,8 @@ pub enum Entry {
     Decided(OpId, Decision),
     /// An admin request, with the token of its response.
     Lockout(u64, Lockout),
+    /// Records of a tenant that is restored into a running single node.
+    Restored(Arc<[mast_core::store::port::Restored]>),
 }
 
 impl Entry {
@@ -147,12 +149,12 @@ impl Entry {
         if let Entry::Message(message) = self { message.weight(unit) } else { 1 }
     }
 
-    /// A released driver requests no decisions, and has no input for a lockout.
+    /// A released driver requests no decisions, and has no input for a lockout or an online restore.
     fn into_released(self) -> Option<ShardMessage> {
         match self {
             Entry::Message(message) => Some(message),
             Entry::Notices(notices) => Some(ShardMessage::Store(Event::Committed(notices.encode()))),
-            Entry::Decided(..) | Entry::Lockout(..) => None,
+            Entry::Decided(..) | Entry::Lockout(..) | Entry::Restored(_) => None,
         }
     }
 }

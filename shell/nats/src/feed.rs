@@ -30,13 +30,15 @@ const FENCE_RETRY_PAUSE: Duration = Duration::from_millis(250);
 /// How long the feed waits for administration to apply a tenant's creation or deletion.
 const REGISTRY_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Each tenant's creation time, by name. A different time means that the tenant was deleted and created again.
+/// Each tenant's creation time, by name. A different time means that the tenant was deleted and created again. So does
+/// the end of a deletion, because an online restore keeps the time.
 #[derive(Debug, Default)]
 pub struct TenantCreationTimes(BTreeMap<String, KnownTenant>);
 
 #[derive(Debug)]
 struct KnownTenant {
     created: u64,
+    is_ending: bool,
     /// No successor has written anything before this revision.
     existed_at: Seq,
 }
@@ -60,9 +62,11 @@ impl TenantCreationTimes {
     /// which that one is known to have existed.
     fn update(&mut self, tenant: &str, record: &[u8], revision: Seq) -> Option<Seq> {
         // An unreadable record is reported by the admin code that applies it.
-        let TenantObject { created, .. } = decode(record).ok()?;
-        let former = self.0.insert(tenant.to_owned(), KnownTenant { created, existed_at: revision })?;
-        (former.created != created).then_some(former.existed_at)
+        let TenantObject { created, ending, .. } = decode(record).ok()?;
+        let former = self
+            .0
+            .insert(tenant.to_owned(), KnownTenant { created, is_ending: ending, existed_at: revision })?;
+        (former.created != created || former.is_ending && !ending).then_some(former.existed_at)
     }
 
     /// Notes that a tenant of this name was deleted at `revision`. Returns true if that ended the known tenant, and not a
@@ -314,5 +318,17 @@ mod tests {
         assert_eq!(tenants.update("a", &record(2), Seq(30)), Some(Seq(20)));
         // An erasure has moved the key.
         assert!(!tenants.end("a", Seq(20)));
+    }
+
+    #[test]
+    fn a_restored_tenant_replaces_the_deleted_one_with_its_creation_time() {
+        let record = |ending| {
+            let tenant = TenantObject { name: "a".into(), description: String::new(), created: 1, ending };
+            encode(&tenant).expect("a record")
+        };
+        let mut tenants = TenantCreationTimes::default();
+        assert_eq!(tenants.update("a", &record(false), Seq(10)), None);
+        assert_eq!(tenants.update("a", &record(true), Seq(20)), None);
+        assert_eq!(tenants.update("a", &record(false), Seq(30)), Some(Seq(20)));
     }
 }

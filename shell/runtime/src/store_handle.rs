@@ -222,6 +222,15 @@ impl StoreHandle {
         }
     }
 
+    /// The position up to which this node has announced the log.
+    #[doc(hidden)]
+    pub fn log_end(&self) -> Position {
+        match self {
+            StoreHandle::Own(store) => store.log_end(),
+            StoreHandle::Shared(store) => store.log().map(|log| log.announced_end()).unwrap_or_default(),
+        }
+    }
+
     /// Replaces the streams of all tenants. A cluster's store reads them from the admin records.
     #[doc(hidden)]
     pub fn set_streams(&self, streams: &[StreamObject]) {

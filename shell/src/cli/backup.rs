@@ -1,6 +1,6 @@
 //! `mast backup` and `mast restore`.
 
-use super::admin::{Access, download};
+use super::admin::{Access, OnlineArgs, download};
 use super::backup_s3;
 use super::partial::Partial;
 use super::{ConfigArgs, Failure, print};
@@ -57,6 +57,8 @@ pub struct RestoreArgs {
     /// Only check the file and show its contents.
     #[arg(long, conflicts_with = "force")]
     check: bool,
+    #[command(flatten)]
+    online: OnlineArgs,
     /// The broker's configuration. With the role edge, the target is that edge's cluster.
     #[command(flatten)]
     config: ConfigArgs,
@@ -163,12 +165,17 @@ fn open(path: &Path, lists: bool) -> Result<(File, String), Failure> {
 }
 
 pub fn restore(args: RestoreArgs, before: ConfigArgs) -> Result<(), Failure> {
-    let config = (!args.check).then(|| load(args.config.merged_with(before))).transpose()?;
+    let flags = args.config.merged_with(before);
+    let config_file = flags.config.clone();
+    let config = (!args.check && !args.online.is_given()).then(|| load(flags)).transpose()?;
     // Warnings show what a connection to S3 or the cluster is waiting for.
     let _log = mast_obs::log::start(LogLevel::Warn, LogFormat::Text);
     let (file, name) = open(&args.file, args.check)?;
     let backup = Backup::check(file, &mut progress("checking"))
         .map_err(|error| Failure::new(format!("{name}: {error}; nothing was written")))?;
+    if args.online.is_given() {
+        return args.online.restore(&backup, config_file, args.force);
+    }
     let Some(mut config) = config else {
         let manifest = &backup.manifest;
         let scope =

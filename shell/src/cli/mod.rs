@@ -94,7 +94,7 @@ enum Command {
     Doctor(ConfigArgs),
     /// Back up a running node or cluster, or one tenant, to a file.
     Backup(backup::BackupArgs),
-    /// Restore a backup into a stopped single node, or into a cluster whose edges are stopped.
+    /// Restore a backup into a stopped broker, or one tenant into a running one.
     Restore(backup::RestoreArgs),
     /// Copy the intact data from a damaged store to a new data directory.
     Salvage(salvage::SalvageArgs),

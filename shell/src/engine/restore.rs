@@ -1,41 +1,36 @@
 //! Restores a backup. The whole file is verified before the store is opened, and a marker keeps brokers from starting on
 //! the store until the last write.
 
-use super::merge;
 use super::offline::Offline;
 use bytes::Bytes;
+use mast_admin::jobs::restore::checked::{CheckedBackup, Plan, Progress, has_stored_data};
 use mast_admin::objects::enrollments::{EnrolledObject, EnrollmentObject, SerialObject};
 use mast_admin::objects::plans::{AssignmentObject, PlanObject, SetupObject};
+use mast_admin::objects::restores::RestoreObject;
 use mast_admin::objects::rotations::RotationObject;
 use mast_admin::objects::services::{ServiceGroupObject, ServiceObject};
 use mast_admin::objects::shared_connectors::{MemberObject, SharedConnectorObject};
 use mast_admin::objects::tenant_identity::IdentityObject;
-use mast_admin::state::{State, Stored, StoredObject, UNFINISHED_RESTORE};
+use mast_admin::state::{StoredObject, UNFINISHED_RESTORE};
 use mast_base::model::declared::PresenceObject;
 use mast_base::model::declared::{GroupObject, StreamObject};
 use mast_base::model::declared::{ReceiptsObject, SparkplugObject};
 use mast_base::model::erasure::ErasureObject;
 use mast_base::model::kinds::is_statistics;
 use mast_base::model::records::{
-    AuditObject, LOCKED_FORMAT, MarkObject, Object, TenantObject, decode, encode, key, key_of,
+    AuditObject, LOCKED_FORMAT, MarkObject, Object, TenantObject, decode, key, key_of,
 };
-use mast_base::model::usage::RecordId;
 use mast_config::tenant_identity::Part;
 use mast_config::{Config, Role};
 use mast_core::ids::TenantId;
-use mast_core::store::key::Key;
-use mast_core::store::position::Seq;
-use mast_core::tenant::registry::check_name;
-use mast_nats::cluster_record::{LOCKS, ORIGIN, ORIGIN_FIELDS, PLANS};
-use mast_runtime::backup::file::{FileError, Frame, Manifest, Reader, Totals};
-use mast_runtime::backup::history_gaps::HistoryGaps;
+use mast_nats::cluster_record::{LOCKS, ORIGIN_FIELDS, PLANS};
+use mast_runtime::backup::file::FileError;
 use mast_runtime::backup::load::{delete, put};
-use mast_runtime::backup::read_sessions;
 use mast_runtime::platform::Machine;
-use mast_store::AdminRecord;
 use std::collections::BTreeMap;
 use std::fs::File;
-use std::io::{self, BufReader, Seek};
+use std::io;
+use std::ops::Deref;
 
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum RestoreError {
@@ -51,133 +46,21 @@ pub(crate) enum RestoreError {
     Incomplete(FileError),
 }
 
-pub(crate) type Progress<'a> = &'a mut dyn FnMut(&Totals);
-
 /// A backup that has been checked.
-pub(crate) struct Backup {
-    file: File,
-    pub manifest: Manifest,
-    pub totals: Totals,
-    tenants: Vec<String>,
-    objects: Vec<AdminRecord>,
-    /// The format level that the origins of its messages need, if any has one.
-    origin_level: Option<u64>,
-    gaps: HistoryGaps,
-}
+pub(crate) struct Backup(CheckedBackup);
 
-/// The admin objects to write to a target.
-struct Plan {
-    objects: Vec<StoredObject>,
-    /// The target's audit records that make room for the restored ones.
-    evicted: Vec<Key>,
-    streams: Vec<StreamObject>,
-}
+impl Deref for Backup {
+    type Target = CheckedBackup;
 
-/// Collects the records that follow a tenant's frame.
-#[derive(Default)]
-struct Records(Option<(String, Vec<(Key, Bytes)>)>);
-
-impl Records {
-    /// Returns the tenant's sessions at the first frame after its records. `None` is the end of the file.
-    fn follow(&mut self, frame: Option<&Frame>) -> io::Result<Option<mast_core::transfer::Transfer>> {
-        if let (Some(Frame::Record(key, value)), Some((_, records))) = (frame, &mut self.0) {
-            records.push((key.clone(), value.clone()));
-            return Ok(None);
-        }
-        let complete = self.0.take();
-        if let Some(Frame::Tenant(name)) = frame {
-            self.0 = Some((name.clone(), Vec::new()));
-        }
-        complete.map(|(name, records)| read_sessions(&name, &records)).transpose()
+    fn deref(&self) -> &CheckedBackup {
+        &self.0
     }
 }
 
 impl Backup {
-    /// Reads the whole file, and checks that a tenant's backup holds nothing else.
+    /// See [`CheckedBackup::check`].
     pub fn check(file: File, progress: Progress<'_>) -> Result<Backup, FileError> {
-        let mut reader = Reader::new(BufReader::new(&file))?;
-        let (mut manifest, mut tenants, mut objects) = (Manifest::default(), Vec::new(), Vec::new());
-        // Unreadable records are reported only after the checksum is verified, because a checksum error explains most of
-        // them better.
-        let mut records = Records::default();
-        let mut unreadable = None;
-        let mut origin_level = None;
-        let mut gaps = HistoryGaps::default();
-        loop {
-            let frame = reader.next(TenantId(0))?;
-            unreadable = unreadable.or(records.follow(frame.as_ref()).err());
-            if let Some(frame) = &frame {
-                gaps.follow(frame);
-            }
-            if let Some(
-                Frame::Retained(_, message)
-                | Frame::History(message)
-                | Frame::Logged(mast_store::export::Logged::Message(_, message, _)),
-            ) = &frame
-            {
-                let level =
-                    message.origin().map(|origin| if origin.has_fields() { ORIGIN_FIELDS } else { ORIGIN });
-                origin_level = origin_level.max(level);
-            }
-            match frame {
-                None => break,
-                Some(Frame::Manifest(found)) => manifest = found,
-                Some(Frame::Object(key, _))
-                    if manifest.tenant.is_none() && RecordId::parse(&key).is_some() => {}
-                Some(Frame::Object(key, value)) => objects.push(AdminRecord { key, value, revision: Seq(0) }),
-                Some(Frame::Tenant(name)) => tenants.push(name),
-                Some(Frame::Record(..) | Frame::History(_) | Frame::Logged(_) | Frame::Retained(..)) => {
-                    progress(reader.totals())
-                }
-            }
-        }
-        unreadable.map_or(Ok(()), |error| Err(FileError::Corrupt(error.to_string())))?;
-        // Keys are derived from the objects, so a key in the file cannot name another object.
-        let mut state = State::read(&objects).map_err(FileError::Corrupt)?;
-        let only = manifest.tenant.as_deref();
-        // No tenant owns an audit record, so those that concern it are not checked for their owner.
-        state.audit.retain(|_, record| record.value.tenant.as_deref() != only);
-        let stored = state.stored().map_err(io::Error::from)?;
-        if only.is_some_and(|only| tenants != [only]) || tenants.iter().any(|name| check_name(name).is_err())
-        {
-            return Err(FileError::Corrupt("it contains an invalid or foreign tenant".to_owned()));
-        }
-        if let Some(foreign) = stored.iter().find(|object| !mast_admin::jobs::backup::includes(object, only))
-        {
-            return Err(FileError::Corrupt(format!(
-                "it contains a {} that does not belong in it",
-                foreign.kind
-            )));
-        }
-        let totals = reader.totals().clone();
-        Ok(Backup { file, manifest, totals, tenants, objects, origin_level, gaps })
-    }
-
-    fn plan(&self, config: &Config, target: &State) -> io::Result<Plan> {
-        let mut state = State::read(&self.objects).map_err(io::Error::other)?;
-        // A tenant from the source's configuration file has no object. It sees audit records from its creation onward.
-        let created =
-            state.audit.values().map(|record| record.value.at).fold(self.manifest.created_ms, u64::min);
-        for name in self.tenants.iter().filter(|name| !config.tenants.contains(name)) {
-            let value =
-                TenantObject { name: name.clone(), description: String::new(), created, ending: false };
-            // `Stored` wraps a stored object with the revision of its record.
-            state.tenants.entry(value.name()).or_insert(Stored { value, revision: 0 });
-        }
-        let mut evicted = Vec::new();
-        if let Some(tenant) = &self.manifest.tenant {
-            if let Some(plan) = state.plan_name_of(tenant)
-                && target.get::<PlanObject>(&[plan]).is_none()
-            {
-                return Err(io::Error::other(format!(
-                    "tenant {tenant} has the plan {plan}, which the target lacks; create it there with `mast plan create`"
-                )));
-            }
-            merge::keep_name_holders(&mut state, target, tenant);
-            evicted = merge::append_audit(&mut state, target)?;
-        }
-        let streams = state.streams.values().map(|stored| stored.value.clone()).collect();
-        Ok(Plan { objects: state.stored()?, evicted, streams })
+        CheckedBackup::check(file, progress).map(Backup)
     }
 
     /// Whether the restore replaces the data of the tenant `owner`, or with `None`, the broker's own data.
@@ -201,17 +84,11 @@ impl Backup {
             return Ok(Some(format!("the target already has a {}", object.kind)));
         }
         for (tenant, name) in self.replaced_tenants(target) {
-            let mut found = !target.store.export().sessions(tenant)?.0.is_empty();
-            let read = target.store.export().retained(tenant, &mut |(_, message)| {
-                found |= !message.payload().is_empty();
-                if found { Err(io::ErrorKind::AlreadyExists.into()) } else { Ok(()) }
-            });
-            if found {
+            if has_stored_data(&target.store, tenant)? {
                 return Ok(Some(format!(
                     "the target's tenant {name} already has sessions or retained messages"
                 )));
             }
-            read?;
         }
         Ok(None)
     }
@@ -332,7 +209,8 @@ impl Backup {
             // An edge that started just before the marker has registered by now.
             target.check_cluster()?;
             self.write_objects(&plan, &mut target, &existing)?;
-            self.write_tenants(&plan, &mut target, progress)?;
+            self.load(&plan, &target.registry, &mut target.loader, progress)?;
+            target.loader.finish()?;
             target.loader.write_durably(delete(marker.clone()))?;
             // Waiting edges start now, so the marker has to be gone.
             if self.manifest.tenant.is_none() {
@@ -352,26 +230,7 @@ impl Backup {
         for tenant in Vec::from_iter(self.replaced_tenants(target).into_iter().map(|(id, _)| id)) {
             target.loader.clear(tenant)?;
         }
-        let mut objects = BTreeMap::from_iter(plan.objects.iter().map(|o| (o.key.clone(), o.value.clone())));
-        // Each stream starts anew, without any history that the target has.
-        let starts_after = Vec::from_iter(target.loader.position()?.iter().map(|(_, seq)| seq.0));
-        for stream in &plan.streams {
-            let (id, starts_after) =
-                (format!("{:016x}", mast_base::entropy::entropy()?), starts_after.clone());
-            let mut restored = stream.clone();
-            restored.id = id;
-            restored.starts_after = starts_after;
-            restored.created_after = None;
-            restored.restored = mast_base::clock::Clock::wall().0;
-            if self.gaps.mark(&mut restored, mast_base::clock::Clock::wall()) {
-                mast_base::warn!(
-                    tenant = stream.tenant.as_str(),
-                    stream = stream.name.as_str(),
-                    "the restored history lacks messages that were received while the clock was wrong"
-                );
-            }
-            objects.insert(key(stream), encode(&restored)?);
-        }
+        let objects = self.objects_after(plan, &target.loader.position()?)?;
         plan.evicted.iter().try_for_each(|key| target.loader.write(delete(key.clone())))?;
         for object in
             existing.iter().filter(|o| self.replaces(o.tenant.as_deref()) && !objects.contains_key(&o.key))
@@ -386,52 +245,12 @@ impl Backup {
                 target.loader.write(delete(object.key.clone()))?;
             }
         }
-        objects.into_iter().try_for_each(|object| target.loader.write(put(object)))
-    }
-
-    fn write_tenants(
-        &self,
-        plan: &Plan,
-        target: &mut Offline,
-        progress: Progress<'_>,
-    ) -> Result<(), FileError> {
-        (&self.file).rewind()?;
-        let mut reader = Reader::new(BufReader::new(&self.file))?;
-        let (mut records, mut tenant) = (Records::default(), TenantId(u32::MAX));
-        let offset = target.store.timeline().current().offset;
-        loop {
-            let frame = reader.next(tenant)?.map(|frame| mast_runtime::backup::shifted(frame, -offset));
-            if let Some(mut sessions) = records.follow(frame.as_ref())? {
-                let own =
-                    plan.streams.iter().filter(|stream| target.registry.name(tenant) == Some(&stream.tenant));
-                for stream in own {
-                    sessions.add_stream(&stream.filter);
-                    sessions.start_replays_after(&stream.filter, &stream.history_start());
-                }
-                target.loader.begin_tenant(
-                    tenant,
-                    target.registry.name(tenant).unwrap_or_default(),
-                    sessions,
-                )?;
-            }
-            match frame {
-                None => return Ok(target.loader.finish()?),
-                Some(Frame::Tenant(name)) => {
-                    let id = target.registry.id(&name).filter(|_| self.replaces(Some(&name)));
-                    tenant =
-                        id.ok_or_else(|| FileError::Corrupt("it changed during the restore".to_owned()))?;
-                }
-                Some(Frame::History(message)) => target.loader.history(message)?,
-                Some(Frame::Logged(logged)) => target.loader.logged(logged)?,
-                Some(Frame::Retained(seq, message)) => target.loader.retained(seq, message)?,
-                Some(Frame::Object(key, value)) => {
-                    if let Some(id) = RecordId::parse(&key) {
-                        target.loader.usage(id, value)?;
-                    }
-                }
-                Some(Frame::Manifest(_) | Frame::Record(..)) => {}
-            }
-            progress(reader.totals());
+        // This restore replaces an interrupted online restore.
+        if let Some(tenant) =
+            self.manifest.tenant.as_ref().filter(|name| target.state.is_being_restored(name))
+        {
+            target.loader.write(delete(key_of(RestoreObject::KIND, std::slice::from_ref(tenant))))?;
         }
+        objects.into_iter().try_for_each(|object| target.loader.write(put(object)))
     }
 }

@@ -1,6 +1,6 @@
 //! The shards' handle to the store.
 
-use super::index::tenants::Floor;
+use super::index::tenants::{Floor, Loading};
 use super::release::Holder;
 use super::retained_check::NoNewerRetained;
 use super::shared::{CommitRequest, ReadRequest, Request, Shared, StoreHealth};
@@ -238,10 +238,30 @@ impl StoreClient {
         let tenant = index.tenants.get_mut(slot);
         tenant.ended = true;
         tenant.is_unloaded = false;
+        tenant.loading = None;
         // Its trim mark may be at the head already, while its streams still hold messages.
         index.needs_sweep = true;
         drop(index);
         self.shared.maintenance_signal.ring();
+    }
+
+    /// Keeps all messages of a tenant whose sessions the shards do not have yet.
+    #[doc(hidden)]
+    pub fn begin_loading(&self, tenant: TenantId) {
+        self.set_loading(tenant, Loading::Writing);
+    }
+
+    /// Lets the store trim the tenant's log again. Every shard must have its sessions.
+    #[doc(hidden)]
+    pub fn end_loading(&self, tenant: TenantId) {
+        self.set_loading(tenant, Loading::HandedOver);
+    }
+
+    fn set_loading(&self, tenant: TenantId, loading: Loading) {
+        let tenants = &mut self.shared.index().tenants;
+        if let Some(slot) = tenants.slot_of(tenant) {
+            tenants.get_mut(slot).loading = Some(loading);
+        }
     }
 
     /// Returns the bytes and the number of a tenant's messages in the log.

@@ -324,6 +324,10 @@ impl Maintenance {
         if has_deletions {
             self.sweep();
         }
+        let has_loaded = self.shared.index().tenants.finish_loading();
+        if has_loaded {
+            self.shared.needs.take_round(0);
+        }
         if let Some(round) = self.shared.needs.take_round(self.shared.options.shards) {
             super::release::run(&self.shared, &round, now, hurry);
             if let Some((pass, is_trimmed)) = &mut self.erasing {

@@ -4,6 +4,7 @@
 mod alarms;
 mod cluster;
 mod ownership;
+mod restores;
 mod tenants;
 
 use crate::marks::Marks;
@@ -17,6 +18,8 @@ pub enum Job {
     Ownership,
     /// Alarms and their events.
     Alarms,
+    /// The restore of a tenant into a running broker.
+    Restores,
 }
 
 /// Coverage points that the tests' seeds must reach.
@@ -38,6 +41,10 @@ pub const COVERAGE: &[&str] = &[
     "an alarm was superseded",
     "a deleted tenant's alarm was cleared",
     "a crash lost waiting alarm events",
+    "a second restore was refused",
+    "an interrupted restore was repeated",
+    "a running restore was replaced",
+    "a replaced restore's key was refused",
 ];
 
 /// The result of one run.
@@ -53,7 +60,7 @@ pub struct Report {
 
 impl Job {
     /// All of them.
-    pub const ALL: [Job; 3] = [Job::Tenants, Job::Ownership, Job::Alarms];
+    pub const ALL: [Job; 4] = [Job::Tenants, Job::Ownership, Job::Alarms, Job::Restores];
 
     /// Runs one seed, on a single node or on up to four edges.
     #[must_use]
@@ -62,6 +69,7 @@ impl Job {
             Job::Tenants => cluster::run(tenants::Tenants::new(seed)),
             Job::Ownership => cluster::run(ownership::Connectors::new(seed)),
             Job::Alarms => cluster::run(alarms::Chat::new(seed)),
+            Job::Restores => cluster::run(restores::Restores::new(seed)),
         }
     }
 }

@@ -6,7 +6,7 @@ use mast_admin::state::KINDS;
 use mast_tests::{Api, Broker};
 
 /// The kinds that record what has happened, or follow from another kind.
-const NOT_SETTINGS: [&str; 14] = [
+const NOT_SETTINGS: [&str; 15] = [
     "serial",
     "enrolled",
     "erasure",
@@ -21,6 +21,7 @@ const NOT_SETTINGS: [&str; 14] = [
     "setup",
     "connector_member",
     "service_group",
+    "tenant_restore",
 ];
 
 const ACME: &str = r#"description = "Acme"

@@ -169,6 +169,14 @@ fn case(kind: &str) -> Case {
         "branding" => global("mast branding --name Acme", |node, _| {
             Api::at(node, "").get("/api/v1/console").text.contains("Acme")
         }),
+        // The marker lasts only until the tenant is open again.
+        "tenant_restore" => global(
+            "mast tenant create hooli; mast backup hooli.backup -t hooli; mast restore hooli.backup --online --force",
+            |node, first| {
+                let tenant = api(node, first).get("/api/v1/tenants/hooli");
+                tenant.status == 200 && tenant.json()["state"] == "serving"
+            },
+        ),
         "mark" => global("true", |node, first| {
             let descriptions = api(node, first).get("/api/v1/tokens").items("description");
             descriptions.iter().filter(|text| *text == "bootstrap").count() == 1

@@ -11,7 +11,7 @@ use std::io::{Read, Write};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 /// POST routes that create a new object or perform an action, and never change a stored one.
-const NOT_UPDATES: [&str; 42] = [
+const NOT_UPDATES: [&str; 43] = [
     // These seven have their own tests.
     "/tenants/{tenant}/connectors/{name}/lock",
     "/tenants/{tenant}/connectors/{name}/unlock",
@@ -37,6 +37,7 @@ const NOT_UPDATES: [&str; 42] = [
     "/publish",
     "/recordings",
     "/reload",
+    "/restores",
     "/services/{name}/secret",
     "/tenants",
     "/tenants/{tenant}/connectors/{name}/dead-letters/resend",
@@ -504,6 +505,8 @@ fn the_update_tests_cover_every_write_operation_in_the_openapi_document() {
         documented.extend(methods.map(|method| (method, path.trim_start_matches("/api/v1"))));
     }
     let mut covered = BTreeSet::from(NOT_UPDATES.map(|path| ("POST", path)));
+    // It receives a part of an upload.
+    covered.insert(("PUT", "/restores/{id}"));
     for Row { route, steps, .. } in table() {
         covered.extend(steps.iter().map(|step| {
             let (Step::WriteBack(method)

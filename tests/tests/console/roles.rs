@@ -54,6 +54,8 @@ fn body(path: &str) -> &'static str {
         "rotation" => r#"{"expires_in": 60}"#,
         "apply" | "drift" => r#"{"kind": "user", "resources": []}"#,
         "presence" | "receipts" | "sparkplug" => r#"{"enabled": false}"#,
+        "restores" if path.ends_with('}') => r#"{"offset": 0, "data": ""}"#,
+        "restores" => r#"{"tenant": "", "bytes": 1}"#,
         "user-batch" => r#"{"action": "delete", "names": ["x"]}"#,
         _ => "{}",
     }

@@ -15,6 +15,7 @@ mod interrupted_tools;
 mod load_balancer;
 mod memory_budget;
 mod one_binary;
+mod online_restores;
 mod open_metrics;
 mod recording;
 mod recording_while_running;

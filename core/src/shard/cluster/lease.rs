@@ -11,6 +11,7 @@ use crate::cluster::node_key;
 use crate::codec::Reason;
 use crate::ids::{ConnId, NodeId, ShardIx};
 use crate::invariant::DebugExpect;
+use crate::options::ShardOptions;
 use crate::peer::PeerMsg;
 use crate::peer::sequenced::Letter;
 use crate::pending::ops::Op;
@@ -89,6 +90,9 @@ impl Shard {
 
     /// Starts the search for the sessions of a node that has no lease, and after `delay_ms` its grace period.
     fn depart(&mut self, node: NodeId, delay_ms: u64) {
+        if self.cx.options.is_loader(node) {
+            return;
+        }
         if self.cx.is_partitioned()
             && let Some(cluster) = self.cluster.as_mut()
         {
@@ -111,6 +115,15 @@ impl Shard {
             self.depart(node, 0);
         } else if let Some(cluster) = &mut self.cluster {
             cluster.owner_index.add(node);
+        }
+    }
+
+    /// Takes over the sessions of the restores that have ended.
+    pub(crate) fn follow_loaders(&mut self, former: &ShardOptions) {
+        for node in former.loaders() {
+            if !self.cx.options.is_loader(node) {
+                self.search_again(node);
+            }
         }
     }
 

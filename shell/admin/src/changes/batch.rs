@@ -5,13 +5,15 @@ use crate::Admin;
 use crate::objects::kinds::*;
 use crate::state::catalog::Catalog;
 use crate::state::{Kind, State, Stored, audit};
+use bytes::Bytes;
 use mast_base::model::excerpt::Excerpt;
 use mast_base::model::kinds::is_statistics;
 use mast_base::model::problem::Problem;
 use mast_base::model::records;
 use mast_base::model::records::{Object, encode, key, key_of};
 use mast_core::store::key::Key;
-use mast_core::store::port::{CommitResult, Expect, Write};
+use mast_core::store::port::{CommitResult, CommittedRecord, Expect, Write};
+use mast_core::store::position::Seq;
 use serde_json::Value;
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
@@ -83,6 +85,25 @@ impl Batch {
             entry.tenant = None;
         }
         Ok(())
+    }
+
+    /// Writes the record of an object that has been decoded before, even if its tenant has no room left.
+    pub(crate) fn put_encoded(&mut self, key: Key, value: Bytes) {
+        let write = Write::Put { key: key.clone(), value: value.clone(), expect: Expect::Any };
+        let installed = key.clone();
+        let install = Box::new(move |state: &mut State, revision| {
+            let record = CommittedRecord { seq: Seq(revision), key: installed, value: Some(value) };
+            if let Err(error) = state.follow(&record) {
+                mast_base::error!(error, "failed to apply a restored object");
+            }
+        });
+        self.entries.push(BatchEntry { key, write, install, tenant: None, audit: None });
+    }
+
+    /// Deletes a key that is not an admin object.
+    pub(crate) fn delete_key(&mut self, key: Key) {
+        let write = Write::Delete { key: key.clone(), expect: Expect::Any };
+        self.entries.push(BatchEntry { key, write, install: Box::new(|_, _| {}), tenant: None, audit: None });
     }
 
     /// Deletes an object, and adds an audit record.

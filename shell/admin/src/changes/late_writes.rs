@@ -7,9 +7,9 @@ use mast_core::store::port::{Expect, Write};
 use mast_core::store::position::Seq;
 
 impl Batch {
-    /// Makes the commit fail if another edge has changed or deleted the tenant's record.
-    pub(crate) fn require_unchanged(&mut self, tenant: &Stored<TenantObject>) {
-        self.conditions.insert(key(&tenant.value), Expect::Revision(Seq(tenant.revision)));
+    /// Makes the commit fail if another edge has changed or deleted an object.
+    pub(crate) fn require_unchanged<T: Object>(&mut self, object: &Stored<T>) {
+        self.conditions.insert(key(&object.value), Expect::Revision(Seq(object.revision)));
     }
 
     /// Removes the objects of tenants that are being deleted, and returns checks that the others' records are unchanged.

@@ -6,8 +6,9 @@
 
 use super::reconcile::Cause;
 use crate::Admin;
+use crate::objects::restores::RestoreObject;
 use mast_base::model::problem::Problem;
-use mast_base::model::records::tenant_of;
+use mast_base::model::records::{Object, kind_of, parts_of, tenant_of};
 use mast_base::sync::lock;
 use mast_core::ids::TenantId;
 use mast_core::store::key::{Key, Space};
@@ -83,6 +84,11 @@ impl Admin {
         }
     }
 
+    /// The sequence of the latest admin record that this node has received.
+    pub(crate) fn latest_announced(&self) -> u64 {
+        self.pending.received.load(Ordering::Relaxed)
+    }
+
     /// Waits until every change up to `seq` is active on this node.
     pub(crate) async fn applied(&self, seq: u64) -> Result<(), Problem> {
         self.pending
@@ -124,6 +130,13 @@ impl Admin {
             if let Err(error) = catalog.track(&mut state, &record.key, |state| state.follow(&record)) {
                 mast_base::error!(error, "failed to apply a change from another node");
             } else {
+                // At once, because the next records may free the name and give it to the restored tenant.
+                if record.value.is_some()
+                    && kind_of(&record.key) == Some(RestoreObject::KIND)
+                    && let Some((_, name)) = parts_of(&record.key)
+                {
+                    self.control.close_for_restore(&name.concat());
+                }
                 if let (None, Some(tenant)) = (&record.value, tenant_of(&record.key)) {
                     // An edge that was cut off misses the tombstones that have expired or were overwritten.
                     let mut leftovers = state.owned_by(&catalog, &tenant);

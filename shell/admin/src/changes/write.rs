@@ -1,12 +1,15 @@
 //! Commits admin changes to the store and waits until they are durable.
 
 use super::remote_changes::PendingChanges;
+use mast_base::sync::lock;
 use mast_core::ids::{OpId, ShardIx};
 use mast_core::store::port::{Append, CommitResult, Durability, Refusal, Write};
 use mast_core::store::position::Seq;
+use mast_runtime::backup::load::Lane;
 use mast_runtime::store_handle::StoreHandle;
 use mast_store::{Event, Sink};
 use std::collections::HashMap;
+use std::sync::mpsc::{Receiver, Sender, channel};
 use std::sync::{Arc, Mutex, PoisonError};
 use tokio::sync::oneshot;
 
@@ -14,6 +17,14 @@ use tokio::sync::oneshot;
 #[derive(Debug, Default)]
 pub struct PendingCommits {
     open: Mutex<(u32, HashMap<u32, oneshot::Sender<CommitResult>>)>,
+    restore: Mutex<RestoreLane>,
+}
+
+/// Where the results of the latest restore's commits go. The generation of their IDs tells them from all others.
+#[derive(Debug, Default)]
+struct RestoreLane {
+    generation: u32,
+    results: Option<Sender<(OpId, CommitResult)>>,
 }
 
 impl PendingCommits {
@@ -27,6 +38,14 @@ impl PendingCommits {
     }
 
     fn end(&self, op: OpId, result: CommitResult) {
+        if op.generation > 0 {
+            let lane = lock(&self.restore);
+            if let Some(results) = lane.results.as_ref().filter(|_| lane.generation == op.generation) {
+                // The restore may have failed.
+                results.send((op, result)).unwrap_or_default();
+            }
+            return;
+        }
         let reply = self.open.lock().unwrap_or_else(PoisonError::into_inner).1.remove(&op.idx);
         if let Some(reply) = reply {
             // The requester may have been cancelled.
@@ -67,6 +86,15 @@ impl Writer {
     /// Whether other nodes share the store, and so can make changes too.
     pub fn is_shared(&self) -> bool {
         matches!(self.client, StoreHandle::Shared(_))
+    }
+
+    /// Lets a restore commit beside the admin changes, and apart from the shards. It replaces the previous restore's lane.
+    pub(crate) fn open_lane(&self) -> (Lane, Receiver<(OpId, CommitResult)>) {
+        let (sender, results) = channel();
+        let mut lane = lock(&self.waiting.restore);
+        lane.generation += 1;
+        lane.results = Some(sender);
+        (Lane::new(self.sink, lane.generation), results)
     }
 
     /// Commits the writes atomically, and waits until they are on stable storage.

@@ -28,7 +28,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// The most expired records of other nodes that one commit deletes.
 const MAX_EXPIRED_PER_COMMIT: usize = 16;
 /// These have a series even without an alarm.
-const KINDS: [&str; 19] = [
+const KINDS: [&str; 20] = [
     "authorization",
     "backup",
     "certificate",
@@ -44,6 +44,7 @@ const KINDS: [&str; 19] = [
     "metrics",
     "missing_tenant",
     "plan",
+    "restore",
     "service",
     "storage",
     "tls",

@@ -1,6 +1,7 @@
 //! Selects what a backup contains.
 
 use crate::objects::listeners::ListenerObject;
+use crate::objects::restores::RestoreObject;
 use crate::state::{State, StoredObject};
 use mast_base::model::kinds::is_statistics;
 use mast_base::model::operators::LoginObject;
@@ -13,20 +14,23 @@ use std::io;
 /// alarms are never backed up. A listener opens a port on the machine, so a tenant's backup omits it.
 pub fn includes(object: &StoredObject, only: Option<&str>) -> bool {
     object.kind != LoginObject::KIND
+        && object.kind != RestoreObject::KIND
         && !is_statistics(object.kind)
         && only.is_none_or(|tenant| {
             object.tenant.as_deref() == Some(tenant) && object.kind != ListenerObject::KIND
         })
 }
 
-/// Selects the objects and tenants to back up, except for tenants that are being deleted.
+/// Selects the objects and tenants to back up, except for tenants that are being deleted or restored.
 pub fn contents(
     state: &State,
     tenants: impl Iterator<Item = (TenantId, String)>,
     only: Option<String>,
 ) -> io::Result<Contents> {
-    let deleting =
-        |name: &str| state.tenants.get(&[name.to_owned()][..]).is_some_and(|stored| stored.value.ending);
+    let deleting = |name: &str| state.is_being_deleted(name) || state.is_being_restored(name);
+    if let Some(tenant) = only.as_deref().filter(|name| state.is_being_restored(name)) {
+        return Err(io::Error::other(format!("the restore of tenant {tenant} has not finished")));
+    }
     let mut objects = state.stored()?;
     objects.retain(|object| {
         includes(object, only.as_deref()) && !object.tenant.as_deref().is_some_and(deleting)

@@ -2,8 +2,9 @@
 //! authentication.
 
 use super::policies::{Policies, limits_from};
+use crate::objects::restores::RestoreObject;
 use crate::objects::rules::{NODE, RulesObject, compile};
-use crate::state::{State, Table};
+use crate::state::{Kind, State, Table};
 use arc_swap::ArcSwap;
 use mast_base::model::problem::Problem;
 use mast_base::model::records::{LimitObject, UserObject};
@@ -43,6 +44,8 @@ struct Tenants {
     closed: BTreeSet<TenantId>,
     /// The tenants in `closed` whose stored data the shards have not loaded. See [`crate::jobs::unloaded_tenants`].
     unloaded: BTreeSet<TenantId>,
+    /// The names that are closed for an online restore. The shards serve such a tenant, but nothing else can use it.
+    restoring: BTreeSet<String>,
 }
 
 impl Tenants {
@@ -56,6 +59,12 @@ impl Tenants {
 
     fn served(&self) -> Registry {
         self.closed.iter().fold(self.all.clone(), |registry, id| registry.without(*id))
+    }
+
+    /// The served tenants that accept clients.
+    fn open(&self) -> Registry {
+        let restoring = self.restoring.iter().filter_map(|name| self.all.id(name));
+        restoring.fold(self.served(), |registry, id| registry.without(id))
     }
 }
 
@@ -97,7 +106,8 @@ impl Control {
     ) -> Control {
         let ending = state.tenants.values().filter(|stored| stored.value.ending);
         let closed = ending.filter_map(|stored| registry.id(&stored.value.name)).collect();
-        let mut tenants = Tenants { all: registry, closed, unloaded: BTreeSet::new() };
+        let restoring = RestoreObject::table(state).keys().flatten().cloned().collect();
+        let mut tenants = Tenants { all: registry, closed, unloaded: BTreeSet::new(), restoring };
         for (name, _) in store.health().unknown_tenants {
             tenants.add_unloaded(&name);
         }
@@ -105,7 +115,7 @@ impl Control {
             store.set_tenants(&tenants.all);
             served.store(Arc::new(tenants.all.clone()));
         }
-        acceptor.authenticator.set_tenants(tenants.served());
+        acceptor.authenticator.set_tenants(tenants.open());
         let mut policies = Policies::default();
         policies.reset(config, &auth.rights());
         policies.update(tenants.served(), config, &auth.rights());
@@ -150,16 +160,16 @@ impl Control {
         matches!(self.store, StoreHandle::Shared(_)).then(|| self.config().node_name.clone())
     }
 
-    /// The ID of a tenant, unless it is unknown or being deleted.
+    /// The ID of a tenant, unless it is unknown, or being deleted or restored.
     pub fn tenant(&self, name: &str) -> Option<TenantId> {
         let tenants = lock(&self.tenants);
-        tenants.all.id(name).filter(|id| !tenants.closed.contains(id))
+        tenants.all.id(name).filter(|id| !tenants.closed.contains(id) && !tenants.restoring.contains(name))
     }
 
     /// The names of all tenants that are served.
     pub fn tenant_names(&self) -> Vec<String> {
-        let served = lock(&self.tenants).served();
-        served.ids().filter_map(|id| served.name(id)).map(str::to_owned).collect()
+        let open = lock(&self.tenants).open();
+        open.ids().filter_map(|id| open.name(id)).map(str::to_owned).collect()
     }
 
     /// The tenants whose stored data is not loaded.
@@ -356,7 +366,7 @@ impl Control {
         self.register_tenants(&config.placed_tenants());
         self.reconfigure_shards();
         self.acceptor.reconfigure(in_force);
-        self.acceptor.authenticator.set_tenants(lock(&self.tenants).served());
+        self.update_listeners();
     }
 
     /// Registers tenants. Each entry is a validated name, and whether the tenant is spread over all shards.
@@ -379,7 +389,34 @@ impl Control {
         let names: Vec<(&str, bool)> = names.iter().map(|name| (*name, config.spreads(name))).collect();
         self.register_tenants(&names);
         self.update_shards();
-        self.acceptor.authenticator.set_tenants(lock(&self.tenants).served());
+        self.update_listeners();
+    }
+
+    /// The lock is held to the end, so that an older set of tenants cannot replace a newer one.
+    fn update_listeners(&self) {
+        let tenants = lock(&self.tenants);
+        self.acceptor.authenticator.set_tenants(tenants.open());
+    }
+
+    /// Closes a name, whichever tenant has it, until [`Control::open_after_restore`].
+    pub(crate) fn close_for_restore(&self, name: &str) {
+        let is_new = lock(&self.tenants).restoring.insert(name.to_owned());
+        if is_new {
+            self.update_listeners();
+            self.note_change();
+        }
+    }
+
+    pub(crate) fn closed_for_restore(&self) -> Vec<String> {
+        lock(&self.tenants).restoring.iter().cloned().collect()
+    }
+
+    /// Like a new tenant, a restored one admits no client before its plan and its shared connectors are in place.
+    pub(crate) fn open_after_restore(&self, name: &str) {
+        self.acceptor.authenticator.hold_tenant(name);
+        lock(&self.tenants).restoring.remove(name);
+        self.update_listeners();
+        self.note_change();
     }
 
     /// Refuses the clients of a tenant that is about to be opened. Two tasks can open it, and the second must not hold it again.
@@ -395,9 +432,8 @@ impl Control {
         let mut tenants = lock(&self.tenants);
         let id = tenants.all.id(name)?;
         tenants.closed.insert(id);
-        let served = tenants.served();
         drop(tenants);
-        self.acceptor.authenticator.set_tenants(served);
+        self.update_listeners();
         self.update_shards();
         Some(id)
     }

@@ -1,6 +1,7 @@
 //! Builds the shards' [`ShardOptions`] from the configuration, the connectors, and the tenants' groups, streams and presence.
 
 use crate::Admin;
+use crate::objects::restores::RestoreObject;
 use crate::objects::services::Phase;
 use crate::state::Kind;
 use crate::state::State;
@@ -11,6 +12,7 @@ use mast_base::model::problem::Problem;
 use mast_base::sync::lock;
 use mast_config::Config;
 use mast_core::declared::StreamPolicy;
+use mast_core::ids::NodeId;
 use mast_core::options::ShardOptions;
 use mast_core::tenant::registry::Registry;
 use mast_core::time::Wall;
@@ -137,6 +139,11 @@ impl Inputs {
             }
             if object.finished.is_none() {
                 object.add_to(&mut options, tenant, config.cluster.role != mast_config::Role::AllInOne);
+            }
+        }
+        if config.cluster.role != mast_config::Role::AllInOne {
+            for marker in RestoreObject::table(state).values() {
+                options.add_loader(NodeId(marker.value.attempt));
             }
         }
         options

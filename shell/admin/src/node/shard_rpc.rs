@@ -4,6 +4,8 @@ use mast_core::ask::lockout::Lockout;
 use mast_core::ask::{Answer, Ask};
 use mast_core::conn::handshake::shard_of;
 use mast_core::ids::{NodeId, ShardIx, TenantId};
+use mast_core::store::port::Restored;
+use mast_core::store::position::Position;
 use mast_mailbox::{Entry, Mailbox, ShardMessage};
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -118,6 +120,18 @@ impl ShardRpc {
     /// Sends a message to every shard, without waiting.
     pub fn tell_all(&self, mail: impl Fn() -> ShardMessage) {
         self.mailboxes.iter().for_each(|shard| shard.push(mail()));
+    }
+
+    /// Gives a single node's shards the records of a restored tenant, without waiting. Every shard has all records before
+    /// the first one builds its sessions and writes to the others.
+    pub(crate) fn hand_over(&self, records: Vec<Restored>) {
+        let records: Arc<[Restored]> = records.into();
+        let end: Arc<[Restored]> = Arc::new([Restored::End { head: Position::default() }]);
+        for part in [records, end] {
+            for mailbox in &self.mailboxes {
+                mailbox.push_entries([Entry::Restored(Arc::clone(&part))]);
+            }
+        }
     }
 
     /// How many clients are connected to this node.

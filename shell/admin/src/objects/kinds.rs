@@ -8,6 +8,7 @@ pub(crate) use super::drops::{DropsObject, RecentDropsObject};
 pub(crate) use super::enrollments::{EnrolledObject, EnrollmentObject, SerialObject};
 pub(crate) use super::listeners::ListenerObject;
 pub(crate) use super::plans::{AssignmentObject, PlanObject, SetupObject};
+pub(crate) use super::restores::RestoreObject;
 pub(crate) use super::rotations::RotationObject;
 pub(crate) use super::rules::RulesObject;
 pub(crate) use super::services::{ServiceGroupObject, ServiceObject};

@@ -13,6 +13,7 @@ pub mod listener_tls;
 pub mod listeners;
 pub mod ownership;
 pub mod plans;
+pub mod restores;
 pub mod rotations;
 pub mod rules;
 pub mod services;

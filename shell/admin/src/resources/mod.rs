@@ -8,6 +8,7 @@ pub mod declared;
 pub(crate) mod enrollments;
 pub mod listeners;
 pub mod plans;
+mod restores;
 pub mod rotations;
 pub mod rules;
 pub mod services;

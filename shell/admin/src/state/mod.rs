@@ -134,6 +134,7 @@ tables! {
         setups: SetupObject,
         shared_connectors: SharedConnectorObject,
         members: MemberObject,
+        restores: RestoreObject,
     }
 }
 
@@ -249,6 +250,12 @@ impl State {
     #[doc(hidden)]
     pub fn is_locked<T: Kind + Lockable>(&self, tenant: &str, name: &str) -> bool {
         self.get::<T>(&[tenant, name]).is_some_and(|stored| stored.value.is_locked())
+    }
+
+    /// Whether a tenant is closed for an online restore.
+    #[doc(hidden)]
+    pub fn is_being_restored(&self, tenant: &str) -> bool {
+        self.get::<RestoreObject>(&[tenant]).is_some()
     }
 
     /// The number of the next change.

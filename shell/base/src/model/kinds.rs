@@ -7,7 +7,7 @@
 ///
 /// The entries are in reconcile order. Access control precedes listeners. Users precede tenants, or a failed login could
 /// be recorded for a tenant that was already cleared. Plans precede rules and limits, which send both to the shards
-/// at startup.
+/// at startup. A restored tenant opens after all its objects are applied.
 #[macro_export]
 macro_rules! with_resource_kinds {
     ($consumer:ident) => {
@@ -151,6 +151,9 @@ macro_rules! with_resource_kinds {
             BrandingObject {
                 stored: ResourceKind::new("branding"),
                 apply: Branding { order: 5, layout: Table, owner: Broker, is_slow: false },
+            }
+            RestoreObject {
+                stored: ResourceKind::new("tenant_restore"),
             }
             MarkObject {
                 stored: ResourceKind::new("mark"),

@@ -1,5 +1,6 @@
-//! Commits the contents of a backup to a store on which no broker runs.
+//! Commits the contents of a backup to a store.
 
+use super::pace::{BURST, BURST_BYTES, Pace};
 use crate::store_handle::StoreHandle;
 use bytes::Bytes;
 use mast_base::model::usage::{self, Decoder, RecordId};
@@ -8,7 +9,7 @@ use mast_core::ids::{NodeId, OpId, SessionUid, ShardIx, TenantId};
 use mast_core::message::{Message, MessageParts};
 use mast_core::store::key::{Key, Space};
 use mast_core::store::partitioned::owner_key;
-use mast_core::store::port::{Append, CommitResult, Durability, Expect, Refusal, Write};
+use mast_core::store::port::{Append, CommitResult, Durability, Expect, Refusal, Restored, Write};
 use mast_core::store::position::{Partition, Position, Seq};
 use mast_core::transfer::{Dependents, Planned, Tally, Transfer};
 use mast_store::export::Logged;
@@ -55,7 +56,38 @@ struct Pending {
     last: Option<Seq>,
 }
 
+/// Selects the sink of a loader's commit results, and marks the IDs of its commits.
+#[derive(Clone, Copy, Debug)]
+pub struct Lane {
+    sink: ShardIx,
+    generation: u32,
+}
+
+impl Lane {
+    pub const fn new(sink: ShardIx, generation: u32) -> Lane {
+        Lane { sink, generation }
+    }
+}
+
+/// The state of a load into a running broker.
+pub struct Online {
+    tenant: TenantId,
+    lane: Lane,
+    /// The condition of every commit of keys.
+    guard: Option<Write>,
+    pace: Pace,
+    /// On a single node: the stored records of the sessions and groups.
+    records: Vec<Restored>,
+}
+
+impl Online {
+    pub fn new(tenant: TenantId, lane: Lane, guard: Option<Write>) -> Online {
+        Online { tenant, lane, guard, pace: Pace::default(), records: Vec::new() }
+    }
+}
+
 pub struct Loader {
+    online: Option<Online>,
     store: StoreHandle,
     /// In a cluster: the owner of the restored sessions.
     node: Option<NodeId>,
@@ -97,7 +129,39 @@ impl Loader {
         {
             log.keep_commit_order();
         }
+        Loader::create(store, results, head, node)
+    }
+
+    /// Loads one tenant, in short bursts, while the store serves the others.
+    pub fn online(
+        store: StoreHandle,
+        results: Receiver<Done>,
+        online: Online,
+        node: Option<NodeId>,
+    ) -> Loader {
+        if let StoreHandle::Shared(client) = &store
+            && let Some(log) = client.log()
+        {
+            log.keep_order_of(Some(online.tenant));
+        }
+        let head = store.log_end();
+        let mut loader = Loader::create(store, results, head, node);
+        loader.online = Some(online);
+        loader
+    }
+
+    pub const fn store(&self) -> &StoreHandle {
+        &self.store
+    }
+
+    /// After an online load into a single node: the records that its shards need.
+    pub fn take_records(&mut self) -> Vec<Restored> {
+        self.online.as_mut().map(|online| std::mem::take(&mut online.records)).unwrap_or_default()
+    }
+
+    fn create(store: StoreHandle, results: Receiver<Done>, head: Position, node: Option<NodeId>) -> Loader {
         Loader {
+            online: None,
             expected: Vec::new(),
             store,
             node,
@@ -111,16 +175,38 @@ impl Loader {
     }
 
     fn submit(&mut self, write: Write, dependents: Option<Dependents>, class: Durability) -> io::Result<()> {
+        let writes = vec![write];
+        let bytes = mast_store::client::bytes_of(&writes);
+        self.queue(writes, dependents, class)?;
+        if self.online.as_mut().is_some_and(|online| online.pace.add(bytes)) { self.pause() } else { Ok(()) }
+    }
+
+    /// Ends a burst of an online load.
+    fn pause(&mut self) -> io::Result<()> {
+        self.flush()?;
+        if let Some(online) = &mut self.online {
+            online.pace.pause();
+        }
+        Ok(())
+    }
+
+    fn queue(
+        &mut self,
+        writes: Vec<Write>,
+        dependents: Option<Dependents>,
+        class: Durability,
+    ) -> io::Result<()> {
         while self.pending.len() >= WINDOW
             || self.bytes >= WINDOW_BYTES
             || self.store.is_congested() && !self.pending.is_empty()
         {
             self.receive()?;
         }
-        let writes = vec![write];
-        let (idx, bytes) =
-            (self.first.wrapping_add(self.pending.len() as u32), mast_store::client::bytes_of(&writes));
-        let queued = self.store.commit(ShardIx(0), OpId { idx, generation: 0 }, writes, class);
+        let idx = self.first.wrapping_add(self.pending.len() as u32);
+        let bytes = mast_store::client::bytes_of(&writes);
+        let Lane { sink, generation } =
+            self.online.as_ref().map_or(Lane::new(ShardIx(0), 0), |online| online.lane);
+        let queued = self.store.commit(sink, OpId { idx, generation }, writes, class);
         queued.map_err(|refusal| failure(&CommitResult::Refused(refusal)))?;
         self.bytes += bytes;
         self.pending.push_back(Pending { bytes, dependents, last: None });
@@ -219,8 +305,43 @@ impl Loader {
 
     fn write_sessions(&mut self, sessions: &Transfer) -> io::Result<()> {
         let (head, node) = (self.head.clone(), self.node);
-        sessions.records(&head, node).try_for_each(|record| self.write(put(record)))?;
-        self.flush()
+        let mut records = sessions.records(&head, node).peekable();
+        if self.online.is_none() {
+            records.try_for_each(|record| self.write(put(record)))?;
+            return self.flush();
+        }
+        while records.peek().is_some() {
+            let mut burst = Vec::new();
+            let mut bytes = 0;
+            while burst.len() < BURST
+                && bytes < BURST_BYTES
+                && let Some((key, value)) = records.next()
+            {
+                bytes += key.as_bytes().len() + value.len();
+                burst.push((key, value));
+            }
+            self.write_burst(burst)?;
+        }
+        Ok(())
+    }
+
+    /// Stores keys of an online load in one commit.
+    fn write_burst(&mut self, records: Vec<(Key, Bytes)>) -> io::Result<()> {
+        let guard = self.online.as_ref().and_then(|online| online.guard.clone());
+        self.queue(
+            guard.into_iter().chain(records.iter().cloned().map(put)).collect(),
+            None,
+            Durability::Stored,
+        )?;
+        self.pause()?;
+        if let (Some(online), None) = (&mut self.online, self.node) {
+            // The writes of a commit have consecutive sequences.
+            let first = self.head.get(Partition(0)).0 + 1 - records.len() as u64;
+            for (revision, (key, value)) in (first..).zip(records) {
+                online.records.push(Restored::Key { key, value, revision: Seq(revision) });
+            }
+        }
+        Ok(())
     }
 
     /// Starts a tenant. Its messages follow.
@@ -287,7 +408,11 @@ impl Loader {
         let (records, head) = self.store.export().sessions(tenant)?;
         let mut found = super::read_sessions(name, &records)?;
         let mut has_hit_limit = false;
+        let mut pace = self.online.is_some().then(Pace::default);
         self.store.export().logged(tenant, &super::read_sessions(name, &records)?, &head, &mut |logged| {
+            if let Some(pace) = &mut pace {
+                pace.step();
+            }
             match logged {
                 Logged::Message(seq, message, only) => drop(found.plan(seq, &message, only.as_deref())),
                 // A cluster applies its limits meanwhile, and the sessions count those drops.
@@ -308,12 +433,22 @@ impl Loader {
     /// Stores the last tenant's sessions, and verifies all queues.
     pub fn finish(&mut self) -> io::Result<()> {
         self.end_tenant()?;
-        if let Some(node) = self.node {
+        if let (Some(node), None) = (self.node, &self.online) {
             // Edges take over the sessions of a node whose lease was deleted.
             self.write_durably(put((node_key(node), Bytes::new())))?;
             self.write_durably(delete(node_key(node)))?;
         }
         self.store.export().begin()?;
         self.expected.iter().try_for_each(|(tenant, name, tally)| self.verify(*tenant, name, *tally))
+    }
+}
+
+impl Drop for Loader {
+    fn drop(&mut self) {
+        if let (Some(_), StoreHandle::Shared(client)) = (&self.online, &self.store)
+            && let Some(log) = client.log()
+        {
+            log.keep_order_of(None);
+        }
     }
 }

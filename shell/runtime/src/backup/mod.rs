@@ -6,6 +6,8 @@ pub mod file;
 #[doc(hidden)]
 pub mod history_gaps;
 pub mod load;
+#[doc(hidden)]
+pub mod pace;
 
 use crate::store_handle::StoreHandle;
 use bytes::Bytes;

@@ -448,6 +448,11 @@ fn handle_messages(driver: &mut Driver, mail: &mut Vec<Entry>) -> Vec<ConnId> {
             Entry::Notices(notices) => driver.shard.apply(now, ShardEvent::Notices(notices)),
             Entry::Lockout(token, request) => driver.shard.apply(now, ShardEvent::Lockout { token, request }),
             Entry::Decided(op, decision) => driver.shard.apply(now, ShardEvent::Decided(op, decision)),
+            Entry::Restored(records) => {
+                for record in records.iter() {
+                    driver.feed_batched(now, Input::Restore(record.clone()));
+                }
+            }
         }
         left -= 1;
         if left == 0 {

@@ -10,7 +10,7 @@ const MAX_TENANTS: usize = 100;
 
 fn tenants_to_search(job: &Job, text: &str) -> Result<Vec<String>, Failure> {
     let all = job.tenants(MAX_TENANTS as u64 + 1)?;
-    let serving = all.iter().filter(|tenant| !matches!(tenant.state, "ending" | "unloaded"));
+    let serving = all.iter().filter(|tenant| !matches!(tenant.state, "ending" | "restoring" | "unloaded"));
     match all.len() {
         0..=MAX_TENANTS => Ok(serving.map(|tenant| tenant.name.clone()).collect()),
         _ if text.is_empty() => {

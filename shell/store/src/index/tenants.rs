@@ -22,6 +22,14 @@ use std::sync::Arc;
 /// A list of sequences grows by at least this many.
 const MIN_GROWTH: usize = 4;
 
+/// How far the online restore of a tenant has come. Until it is over, no report of the shards and no limit trims the log.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Loading {
+    Writing,
+    /// The shards have the sessions, but the store may still hold reports from before.
+    HandedOver,
+}
+
 /// A shard's low-water mark: which part of a tenant's log the shard still needs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Floor {
@@ -77,6 +85,7 @@ pub struct Tenant {
     pub ended: bool,
     /// No shard has loaded its sessions, so the shards' reports do not say which of its messages are needed.
     pub(crate) is_unloaded: bool,
+    pub(crate) loading: Option<Loading>,
     /// Bytes of its messages.
     pub bytes: u64,
     /// Number of its messages.
@@ -107,7 +116,7 @@ impl Topic {
 impl Tenant {
     /// The ID under which the shards report on the tenant, if they do.
     pub(crate) const fn loaded_id(&self) -> Option<TenantId> {
-        if self.is_unloaded { None } else { self.id }
+        if self.is_unloaded || self.loading.is_some() { None } else { self.id }
     }
 
     /// Frees the spare capacity of a deleted tenant.
@@ -216,6 +225,17 @@ impl Tenants {
         }
     }
 
+    /// Ends the restores that have handed their sessions over. If there are any, the shards' waiting reports are outdated.
+    pub(crate) fn finish_loading(&mut self) -> bool {
+        let mut has_finished = false;
+        for tenant in self.tenants.iter_mut().filter(|tenant| tenant.loading == Some(Loading::HandedOver)) {
+            tenant.loading = None;
+            tenant.floors.fill(Floor::Unknown);
+            has_finished = true;
+        }
+        has_finished
+    }
+
     /// Applies the log size limits of the tenants in `registry`.
     #[doc(hidden)]
     pub fn set_limits(&mut self, registry: &Registry, limits: &Limits) {
@@ -243,6 +263,7 @@ impl Tenants {
             trimmed: 0,
             ended: false,
             is_unloaded: false,
+            loading: None,
             bytes: 0,
             count: 0,
             limit: None,

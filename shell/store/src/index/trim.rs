@@ -39,7 +39,7 @@ impl super::tenants::Tenant {
     pub(super) fn unneeded_upto(&self) -> u64 {
         let upto = |floor: &Floor| match floor {
             _ if self.ended => u64::MAX,
-            _ if self.is_unloaded => 0,
+            _ if self.is_unloaded || self.loading.is_some() => 0,
             Floor::Unknown => 0,
             Floor::Nothing => u64::MAX,
             Floor::Above(seq) => *seq,
@@ -105,6 +105,7 @@ impl Index {
     pub(crate) fn charged_bytes(&self, slot: u32) -> u64 {
         let tenant = self.tenants.get(slot);
         match tenant.recent_bytes {
+            _ if tenant.loading.is_some() => 0,
             Some(recent) => tenant.bytes.saturating_sub(recent),
             None if self.expects_needs => 0,
             None => tenant.bytes,

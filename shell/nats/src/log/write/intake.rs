@@ -106,6 +106,8 @@ pub(in crate::log) struct Intake {
     added: Notify,
     /// See [`Log::keep_commit_order`].
     is_sequential: std::sync::atomic::AtomicBool,
+    /// One more than the ID that was passed to [`Log::keep_order_of`], or 0.
+    sequential_tenant: AtomicU64,
 }
 
 fn message_in(writes: &[Write]) -> Option<&Append> {
@@ -212,6 +214,18 @@ impl Log {
         self.commits.intake.is_sequential.store(true, Ordering::Relaxed);
     }
 
+    /// Like [`Log::keep_commit_order`] for one tenant, which replaces the previous one. Its messages are not packed meanwhile.
+    pub fn keep_order_of(&self, tenant: Option<TenantId>) {
+        let number = tenant.map_or(0, |tenant| u64::from(tenant.0) + 1);
+        self.commits.intake.sequential_tenant.store(number, Ordering::Relaxed);
+    }
+
+    pub(in crate::log) fn keeps_order_of(&self, tenant: TenantId) -> bool {
+        let intake = &self.commits.intake;
+        intake.is_sequential.load(Ordering::Relaxed)
+            || intake.sequential_tenant.load(Ordering::Relaxed) == u64::from(tenant.0) + 1
+    }
+
     /// Accepts a commit with at most one message.
     pub(in crate::log) fn commit(&self, origin: CommitOrigin, writes: Vec<Write>) -> Result<(), Refusal> {
         let held = &mut *lock(&self.commits.intake.held);
@@ -240,11 +254,8 @@ impl Log {
         {
             return Err(Refusal::Full);
         }
-        let keys = if self.commits.intake.is_sequential.load(Ordering::Relaxed) {
-            vec![OrderKey::Everything]
-        } else {
-            order_keys(&commit.writes)
-        };
+        let keys =
+            if self.keeps_order_of(tenant) { vec![OrderKey::Everything] } else { order_keys(&commit.writes) };
         self.commits.intake.hold(held, flow_of(tenant, publisher), keys, commit);
         Ok(())
     }

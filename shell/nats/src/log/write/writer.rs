@@ -296,7 +296,9 @@ impl Writer {
             bytes += append.message.stored_size();
             // The pack that the message belongs in; `None` if it is stored singly.
             let key = telemetry(&settings, item)
-                .filter(|filter| is_packed(epoch, token, filter))
+                .filter(|filter| {
+                    is_packed(epoch, token, filter) && !self.log.keeps_order_of(append.message.tenant)
+                })
                 .map(|filter| (&**token, &**filter));
             // A pack ends before a retained message, which is stored singly, so that the topic keeps its order. It also ends if this
             // message would overtake one that an ordered group may have under the same key.

@@ -1,8 +1,8 @@
 //! Merges the admin objects of one tenant's backup with those of the target's other tenants.
 
-use mast_admin::objects::rotations::RotationObject;
-use mast_admin::state::audit::surplus;
-use mast_admin::state::{Kind, State, Stored};
+use crate::objects::rotations::RotationObject;
+use crate::state::audit::surplus;
+use crate::state::{Kind, State, Stored};
 use mast_base::model::records::{AuditObject, Object, UserObject, key_of};
 use mast_core::store::key::Key;
 use std::collections::{BTreeMap, BTreeSet};
@@ -40,7 +40,7 @@ fn set_creation_times(restored: &mut State, target: &State, tenant: &str) {
         }
     }
     if let Some(first) = displaced.first() {
-        tracing::warn!(
+        mast_base::warn!(
             count = displaced.len(),
             "other tenants hold the names of some restored users; on a shared listener these must log in with their \
              tenant, such as {:?}",

@@ -1,0 +1,6 @@
+//! Restores backups: the parts that every restore needs, and the restore of one tenant into a running broker.
+
+pub mod checked;
+mod merge;
+pub mod online;
+mod steps;

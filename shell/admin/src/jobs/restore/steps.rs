@@ -1,0 +1,527 @@
+//! Drives [`mast_jobs::tenant_restore`], which explains the steps and what happens after a crash.
+
+use super::checked::{CheckedBackup, Plan, has_stored_data};
+use super::online::{RestorePhase, attempt_of};
+use crate::changes::propagation;
+use crate::changes::reconcile::Cause;
+use crate::jobs::tenant_deletion;
+use crate::objects::listeners::ListenerObject;
+use crate::objects::restores::{RestoreObject, Runner};
+use crate::resources::connectors::shared::membership;
+use crate::resources::{declared, plans, services};
+use crate::state::{Kind, Stored, Visitor};
+use crate::{Admin, Batch};
+use bytes::Bytes;
+use mast_base::model::kinds::is_statistics;
+use mast_base::model::problem::Problem;
+use mast_base::model::records::{AuditObject, Object, TenantObject, decode, key_of, kind_of};
+use mast_core::cluster::node_key;
+use mast_core::ids::{NodeId, TenantId};
+use mast_core::store::key::Key;
+use mast_core::store::port::{Expect, Restored, Write};
+use mast_core::store::position::Seq;
+use mast_jobs::tenant_restore::{Action, Ending, Next, Outcome, Refusal, Restore, Target};
+use mast_runtime::backup::file::FileError;
+use mast_runtime::backup::load::{Loader, Online};
+use mast_runtime::backup::pace::Pace;
+use mast_runtime::store_handle::StoreHandle;
+use std::fs::File;
+use std::sync::Arc;
+
+/// The size of a commit of admin objects. Other changes get their turn in between.
+const OBJECTS_PER_COMMIT: usize = 200;
+const COMMIT_BYTES: usize = 128 << 10;
+/// How often a commit is tried if other edges interrupt it.
+const MAX_CONFLICTS: usize = 16;
+/// The code of the problem for a marker that is gone or names another attempt.
+const REPLACED: &str = "restore_replaced";
+
+pub(super) struct Request {
+    pub tenant: String,
+    pub attempt: u64,
+    pub force: bool,
+    pub who: String,
+}
+
+/// A restore whose backup has been checked.
+struct Job {
+    admin: Arc<Admin>,
+    request: Request,
+    backup: CheckedBackup,
+    plan: Plan,
+    /// The tenant had sessions or retained messages at the time of the check.
+    has_stored_data: bool,
+}
+
+/// Runs work that blocks for long. A thread of the runtime's pool would delay a shutdown.
+async fn on_own_thread<T: Send + 'static>(
+    work: impl FnOnce() -> Result<T, String> + Send + 'static,
+) -> Result<T, String> {
+    let (reply, result) = tokio::sync::oneshot::channel();
+    let thread = std::thread::Builder::new().name("mast-restore".to_owned());
+    thread
+        .spawn(move || drop(reply.send(work())))
+        .map_err(|error| format!("cannot start a thread: {error}"))?;
+    result.await.map_err(|_| "the restore's thread has ended".to_owned())?
+}
+
+/// Fails unless a restore of `tenant` may start now.
+pub(super) async fn admit(
+    admin: &Admin,
+    tenant: &str,
+    force: bool,
+    has_stored_data: bool,
+) -> Result<(), Problem> {
+    let marker = admin.state().get::<RestoreObject>(&[tenant]).map(|stored| stored.value.clone());
+    let earlier = match &marker {
+        Some(marker) => Some(attempt_of(admin, marker).await?),
+        None => None,
+    };
+    let is_replaced = |kind| !is_statistics(kind) && kind != ListenerObject::KIND;
+    let target = {
+        let state = admin.state();
+        let has_objects = state.get::<TenantObject>(&[tenant]).is_some()
+            || crate::state::KINDS
+                .iter()
+                .any(|kind| is_replaced(*kind) && admin.catalog().count(kind, tenant) > 0);
+        Target {
+            earlier,
+            is_being_deleted: state.is_being_deleted(tenant),
+            has_data: has_objects || has_stored_data || admin.control.is_unloaded(tenant),
+        }
+    };
+    target.admit(force).map_err(|refusal| match refusal {
+        Refusal::AlreadyRunning => {
+            let runner = marker.and_then(|marker| marker.runner);
+            let place =
+                runner.map_or_else(|| "this node".to_owned(), |runner| format!("the edge {}", runner.name));
+            let what = format!("a restore of the tenant {tenant} is already running on {place}");
+            Problem::new(409, "restoring", what, "wait for it to finish")
+        }
+        Refusal::BeingDeleted => {
+            let what = format!("the tenant {tenant} is being deleted");
+            Problem::new(409, "ending", what, "wait for the deletion to finish, and repeat the restore")
+        }
+        Refusal::NeedsForce => {
+            let what = format!("the tenant {tenant} already has data");
+            Problem::new(409, "exists", what, "--force deletes all data of the tenant, and then restores")
+        }
+    })
+}
+
+/// Verifies the uploaded file, and decides what to write.
+fn check(admin: Arc<Admin>, request: Request, file: &File) -> Result<Job, String> {
+    let mut pace = Pace::default();
+    let file = file.try_clone().map_err(|error| error.to_string())?;
+    let backup = CheckedBackup::check(file, &mut |totals| {
+        admin.restores.update(request.attempt, |status| status.done_bytes = totals.bytes);
+        pace.step();
+    });
+    let backup = backup.map_err(|error| error.to_string())?;
+    match &backup.manifest.tenant {
+        None => {
+            return Err("this is a backup of all tenants, and an online restore takes that of one".to_owned());
+        }
+        Some(other) if *other != request.tenant => {
+            return Err(format!("this is a backup of the tenant {other}, not of {}", request.tenant));
+        }
+        Some(_) => {}
+    }
+    let mut plan = backup.plan(&admin.control.config(), &admin.state()).map_err(|error| error.to_string())?;
+    // The running broker numbers its audit records itself.
+    plan.objects.retain(|object| object.kind != AuditObject::KIND);
+    let store = admin.control.store();
+    let has_stored_data = match admin.control.tenant(&request.tenant) {
+        Some(id) if !request.force => {
+            let found = store.export().begin().and_then(|()| has_stored_data(store, id));
+            found.map_err(|error| format!("cannot read the tenant's data: {error}"))?
+        }
+        Some(_) | None => false,
+    };
+    Ok(Job { admin, request, backup, plan, has_stored_data })
+}
+
+/// Checks an uploaded backup and restores it. The result goes to the restore's status.
+pub(super) async fn run(admin: Arc<Admin>, request: Request, file: Arc<File>) {
+    let attempt = request.attempt;
+    let tenant = request.tenant.clone();
+    let checking = Arc::clone(&admin);
+    let result = match on_own_thread(move || check(checking, request, &file)).await {
+        Ok(job) => Arc::new(job).drive().await,
+        Err(cause) => Err(format!("{cause}; nothing was changed")),
+    };
+    match &result {
+        Ok(_) => mast_base::info!(tenant, "tenant restored"),
+        Err(error) => mast_base::warn!(tenant, error, "the restore of a tenant failed"),
+    }
+    admin.restores.update(attempt, |status| match result {
+        Ok(warnings) => {
+            status.phase = RestorePhase::Done;
+            status.warnings = warnings;
+        }
+        Err(error) => {
+            status.phase = RestorePhase::Failed;
+            status.error = Some(error);
+        }
+    });
+}
+
+/// Finds out whether an object belongs to another tenant, or to none.
+struct Outsider<'a> {
+    tenant: &'a str,
+    is_found: bool,
+}
+
+impl Visitor for Outsider<'_> {
+    fn visit<T: Kind + 'static>(&mut self, object: &T) {
+        self.is_found |= object.tenant() != Some(self.tenant);
+    }
+}
+
+impl Job {
+    /// Returns the warnings, or what went wrong.
+    async fn drive(self: Arc<Job>) -> Result<Vec<String>, String> {
+        let mut restore = Restore::new(self.admin.is_shared());
+        let mut action = Restore::FIRST_ACTION;
+        let mut records = Vec::new();
+        let mut cause = String::new();
+        let ending = loop {
+            let outcome = match self.perform(action, &mut records).await {
+                Ok(Outcome::Pending) => {
+                    cause = format!("timed out in the step {action:?}");
+                    Outcome::Pending
+                }
+                Ok(outcome) => outcome,
+                Err(problem) => {
+                    if action != Action::Abandon {
+                        cause = problem.what.clone();
+                    }
+                    match problem.status {
+                        _ if problem.code == REPLACED => Outcome::Replaced,
+                        400..500 if !problem.is_overtaken() && problem.code != "throttled" => {
+                            cause = format!("{}; {}", problem.what, problem.way_out);
+                            Outcome::Refused
+                        }
+                        _ => Outcome::Failed,
+                    }
+                }
+            };
+            match restore.handle(outcome) {
+                Next::Perform(next, pause) => {
+                    action = next;
+                    tokio::time::sleep(pause).await;
+                }
+                Next::End(ending) => break ending,
+            }
+        };
+        let tenant = &self.request.tenant;
+        Err(match ending {
+            Ending::Restored => return Ok(self.finish().await),
+            Ending::Refused => format!("{cause}; nothing was changed"),
+            Ending::Interrupted => {
+                format!("{cause}; the tenant {tenant} stays closed until the restore is repeated")
+            }
+            Ending::Replaced => format!("another restore or a deletion has taken the tenant {tenant} over"),
+            Ending::Unknown => {
+                format!("{cause}; if `mast tenant show {tenant}` has the state restoring, repeat the restore")
+            }
+        })
+    }
+
+    fn enter(&self, phase: RestorePhase) {
+        self.admin.restores.update(self.request.attempt, |status| {
+            status.phase = phase;
+            status.done_bytes = 0;
+        });
+    }
+
+    /// `records` are those of the loaded sessions, on a single node.
+    async fn perform(
+        self: &Arc<Job>,
+        action: Action,
+        records: &mut Vec<Restored>,
+    ) -> Result<Outcome, Problem> {
+        let admin = &self.admin;
+        match action {
+            Action::Mark => {
+                let revision = self.change(|job| async move { job.mark().await }).await?;
+                self.enter(RestorePhase::Deleting);
+                return Ok(Outcome::Marked { revision });
+            }
+            Action::AwaitDeletion => {
+                self.marker()?;
+                if admin.state().is_being_deleted(&self.request.tenant) {
+                    return Ok(Outcome::Pending);
+                }
+            }
+            Action::Create => {
+                self.enter(RestorePhase::Loading);
+                self.change(|job| async move { job.create().await }).await?;
+                self.write_objects().await?;
+            }
+            Action::AwaitEdges => {
+                self.marker()?;
+                let lagging = self.lagging_edges().await;
+                if !lagging.is_empty() {
+                    let what = format!("the tenant's objects are not active on {}", lagging.join(", "));
+                    return Err(Problem { what, ..Problem::slow() });
+                }
+            }
+            Action::Load { guard } => {
+                let id = self.id()?;
+                admin.settle().await?;
+                let job = Arc::clone(self);
+                let loaded =
+                    on_own_thread(move || job.load(id, guard).map_err(|error| error.to_string())).await;
+                self.marker()?;
+                *records = loaded.map_err(|what| Problem { what, ..Problem::slow() })?;
+                self.enter(RestorePhase::Opening);
+            }
+            Action::HandOver => {
+                admin.shard_rpc().hand_over(std::mem::take(records));
+                // The second round follows the messages that the shards have sent each other.
+                admin.settle().await?;
+                admin.settle().await?;
+                if let StoreHandle::Own(store) = admin.control.store() {
+                    store.end_loading(self.id()?);
+                }
+            }
+            Action::Open => self.change(|job| async move { job.open().await }).await?,
+            Action::Abandon => self.change(|job| async move { job.abandon().await }).await?,
+        }
+        Ok(Outcome::Done)
+    }
+
+    /// Runs a change, and repeats it after a write conflict.
+    async fn change<F, R>(self: &Arc<Job>, change: impl Fn(Arc<Job>) -> F) -> Result<R, Problem>
+    where
+        F: Future<Output = Result<R, Problem>> + Send + 'static,
+        R: Send + 'static,
+    {
+        for _ in 0..MAX_CONFLICTS {
+            let work = change(Arc::clone(self));
+            match self.admin.on_behalf_of(Some(&self.request.tenant)).change(|_| work).await {
+                Err(problem) if problem.is_overtaken() => {}
+                result => return result,
+            }
+        }
+        Err(Problem::overtaken())
+    }
+
+    /// The marker, if it names this attempt.
+    fn marker(&self) -> Result<Stored<RestoreObject>, Problem> {
+        let marker = self.admin.state().get::<RestoreObject>(&[&self.request.tenant]).cloned();
+        marker
+            .filter(|marker| marker.value.attempt == self.request.attempt)
+            .ok_or_else(|| Problem::new(409, REPLACED, "the restore was replaced", "check the tenant"))
+    }
+
+    fn id(&self) -> Result<TenantId, Problem> {
+        self.marker()?;
+        self.admin.control.id_of(&self.request.tenant).ok_or_else(Problem::slow)
+    }
+
+    /// Starts a batch with an audit record, which makes it fail if another edge has changed anything meanwhile.
+    fn audited_batch(&self, action: &str) -> Result<Batch, Problem> {
+        let tenant = &self.request.tenant;
+        let mut batch = self.admin.batch(&self.request.who);
+        batch.note(action, format!("tenant/{tenant}"), Some(tenant))?;
+        Ok(batch)
+    }
+
+    fn check_owners<'a>(&self, keys: impl Iterator<Item = &'a Key>) -> Result<(), Problem> {
+        let state = self.admin.state();
+        for key in keys {
+            let mut outsider = Outsider { tenant: &self.request.tenant, is_found: false };
+            state.visit(key, &mut outsider);
+            if outsider.is_found {
+                let kind = kind_of(key).unwrap_or_default();
+                let what = format!("a {kind} in the backup has the ID of one outside its tenant");
+                return Err(Problem::new(409, "exists", what, "delete that one, and repeat the restore"));
+            }
+        }
+        Ok(())
+    }
+
+    /// The marker of a new attempt.
+    fn new_marker(&self, runner: Option<Runner>) -> RestoreObject {
+        let tenant = &self.request.tenant;
+        let state = self.admin.state();
+        let earlier = state.get::<RestoreObject>(&[tenant]).map(|stored| &stored.value);
+        let current = state.get::<TenantObject>(&[tenant]).map(|stored| &stored.value);
+        let saved = self.plan.objects.iter().find(|object| object.kind == TenantObject::KIND);
+        let saved = saved.and_then(|object| decode::<TenantObject>(&object.value).ok());
+        let created = match earlier.map(|earlier| &earlier.record).or(current) {
+            Some(former) => former.created,
+            // The usage of a tenant of the configuration file is recorded under this time.
+            None if self.admin.control.id_of(tenant).is_some() => 0,
+            None => saved.as_ref().map_or(0, |saved| saved.created),
+        };
+        let description = saved.map(|saved| saved.description).unwrap_or_default();
+        let mut listeners =
+            Vec::from_iter(state.of_tenant::<ListenerObject>(tenant).map(|one| one.value.clone()));
+        let deleted = earlier.iter().flat_map(|earlier| &earlier.listeners);
+        listeners.extend(deleted.filter(|one| state.get::<ListenerObject>(&[&one.name]).is_none()).cloned());
+        RestoreObject {
+            record: TenantObject { name: tenant.clone(), description, created, ending: false },
+            listeners,
+            attempt: self.request.attempt,
+            runner,
+        }
+    }
+
+    async fn mark(&self) -> Result<Seq, Problem> {
+        let Job { admin, request, .. } = self;
+        let tenant = &request.tenant;
+        if self.marker().is_err() {
+            admit(admin, tenant, request.force, self.has_stored_data).await?;
+            self.check_owners(self.plan.objects.iter().map(|object| &object.key))?;
+            let mut runner = None;
+            if let Some(name) = admin.control.node() {
+                let (own, _) = admin.shard_rpc().leases().await.map_err(|_| Problem::slow())?;
+                runner = Some(Runner { name, node: own.0 });
+            }
+            let marker = self.new_marker(runner);
+            let ending = TenantObject { ending: true, ..marker.record.clone() };
+            let mut batch = self.audited_batch("restore")?;
+            batch.put_unaudited(marker)?;
+            // Even a tenant without a record can have data under its name.
+            if !admin.state().is_being_deleted(tenant) {
+                batch.put_unaudited(ending)?;
+            }
+            admin.commit(batch).await?;
+        }
+        admin.control.close_for_restore(tenant);
+        tenant_deletion::start(admin, tenant.clone());
+        Ok(Seq(self.marker()?.revision))
+    }
+
+    /// Stores a batch, and applies it like a change of another node, which also opens its listeners.
+    async fn commit(&self, batch: Batch) -> Result<(), Problem> {
+        let keys = Vec::from_iter(batch.entries.iter().map(|entry| entry.key.clone()));
+        self.admin.store(batch).await?;
+        self.admin.reconcile(Cause::Remote(&keys)).await
+    }
+
+    async fn create(&self) -> Result<(), Problem> {
+        let admin = &self.admin;
+        let tenant = &self.request.tenant;
+        let RestoreObject { record, listeners, .. } = self.marker()?.value;
+        let mut batch = self.audited_batch("restore_objects")?;
+        // Only a record tells a cluster's store that the name is in use again.
+        if admin.is_shared() || record.created != 0 || !admin.control.is_of_file(tenant) {
+            batch.put_unaudited(record)?;
+        }
+        for listener in listeners {
+            if admin.state().get::<ListenerObject>(&[&listener.name]).is_none() {
+                batch.put_assured(listener)?;
+            }
+        }
+        self.commit(batch).await?;
+        admin.control.open_tenants(&[tenant]);
+        if let StoreHandle::Own(store) = admin.control.store() {
+            store.begin_loading(self.id()?);
+        }
+        Ok(())
+    }
+
+    async fn write_objects(self: &Arc<Job>) -> Result<(), Problem> {
+        let objects = self.backup.objects_after(&self.plan, &self.admin.control.store().log_end());
+        let objects = objects.map_err(|error| Problem { what: error.to_string(), ..Problem::slow() })?;
+        let mut objects =
+            objects.into_iter().filter(|(key, _)| kind_of(key) != Some(TenantObject::KIND)).peekable();
+        while objects.peek().is_some() {
+            let mut chunk = Vec::new();
+            let mut bytes = 0;
+            while chunk.len() < OBJECTS_PER_COMMIT
+                && bytes < COMMIT_BYTES
+                && let Some((key, value)) = objects.next()
+            {
+                bytes += value.len();
+                chunk.push((key, value));
+            }
+            self.change(|job| {
+                let chunk = chunk.clone();
+                async move { job.write_chunk(chunk).await }
+            })
+            .await?;
+        }
+        Ok(())
+    }
+
+    async fn write_chunk(&self, objects: Vec<(Key, Bytes)>) -> Result<(), Problem> {
+        let mut batch = self.admin.batch(&self.request.who);
+        batch.require_unchanged(&self.marker()?);
+        self.check_owners(objects.iter().map(|(key, _)| key))?;
+        for (key, value) in objects {
+            batch.put_encoded(key, value);
+        }
+        self.commit(batch).await
+    }
+
+    /// The edges that respond, but have not applied the tenant's objects in time.
+    async fn lagging_edges(&self) -> Vec<String> {
+        let latest = self.admin.latest_announced();
+        propagation::confirm(&self.admin, latest..=latest, None).await.lagging
+    }
+
+    /// Blocks until the data is stored and verified.
+    fn load(&self, tenant: TenantId, guard: Option<Seq>) -> Result<Vec<Restored>, FileError> {
+        let Job { admin, request, .. } = self;
+        let store = admin.control.store();
+        let key = key_of(RestoreObject::KIND, std::slice::from_ref(&request.tenant));
+        let guard = guard.map(|revision| Write::Check { key, expect: Expect::Revision(revision) });
+        let (lane, results) = admin.writer.open_lane();
+        let node = admin.is_shared().then_some(NodeId(request.attempt));
+        let mut loader = Loader::online(store.clone(), results, Online::new(tenant, lane, guard), node);
+        let registry = admin.control.registry_with_deleting();
+        if registry.id(&request.tenant) != Some(tenant) {
+            return Err(mast_store::export::deleted_tenant().into());
+        }
+        self.backup.load(&self.plan, &registry, &mut loader, &mut |totals| {
+            admin.restores.update(request.attempt, |status| status.done_bytes = totals.bytes);
+        })?;
+        self.enter(RestorePhase::Verifying);
+        loader.finish()?;
+        Ok(loader.take_records())
+    }
+
+    async fn open(&self) -> Result<(), Problem> {
+        let marker = self.marker()?.value;
+        let mut batch = self.audited_batch("finish_restore")?;
+        if self.admin.is_shared() {
+            // An edge that starts later takes over the sessions of a node whose lease was deleted.
+            batch.delete_key(node_key(NodeId(marker.attempt)));
+        }
+        batch.delete_unaudited::<RestoreObject>(marker.name());
+        self.commit(batch).await
+    }
+
+    async fn abandon(&self) -> Result<(), Problem> {
+        let marker = self.marker()?.value;
+        let mut batch = self.audited_batch("abandon_restore")?;
+        batch.put_unaudited(RestoreObject { runner: None, ..marker })?;
+        self.commit(batch).await
+    }
+
+    /// Gives the open tenant what its plan, the shared connectors, the services and the configuration have gained since the
+    /// backup. Background jobs continue after a failure, so it returns warnings.
+    async fn finish(&self) -> Vec<String> {
+        let admin = &self.admin;
+        let tenant = &self.request.tenant;
+        let results = [
+            plans::copies::roll_out(admin, std::slice::from_ref(tenant)).await,
+            membership::settle(admin, membership::Scope::Tenant(tenant)).await,
+            services::groups::settle(admin, Some(tenant)).await,
+            admin.change(|admin| async move { admin.admit_ready_tenants().await }).await,
+        ];
+        let mut warnings = Vec::from_iter(results.into_iter().filter_map(|result| Some(result.err()?.what)));
+        if admin.control.is_of_file(tenant) {
+            warnings.extend(declared::apply_configured(admin).await);
+        }
+        for edge in self.lagging_edges().await {
+            warnings.push(format!("the tenant is not open on {edge} yet"));
+        }
+        warnings
+    }
+}
