@@ -227,6 +227,13 @@ impl Routes {
         self.except(Direction::In).map(|route| &*route.local.filter)
     }
 
+    /// The local filters whose topics no inbound route carries, so that this broker always has their newest values.
+    pub(super) fn one_way_filters(&self) -> impl Iterator<Item = &str> {
+        self.local_filters().filter(|filter| {
+            !self.except(Direction::Out).any(|inbound| topic::overlap(filter, &inbound.local.filter))
+        })
+    }
+
     /// The filters of the outbound routes, as the target names them.
     #[doc(hidden)]
     pub fn renamed_filters(&self) -> impl Iterator<Item = &str> {

@@ -3,6 +3,9 @@
 //! Subscribing makes the remote broker send its retained messages. On a two-way route they would replace newer values that
 //! are still in the backlog, so those routes subscribe after the backlog. A remote broker that has lost the bridge's session
 //! may also have lost its retained messages. They are sent again after the remote broker's own have arrived.
+//!
+//! A remote broker that was restored from a backup has the session, but older values, and MQTT does not show that. One-way
+//! routes therefore send their retained messages after the backlog of every connection.
 
 use super::Bridge;
 use crate::codec::{FiltersBuf, Packet, Props, Reason, SubOptions, Subscribe};
@@ -16,13 +19,25 @@ use alloc::vec::Vec;
 /// The backlog counts as sent when nothing has been pending for this long, because some of it may have expired.
 const IDLE_MS: u64 = 1000;
 
-/// Two-way routes that wait for the backlog.
+/// A wait for the end of the backlog.
 #[derive(Clone, Copy, Debug)]
 struct Deferred {
     /// [`Session::finished`] at the end of the backlog.
     until: u64,
     /// Its latest value, and when that changed.
     progress: (u64, Mono),
+}
+
+impl Deferred {
+    fn is_over(&mut self, now: Mono, session: &Session, timeout_ms: u64) -> bool {
+        let finished = session.finished();
+        if self.progress.0 != finished {
+            self.progress = (finished, now);
+        }
+        let is_idle = session.pending().is_empty() && !session.is_paused();
+        let limit_ms = if is_idle { IDLE_MS } else { timeout_ms };
+        finished >= self.until || now >= self.progress.1.after_millis(limit_ms)
+    }
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -42,7 +57,10 @@ pub(super) struct Subscriptions {
     backlog: u64,
     /// Whether CONNACK had Session Present, until the first subscriptions are sent.
     session_present: Option<bool>,
+    /// The two-way routes subscribe after this.
     deferred: Option<Deferred>,
+    /// The one-way routes send their retained messages after this.
+    refresh: Option<Deferred>,
     retained: Retained,
 }
 
@@ -93,17 +111,20 @@ impl Bridge {
             if !is_present {
                 session.note_retained_lost();
             }
-            if session.has_lost_retained() && self.limits.is_some_and(|limits| limits.retain) {
-                self.subscriptions.retained = Retained::Lost;
+            if self.limits.is_some_and(|limits| limits.retain) {
+                if session.has_lost_retained() {
+                    self.subscriptions.retained = Retained::Lost;
+                } else if !session.is_retained_ahead() {
+                    self.subscriptions.refresh = Some(deferred);
+                }
             }
         }
-        if let Some(Deferred { until, progress }) = &mut self.subscriptions.deferred {
-            if progress.0 != finished {
-                *progress = (finished, now);
-            }
-            let is_idle = session.pending().is_empty() && !session.is_paused();
-            let limit_ms = if is_idle { IDLE_MS } else { self.options.timeout_ms };
-            if finished < *until && now < progress.1.after_millis(limit_ms) {
+        let timeout_ms = self.options.timeout_ms;
+        if self.subscriptions.refresh.take_if(|wait| wait.is_over(now, session, timeout_ms)).is_some() {
+            session.request_retained(self.options.routes.one_way_filters());
+        }
+        if let Some(deferred) = &mut self.subscriptions.deferred {
+            if !deferred.is_over(now, session, timeout_ms) {
                 return;
             }
             self.subscriptions.deferred = None;

@@ -37,9 +37,14 @@ impl Session {
         }
     }
 
+    /// Whether a new subscription has asked for the retained messages, and none has been sent yet.
+    pub(in crate::connector) fn is_retained_ahead(&self) -> bool {
+        self.retained == Retained::Requested(self.finished()) && self.dispatcher.accepted() == 0
+    }
+
     /// Notes that the remote broker may have lost the retained messages that it was sent.
     pub(in crate::connector) fn note_retained_lost(&mut self) {
-        if self.retained != Retained::Requested(self.finished()) || self.dispatcher.accepted() > 0 {
+        if !self.is_retained_ahead() {
             self.retained = Retained::Lost;
         }
     }
@@ -54,8 +59,11 @@ impl Session {
         let was_idle = self.changes.is_empty();
         // An earlier request that has not been sent yet is replaced.
         let (options, mut index) = (Some(subscription_options(0)), 0..);
-        self.changes.retain(|(_, other)| index.next() == Some(0) || *other != options);
-        self.changes.extend(filters.map(|filter| (filter.to_string(), options)));
+        let filters = Vec::from_iter(filters);
+        self.changes.retain(|(filter, other)| {
+            index.next() == Some(0) || *other != options || !filters.contains(&filter.as_str())
+        });
+        self.changes.extend(filters.iter().map(|filter| (filter.to_string(), options)));
         if was_idle {
             self.send_change();
         }
