@@ -60,6 +60,7 @@ mod damage;
 pub mod edge_role;
 mod link_metrics;
 mod logins;
+mod moving;
 pub(crate) mod offline;
 mod opening;
 mod read_only;

@@ -124,7 +124,7 @@ pub(super) fn check_remote_identity(
     if caller.tenant.is_none() || is_unchanged {
         return Ok(());
     }
-    let prefix = identity_prefix(&caller.admin.control.config());
+    let prefix = identity_prefix(&caller.admin.control);
     if keys.client_id.as_ref().is_some_and(|id| id.starts_with(&prefix) && *id != target.identity) {
         let what = format!("client IDs that start with \"{prefix}\" are assigned by the broker");
         return Err(Problem::invalid(what, "remove client_id, or choose another one").at("client_id"));

@@ -188,6 +188,7 @@ impl CoreServer {
         let (members, mut tasks) =
             join_members(config, client.clone(), Arc::clone(&monitor), Arc::clone(&replicas), health.clone())
                 .await?;
+        tasks.push(crate::moves::answer(client.clone(), config).await?);
         // Its own connection keeps bulk data apart from this node's heartbeats.
         let relay = connect_when_ready(&server, url(), &credentials.login(User::Client)).await?;
         tasks.extend([

@@ -31,6 +31,7 @@ mod leaf;
 pub mod link;
 pub mod members;
 pub mod monitor;
+pub mod moves;
 mod own_certificate;
 pub mod process;
 pub mod recovery;

@@ -4,12 +4,13 @@
 //! assign it at once agree. Each replica has the metadata on disk, where a core node reads it before it joins.
 
 use crate::api::{Api, ApiError};
-use crate::log::upkeep::setup;
+use crate::log::upkeep::{hold, setup};
 use aws_lc_rs::digest;
 use serde_json::{Value, json};
 
 const ID_KEY: &str = "mast.id";
 const RESTORED_KEY: &str = "mast.restored";
+const NAMING_KEY: &str = "mast.connector_naming";
 const ID_BYTES: usize = 8;
 
 /// The ID in the state bucket's configuration. `None` until an edge of this version has joined.
@@ -38,10 +39,27 @@ pub(crate) async fn assign(state: &Api) -> Result<(), ApiError> {
     set(state, info["config"].take(), ID_KEY, id).await
 }
 
-/// Notes that a whole backup was restored, which lets the edges of a lost cluster join this one.
+/// Notes that a whole backup was restored, which lets the edges of a lost cluster join this one. The backup also replaces an
+/// unfinished move.
 pub(crate) async fn mark_restored(state: &Api) -> Result<(), ApiError> {
-    let mut info = state.stream_request("STREAM.INFO", &Value::Null).await?;
-    set(state, info["config"].take(), RESTORED_KEY, true.to_string()).await
+    let mut config = state.stream_request("STREAM.INFO", &Value::Null).await?["config"].take();
+    if let Some(metadata) = config["metadata"].as_object_mut() {
+        metadata.remove(hold::KEY);
+    }
+    set(state, config, RESTORED_KEY, true.to_string()).await
+}
+
+/// How the single node from which the data came named its connectors at their targets.
+pub(crate) fn connector_naming(config: &Value) -> Option<&str> {
+    config["metadata"][NAMING_KEY].as_str().filter(|naming| !naming.is_empty())
+}
+
+pub(crate) async fn set_connector_naming(state: &Api, naming: Option<&str>) -> Result<(), ApiError> {
+    let config = state.stream_request("STREAM.INFO", &Value::Null).await?["config"].take();
+    if connector_naming(&config) == naming {
+        return Ok(());
+    }
+    set(state, config, NAMING_KEY, naming.unwrap_or_default().to_owned()).await
 }
 
 /// Why an edge that has belonged to a cluster may not open a store.

@@ -1,6 +1,8 @@
 //! The core role: a supervised nats-server and no MQTT listeners.
 
+use crate::identity::Move;
 use crate::serve::{Context, Engine};
+use mast_cluster::Guard;
 use mast_cluster::certificates::CertificateWatch;
 use mast_cluster::core::CoreServer;
 use mast_config::Config;
@@ -9,8 +11,14 @@ use tokio::runtime::Handle;
 
 /// The engine of a core node.
 pub struct Core {
-    server: CoreServer,
+    server: Server,
     _certificates: Option<CertificateWatch>,
+}
+
+enum Server {
+    Plain(Box<CoreServer>),
+    /// It has been started for a move.
+    Linked(Guard),
 }
 
 impl Core {
@@ -21,8 +29,13 @@ impl Core {
     pub fn start(context: Context) -> Result<Core, String> {
         let certificates =
             CertificateWatch::start(&context.config.cluster, &context.metrics, &context.health)?;
-        let start = CoreServer::start(&context.config, &context.metrics, &context.health);
-        Ok(Core { server: Handle::current().block_on(start)?, _certificates: certificates })
+        let server = if Move::is_due(&context.config) {
+            Server::Linked(super::moving::connect(&context)?.1)
+        } else {
+            let start = CoreServer::start(&context.config, &context.metrics, &context.health);
+            Server::Plain(Box::new(Handle::current().block_on(start)?))
+        };
+        Ok(Core { server, _certificates: certificates })
     }
 }
 
@@ -32,10 +45,16 @@ impl Engine for Core {
     }
 
     async fn drain(&mut self) {
-        self.server.drain().await;
+        match &self.server {
+            Server::Plain(server) => server.drain().await,
+            Server::Linked(guard) => guard.drain().await,
+        }
     }
 
     async fn failed(&mut self) -> String {
-        self.server.gone().await
+        match &self.server {
+            Server::Plain(server) => server.gone().await,
+            Server::Linked(guard) => guard.failed().await,
+        }
     }
 }

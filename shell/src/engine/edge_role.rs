@@ -5,7 +5,7 @@ use crate::serve::{Context, Engine, LivenessCheck};
 use mast_base::clock::Clock;
 use mast_cluster::certificates::CertificateWatch;
 use mast_cluster::conf::server_name;
-use mast_cluster::link::{Guard, Link, start_link_to};
+use mast_cluster::link::{Guard, Link};
 use mast_config::kind::Value;
 use mast_config::table::is_default;
 use mast_config::{Cluster, Config};
@@ -13,7 +13,6 @@ use mast_nats::NatsOptions;
 use mast_nats::options::Resize;
 use mast_nats::plan;
 use std::sync::Arc;
-use tokio::runtime::Handle;
 
 /// The engine of an edge.
 pub struct Edge {
@@ -70,9 +69,7 @@ impl Edge {
     pub fn start(mut context: Context) -> Result<Edge, String> {
         let config = Arc::clone(&context.config);
         let certificates = CertificateWatch::start(&config.cluster, &context.metrics, &context.health)?;
-        let cluster_id = crate::identity::cluster_id(&config.data_dir);
-        let started = start_link_to(cluster_id.as_deref(), &config, &context.metrics, &context.health);
-        let (link, guard) = Handle::current().block_on(started)?;
+        let (link, guard) = super::moving::connect(&context)?;
         let max_packet =
             u32::try_from(plan::max_packet(link.max_payload, link.max_subject).max(128)).unwrap_or(u32::MAX);
         context.config = fit_packets(&config, max_packet);

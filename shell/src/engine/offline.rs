@@ -1,29 +1,32 @@
-//! Opens a store without a broker, for a restore or the backup of a stopped node.
+//! Opens a store without a broker, for a restore, a move or the backup of a stopped node.
 
 use super::edge_role::stream_options;
 use super::opening::{OpenStore, open_directory};
 use super::read_only::{ReadOnly, is_short_of_space};
+use crate::identity;
 use mast_admin::jobs::handover::node_id;
 use mast_admin::node::control::registry_of;
+use mast_admin::resources::connectors::naming_of_stopped_node;
 use mast_admin::state::{State, UNFINISHED_RESTORE};
 use mast_base::clock::Clock;
 use mast_base::entropy::entropy;
 use mast_base::model::records::kind_of;
 use mast_cluster::{Guard, start_link};
-use mast_config::{Config, Role};
+use mast_config::{Cluster, Config, Role};
 use mast_core::store::port::Restored;
 use mast_core::tenant::registry::Registry;
 use mast_nats::{LogSettings, NatsStore, cluster_record};
 use mast_obs::{Health, Metrics};
+use mast_runtime::backup::file::Manifest;
 use mast_runtime::backup::load::{self, Loader};
 use mast_runtime::platform::{Machine, Platform};
 use mast_runtime::store_handle::StoreHandle;
 use mast_store::AdminRecord;
 use std::io;
-use std::net::{Ipv4Addr, TcpListener};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpListener};
 use std::time::Duration;
 use tempfile::TempDir;
-use tokio::runtime::Runtime;
+use tokio::runtime::{Handle, Runtime};
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(60);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -52,7 +55,9 @@ pub(super) struct Offline {
     pub unfinished: Option<String>,
     // The store closes before the link.
     _open: OpenStore,
-    link: Option<Link>,
+    /// Runs requests to a cluster.
+    runtime: Option<Handle>,
+    _link: Option<Link>,
 }
 
 /// Rewords the error of a store that is in use, whose own advice is meant for a second broker.
@@ -66,11 +71,33 @@ fn if_in_use(error: io::Error, config: &Config, advice: &str) -> io::Error {
     )
 }
 
-/// Gives the NATS server of an edge's configuration a free port and a temporary directory, so that it can run beside the
-/// machine's own nodes.
+/// The addresses at which the core nodes of a core node's configuration accept edges. Each one's leaf port is assumed to be as
+/// far from its route port as this one's.
+fn leaf_addresses(cluster: &Cluster) -> Vec<String> {
+    if cluster.cores.is_empty() {
+        let bind = cluster.members_bind().parse::<IpAddr>().ok().filter(|bind| !bind.is_unspecified());
+        return vec![
+            SocketAddr::new(bind.unwrap_or(Ipv4Addr::LOCALHOST.into()), cluster.leaf_port).to_string(),
+        ];
+    }
+    let of_route = |route: &String| {
+        let (host, port) = route.rsplit_once(':')?;
+        let port = port.parse::<u16>().ok()?.wrapping_add(cluster.leaf_port).wrapping_sub(cluster.route_port);
+        Some(format!("{host}:{port}"))
+    };
+    cluster.routes().iter().filter_map(of_route).collect()
+}
+
+/// Turns a node's configuration into that of an edge with a free port and a temporary directory, so that it can run beside the
+/// machine's own nodes, and never counts as a core node.
 fn isolate_server(config: &mut Config) -> io::Result<Option<TempDir>> {
-    if config.cluster.role != Role::Edge {
+    if identity::restores_own_core(config) {
+        config.cluster.role = Role::CoreEdge;
         return Ok(None);
+    }
+    if config.cluster.role.is_core() {
+        config.cluster.join = leaf_addresses(&config.cluster);
+        config.cluster.role = Role::Edge;
     }
     let scratch = tempfile::Builder::new().prefix("restore-").tempdir_in(&config.data_dir)?;
     config.data_dir = scratch.path().to_owned();
@@ -79,9 +106,55 @@ fn isolate_server(config: &mut Config) -> io::Result<Option<TempDir>> {
     Ok(Some(scratch))
 }
 
+/// A unique name, in case the configured node is running.
+fn temporary_name() -> io::Result<String> {
+    Ok(format!("restore-{:08x}", entropy()? >> 32))
+}
+
+/// The store to open.
+enum Source<'a> {
+    Directory(&'a dyn Platform),
+    /// A cluster, and the runtime of its link.
+    Cluster(mast_cluster::Link, Handle),
+}
+
 impl Offline {
     /// Opens the data directory, or joins the cluster if the role is not all-in-one. `more` are tenants to register.
     pub fn open(config: &Config, platform: &dyn Platform, more: &[String]) -> io::Result<Offline> {
+        if config.cluster.role == Role::AllInOne {
+            return Offline::read(config, Source::Directory(platform), more);
+        }
+        let mut config = Config { node_name: temporary_name()?, ..config.clone() };
+        let scratch = isolate_server(&mut config)?;
+        let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build()?;
+        let (metrics, health) = (Metrics::default(), Health::default());
+        let started = runtime.block_on(async {
+            let late = |_| {
+                let report = health.report();
+                format!(
+                    "cannot reach the cluster, whose core nodes must run with --role core: {}",
+                    report.trim()
+                )
+            };
+            tokio::time::timeout(CONNECT_TIMEOUT, start_link(&config, &metrics, &health))
+                .await
+                .map_err(late)?
+        });
+        let (reached, guard) = started.map_err(io::Error::other)?;
+        let source = Source::Cluster(reached, runtime.handle().clone());
+        let link = Link { runtime, guard, _scratch: scratch };
+        let mut offline = Offline::read(&config, source, more)?;
+        offline._link = Some(link);
+        Ok(offline)
+    }
+
+    /// Opens a cluster's store through the link of a starting node.
+    pub fn open_on(config: &Config, link: mast_cluster::Link, more: &[String]) -> io::Result<Offline> {
+        let config = Config { node_name: temporary_name()?, ..config.clone() };
+        Offline::read(&config, Source::Cluster(link, Handle::current()), more)
+    }
+
+    fn read(config: &Config, source: Source<'_>, more: &[String]) -> io::Result<Offline> {
         let (mut state, mut registry, mut unfinished) = (State::default(), Registry::default(), None);
         let mut tenants = |records: &[AdminRecord]| {
             let (marks, records): (Vec<_>, Vec<_>) =
@@ -93,44 +166,40 @@ impl Offline {
             registry = all.map_err(|(name, error)| format!("tenant {name:?}: {error:?}"))?;
             Ok(registry.clone())
         };
-        let ((sinks, results), mut link, mut node) = (load::sinks(), None, None);
-        let (open, mut restored) = if config.cluster.role == Role::AllInOne {
-            // Only a running broker can count what these limits delete.
-            let mut unlimited = config.clone();
-            unlimited.limits.max_offline_bytes_per_tenant = u64::MAX;
-            unlimited.offline.max_age = Duration::from_secs(u32::MAX.into());
-            open_directory(&unlimited, platform, Clock::new(), &mut tenants, sinks)
-                .map_err(|error| if_in_use(error, config, "stop it"))?
-        } else {
-            // Use a unique name, in case the configured edge is running.
-            let name = format!("restore-{:08x}", entropy()? >> 32);
-            let mut config = Config { node_name: name.clone(), ..config.clone() };
-            let scratch = isolate_server(&mut config)?;
-            let config = &config;
-            let runtime =
-                tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build()?;
-            let (metrics, health) = (Metrics::default(), Health::default());
-            let started = runtime.block_on(async {
-                let late = |_| format!("cannot reach the cluster: {}", health.report().trim());
-                tokio::time::timeout(CONNECT_TIMEOUT, start_link(config, &metrics, &health))
-                    .await
-                    .map_err(late)?
-            });
-            let (reached, guard) = started.map_err(io::Error::other)?;
-            link = Some(Link { runtime, guard, _scratch: scratch });
-            node = Some(node_id(&name, entropy()?));
-            let options = stream_options(config, &name, reached).map_err(io::Error::other)?;
-            // Packs would change the order of sequences within a batch.
-            let settings = LogSettings { telemetry: [].into(), ..LogSettings::of(config, 0) };
-            let (store, restored) = NatsStore::open_partitioned(options, settings, &mut tenants, sinks)
-                .map_err(io::Error::other)?;
-            (OpenStore::Shared(store), restored)
+        let (sinks, results) = load::sinks();
+        let mut node = None;
+        let mut runtime = None;
+        let (open, mut restored) = match source {
+            Source::Directory(platform) => {
+                // Only a running broker can count what these limits delete.
+                let mut unlimited = config.clone();
+                unlimited.limits.max_offline_bytes_per_tenant = u64::MAX;
+                unlimited.offline.max_age = Duration::from_secs(u32::MAX.into());
+                open_directory(&unlimited, platform, Clock::new(), &mut tenants, sinks)
+                    .map_err(|error| if_in_use(error, config, "stop it"))?
+            }
+            Source::Cluster(link, handle) => {
+                runtime = Some(handle);
+                node = Some(node_id(&config.node_name, entropy()?));
+                let options = stream_options(config, &config.node_name, link).map_err(io::Error::other)?;
+                // Packs would change the order of sequences within a batch.
+                let settings = LogSettings { telemetry: [].into(), ..LogSettings::of(config, 0) };
+                let (store, restored) = NatsStore::open_partitioned(options, settings, &mut tenants, sinks)
+                    .map_err(io::Error::other)?;
+                (OpenStore::Shared(store), restored)
+            }
         };
         let Some(Restored::End { head }) = restored.pop() else {
             return Err(io::Error::other("the store has no head"));
         };
         let (store, loader) = (open.handle(), Loader::new(open.handle(), results, head, node));
-        Ok(Offline { store, loader, state, registry, unfinished, _open: open, link })
+        Ok(Offline { store, loader, state, registry, unfinished, _open: open, runtime, _link: None })
+    }
+
+    /// The ID of the cluster whose store this is.
+    pub fn cluster_id(&self) -> Option<String> {
+        let StoreHandle::Shared(client) = &self.store else { return None };
+        client.log()?.cluster_id().map(str::to_owned)
     }
 
     /// Fails if a cluster is below the format level `needed`.
@@ -146,16 +215,33 @@ impl Offline {
 
     /// Lets the edges of a lost cluster join this one.
     pub fn mark_restored(&self) -> io::Result<()> {
-        let (StoreHandle::Shared(client), Some(link)) = (&self.store, &self.link) else { return Ok(()) };
+        let (StoreHandle::Shared(client), Some(runtime)) = (&self.store, &self.runtime) else {
+            return Ok(());
+        };
         let Some(log) = client.log() else { return Ok(()) };
-        link.runtime.block_on(log.mark_restored()).map_err(io::Error::other)
+        runtime.block_on(log.mark_restored()).map_err(io::Error::other)
+    }
+
+    /// Lets a cluster's connectors keep the identities that they had at their targets when a whole backup was taken.
+    pub fn inherit_naming(&self, manifest: &Manifest) -> io::Result<()> {
+        let (StoreHandle::Shared(client), Some(runtime)) = (&self.store, &self.runtime) else {
+            return Ok(());
+        };
+        let Some(log) = client.log().filter(|_| manifest.tenant.is_none()) else { return Ok(()) };
+        let naming = manifest.connector_naming.as_ref().map(serde_json::to_string).transpose()?;
+        runtime.block_on(log.set_connector_naming(naming.as_deref())).map_err(io::Error::other)
     }
 
     /// Fails if a cluster has a running edge, or a format level that cannot hold a backup.
     pub fn check_cluster(&self) -> io::Result<()> {
+        self.check_level(cluster_record::RESTRICTED_MESSAGES)?;
+        let advise = |error| io::Error::other(format!("{error}; restart a core,edge node with --role core"));
+        self.check_no_edges().map_err(advise)
+    }
+
+    pub fn check_no_edges(&self) -> io::Result<()> {
         let StoreHandle::Shared(client) = &self.store else { return Ok(()) };
         let Some(log) = client.log() else { return Ok(()) };
-        self.check_level(cluster_record::RESTRICTED_MESSAGES)?;
         for _ in 0..EDGE_POLLS {
             if log.other_edges().is_empty() {
                 return Ok(());
@@ -196,9 +282,8 @@ pub(crate) fn back_up(config: &Config, only: Option<String>, out: impl io::Write
     }
     offline.store.set_streams(&streams);
     let tenants = offline.registry.ids().filter_map(|id| Some((id, offline.registry.name(id)?.to_owned())));
-    mast_runtime::backup::write(
-        &offline.store,
-        mast_admin::jobs::backup::contents(&offline.state, tenants, only)?,
-        out,
-    )
+    let mut contents = mast_admin::jobs::backup::contents(&offline.state, tenants, only)?;
+    contents.connector_naming =
+        Some(naming_of_stopped_node(config, identity::single_node_name(&config.data_dir)));
+    mast_runtime::backup::write(&offline.store, contents, out)
 }

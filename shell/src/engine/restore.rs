@@ -74,7 +74,11 @@ impl Backup {
     }
 
     /// Describes some data that the restore would replace. Objects that every first start creates do not count.
-    fn existing_data(&self, target: &Offline, objects: &[StoredObject]) -> io::Result<Option<String>> {
+    pub(super) fn existing_data(
+        &self,
+        target: &Offline,
+        objects: &[StoredObject],
+    ) -> io::Result<Option<String>> {
         let bootstrap =
             Vec::from_iter(target.state.tokens.values().filter(|t| t.value.bootstrap).map(|t| key(&t.value)));
         let is_automatic =
@@ -199,31 +203,40 @@ impl Backup {
                 }
                 _ => RestoreError::Refused(error),
             })?;
+        self.restore_into(config, &mut target, force, progress)?;
+        if self.manifest.tenant.is_none() {
+            // Waiting edges start now, so the marker has to be gone.
+            target.mark_restored().map_err(|error| RestoreError::Incomplete(error.into()))?;
+            // The backup's tokens have replaced the bootstrap token.
+            mast_admin::access::tokens::remove_bootstrap_file(&config.data_dir);
+        }
+        Ok(())
+    }
+
+    /// Restores into an open store, which must have the backup's tenants registered.
+    pub(super) fn restore_into(
+        &self,
+        config: &Config,
+        target: &mut Offline,
+        force: bool,
+        progress: Progress<'_>,
+    ) -> Result<(), RestoreError> {
         let plan = self.plan(config, &target.state).map_err(RestoreError::Refused)?;
         let existing = target.state.stored().map_err(|error| RestoreError::Refused(error.into()))?;
-        self.check_target(&target, &existing, &plan, force).map_err(RestoreError::Refused)?;
+        self.check_target(target, &existing, &plan, force).map_err(RestoreError::Refused)?;
         let marker = key_of(UNFINISHED_RESTORE, &[]);
         let scope = Bytes::from(self.manifest.tenant.clone().unwrap_or_default());
         target.loader.write_durably(put((marker.clone(), scope))).map_err(RestoreError::Refused)?;
         let mut write = || {
             // An edge that started just before the marker has registered by now.
             target.check_cluster()?;
-            self.write_objects(&plan, &mut target, &existing)?;
+            self.write_objects(&plan, target, &existing)?;
             self.load(&plan, &target.registry, &mut target.loader, progress)?;
             target.loader.finish()?;
-            target.loader.write_durably(delete(marker.clone()))?;
-            // Waiting edges start now, so the marker has to be gone.
-            if self.manifest.tenant.is_none() {
-                target.mark_restored()?;
-            }
-            Ok(())
+            target.inherit_naming(&self.manifest)?;
+            Ok(target.loader.write_durably(delete(marker.clone()))?)
         };
-        write().map_err(RestoreError::Incomplete)?;
-        if self.manifest.tenant.is_none() {
-            // The backup's tokens have replaced the bootstrap token.
-            mast_admin::access::tokens::remove_bootstrap_file(&config.data_dir);
-        }
-        Ok(())
+        write().map_err(RestoreError::Incomplete)
     }
 
     fn write_objects(&self, plan: &Plan, target: &mut Offline, existing: &[StoredObject]) -> io::Result<()> {

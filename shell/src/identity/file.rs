@@ -86,14 +86,19 @@ impl Identity {
     /// Replaces the file, so that a crash leaves the old or the new one.
     pub fn write(&self, data_dir: &Path) -> io::Result<()> {
         let stored = Stored { format: FORMAT, node: self.clone(), checksum: self.checksum() };
-        let mut file = tempfile::Builder::new().prefix(".identity-").tempfile_in(data_dir)?;
-        // The service must be able to read a file that root has written.
-        file.as_file().set_permissions(Permissions::from_mode(0o644))?;
-        writeln!(file, "{}", serde_json::to_string_pretty(&stored)?)?;
-        file.as_file().sync_all()?;
-        file.persist(data_dir.join(NAME))?;
-        File::open(data_dir)?.sync_all()
+        replace(data_dir, NAME, &serde_json::to_string_pretty(&stored)?)
     }
+}
+
+/// Writes a file of the data directory, so that a crash leaves the old or the new one.
+pub(super) fn replace(data_dir: &Path, name: &str, text: &str) -> io::Result<()> {
+    let mut file = tempfile::Builder::new().prefix(&format!(".{name}-")).tempfile_in(data_dir)?;
+    // The service must be able to read a file that root has written.
+    file.as_file().set_permissions(Permissions::from_mode(0o644))?;
+    writeln!(file, "{text}")?;
+    file.as_file().sync_all()?;
+    file.persist(data_dir.join(name))?;
+    File::open(data_dir)?.sync_all()
 }
 
 #[cfg(test)]

@@ -4,13 +4,14 @@ use super::contents::{LOCK, NATS, STORE};
 use super::file;
 use mast_admin::access::tokens::BOOTSTRAP_FILE;
 use mast_base::clock::Clock;
+use mast_cluster::moves::MARK_FILE;
 use std::fs::{self, File, TryLockError};
 use std::io;
 use std::path::{Path, PathBuf};
 
 const SET_ASIDE: &str = "forgotten";
 /// The identity goes last, so that an interrupted command leaves a node that still refuses another role.
-const ENTRIES: [&str; 4] = [STORE, NATS, BOOTSTRAP_FILE, file::NAME];
+const ENTRIES: [&str; 5] = [MARK_FILE, STORE, NATS, BOOTSTRAP_FILE, file::NAME];
 
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum ForgetError {
@@ -25,7 +26,7 @@ fn at(path: &Path) -> impl FnOnce(io::Error) -> ForgetError {
 }
 
 /// Keeps a node from starting in this part of the data directory.
-fn lock(data_dir: &Path, part: &str) -> Result<Option<File>, ForgetError> {
+pub(super) fn lock(data_dir: &Path, part: &str) -> Result<Option<File>, ForgetError> {
     let directory = data_dir.join(part);
     let file = match File::open(directory.join(LOCK)) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),

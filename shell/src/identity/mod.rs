@@ -1,14 +1,17 @@
 //! Keeps a data directory with its role and its cluster. Each role opens only its own data, so after a slip in the configuration a
 //! node would otherwise start empty, and acknowledge messages that are then lost.
 //!
-//! The [`file`] names the node that last ran. Without a usable one, the directory's [`contents`] stand in. [`rules`] decides.
+//! The [`file`] names the node that last ran. Without a usable one, the directory's [`contents`] stand in. [`rules`] decides. Only a
+//! [move](moving) turns a single node's directory into that of a cluster node.
 
 mod contents;
 mod file;
 mod forget;
+mod moving;
 mod rules;
 
 pub(crate) use forget::forget;
+pub(crate) use moving::{Move, begin_move};
 pub(crate) use rules::Refusal;
 
 use contents::{Contents, NATS, STORE};
@@ -35,13 +38,37 @@ pub(crate) struct Admitted {
 
 /// Checks the configuration against the data directory, and changes nothing.
 pub(crate) fn check(config: &Config) -> Result<Admitted, Refusal> {
-    admit(config, &[])
+    if !Move::is_due(config) {
+        return admit(config, &[]);
+    }
+    let identity = Identity::read(&config.data_dir).unwrap_or_default();
+    let contents = Contents::of(&config.data_dir);
+    if identity.as_ref().is_some_and(|identity| identity.role == Kind::Single) && !contents.has_store {
+        return Err(Refusal::new(Conflict::MissingStore, config.data_dir.clone(), identity, &contents));
+    }
+    admit(config, &[Conflict::SingleNodeInCluster])
+}
+
+/// Whether a restore runs the configured core node itself, because that is its cluster's only one, and is stopped. Any other
+/// restore into a cluster connects to running core nodes, as an edge does.
+pub(crate) fn restores_own_core(config: &Config) -> bool {
+    config.cluster.role.is_core()
+        && would_run_alone(&config.cluster, &config.data_dir.join(NATS))
+        && !matches!(forget::lock(&config.data_dir, NATS), Err(forget::ForgetError::Running(_)))
+}
+
+/// The name under which a single node last ran in this directory.
+pub(crate) fn single_node_name(data_dir: &Path) -> Option<String> {
+    Identity::read(data_dir)
+        .ok()?
+        .filter(|identity| identity.role == Kind::Single)
+        .map(|identity| identity.name)
 }
 
 /// Like [`check`] for the configuration of a restore, and returns the node's name.
 pub(crate) fn check_restore(config: &Config) -> Result<String, Refusal> {
-    // A restore through an edge does not use that edge's directory.
-    if config.cluster.role == Role::Edge {
+    // A restore into running core nodes does not use this directory's data.
+    if config.cluster.role != Role::AllInOne && !restores_own_core(config) {
         return Ok(config.node_name.clone());
     }
     // These are the conflicts that a restore resolves.
@@ -92,7 +119,7 @@ pub(crate) fn cluster_id(data_dir: &Path) -> Option<String> {
 pub(crate) fn unused_data(config: &Config) -> Option<String> {
     let contents = Contents::of(&config.data_dir);
     let role = config.cluster.role;
-    let (owner, directory) = if contents.has_store && role != Role::AllInOne {
+    let (owner, directory) = if contents.has_store && role != Role::AllInOne && !Move::is_due(config) {
         ("a single node", STORE)
     } else if contents.membership() != Membership::Empty && !role.is_core() {
         ("a core node", NATS)
@@ -105,9 +132,16 @@ pub(crate) fn unused_data(config: &Config) -> Option<String> {
     ))
 }
 
+/// Like [`update`] after a restore into a cluster, if that has used this directory.
+pub(crate) fn record(config: &Config, joined: Option<&str>) {
+    if restores_own_core(config) {
+        update(config, joined);
+    }
+}
+
 /// Brings the file up to date with a node that has started. `joined` is the ID of the cluster whose store its edge has opened.
 /// Returns false while there is more to record.
-pub(crate) fn record(config: &Config, joined: Option<&str>) -> bool {
+fn update(config: &Config, joined: Option<&str>) -> bool {
     let directory = &config.data_dir;
     let former = Identity::read(directory).unwrap_or_default();
     let contents = Contents::of(directory);
@@ -148,7 +182,7 @@ async fn review(config: &Arc<Config>, joined: Option<&String>, alarm: Option<&Co
     let config = Arc::clone(config);
     let joined = joined.cloned();
     let reviewed =
-        task::spawn_blocking(move || (record(&config, joined.as_deref()), unused_data(&config))).await;
+        task::spawn_blocking(move || (update(&config, joined.as_deref()), unused_data(&config))).await;
     let Ok((is_complete, unused)) = reviewed else { return false };
     match (alarm, &unused) {
         (Some(alarm), Some(unused)) => alarm.troubled(unused),

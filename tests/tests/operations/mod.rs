@@ -3,12 +3,14 @@
 mod alarm_events;
 mod backup_cost;
 pub mod backups;
+mod cluster_restores;
 mod devices;
 mod diagnosis;
 mod erasures;
 mod file_limits;
 mod files;
 mod first_run;
+mod growth_in_place;
 mod hardening;
 mod idle_memory;
 mod interrupted_tools;

@@ -51,6 +51,7 @@ pub fn contents(
             .collect(),
         streams: state.streams.values().map(|stored| stored.value.clone()).collect(),
         only,
+        connector_naming: None,
     })
 }
 
@@ -59,5 +60,7 @@ pub fn of_running(admin: &crate::Admin, only: Option<String>) -> io::Result<Cont
     let names = admin.control.tenant_names().into_iter();
     let mut tenants = Vec::from_iter(names.filter_map(|name| Some((admin.control.tenant(&name)?, name))));
     tenants.extend(admin.control.unloaded_tenants());
-    contents(&admin.state(), tenants.into_iter(), only)
+    let mut contents = contents(&admin.state(), tenants.into_iter(), only)?;
+    contents.connector_naming = crate::resources::connectors::portable_naming(&admin.control);
+    Ok(contents)
 }

@@ -165,7 +165,7 @@ pub(crate) fn prepare(
     let connector = object.parse().map_err(|errors| invalid_settings(&errors, None, name))?.connector;
     let config = caller.admin.control.config();
     let target = Target {
-        identity: format!("{}{}", identity_prefix(&config), connector.name),
+        identity: format!("{}{}", identity_prefix(&caller.admin.control), connector.name),
         tenant: String::new(),
         connector: Arc::new(connector),
         reach: Reach::Anywhere,

@@ -9,6 +9,7 @@ use crate::ownership::{self, Decisions};
 use crate::wire::{Caller, answer_of};
 use axum::response::Response;
 use mast_admin::Admin;
+use mast_admin::node::control::Control;
 use mast_admin::objects::connector_name::ConnectorName;
 use mast_admin::objects::connectors::ConnectorObject;
 use mast_admin::objects::drop_count::EarlierDrops;
@@ -16,7 +17,6 @@ use mast_admin::objects::ownership::Lockable;
 use mast_admin::resources::connectors::{ActivationError, activate, client_id, discard_session};
 use mast_admin::statistics::drops;
 use mast_base::model::problem::Problem;
-use mast_config::Config;
 use mast_config::connector::shared::unmarked_name;
 use mast_config::given::Settings;
 use mast_core::ids::TenantId;
@@ -53,7 +53,7 @@ pub(crate) fn check_name(caller: &Caller, tenant: &str, name: &str) -> Result<()
 
 /// Applies `connectors.allow`.
 pub(crate) async fn check_destinations(caller: &Caller, object: &ConnectorObject) -> Result<(), Problem> {
-    if let Ok(target) = object.target(&caller.admin.control.config()).map(Arc::new)
+    if let Ok(target) = object.target(&caller.admin.control).map(Arc::new)
         && !object.trusted
         && target.connector.keys.enabled
     {
@@ -104,7 +104,7 @@ fn validated(
     merge: bool,
     trusted: Option<bool>,
 ) -> Result<ConnectorObject, Problem> {
-    let (admin, config) = (&caller.admin, caller.admin.control.config());
+    let admin = &caller.admin;
     let revised = Revised::new(former.map(|former| &former.settings), change, merge)?;
     let mut object = ConnectorObject {
         tenant,
@@ -116,12 +116,12 @@ fn validated(
         earlier_drops: former.and_then(|former| former.earlier_drops),
     };
     let mut target = object
-        .target(&config)
+        .target(&admin.control)
         .map_err(|errors| invalid_settings(&errors, Some(object.tenant.as_str()), &object.name))?;
     check_target(&target)?;
     connector_checks::check_format_level(admin, &target.connector)?;
     object.unifies_numbers = Arc::make_mut(&mut target.connector).unify_numbers();
-    let before = former.and_then(|former| former.target(&config).ok());
+    let before = former.and_then(|former| former.target(&admin.control).ok());
     connector_checks::check_remote_identity(caller, before.as_ref(), &target)?;
     let Some((former, before)) = former.zip(before) else {
         return Ok(object);
@@ -196,8 +196,8 @@ struct Replaced {
 
 impl Replaced {
     /// Whether the change leaves the connector disabled and needs no further subscription.
-    fn is_pause(&self, config: &Config) -> bool {
-        let connector = |object: &ConnectorObject| Some(object.target(config).ok()?.connector);
+    fn is_pause(&self, control: &Control) -> bool {
+        let connector = |object: &ConnectorObject| Some(object.target(control).ok()?.connector);
         self.former.as_ref().and_then(connector).zip(connector(&self.object)).is_some_and(|(old, new)| {
             !new.keys.enabled && old.routes == new.routes && old.events == new.events
         })
@@ -209,7 +209,7 @@ impl Replaced {
         match activate(admin, &name, self.revision).await {
             Ok(()) => Ok(()),
             // It must be possible to disable a connector that cannot start.
-            Err(_) if self.is_pause(&admin.control.config()) => Ok(()),
+            Err(_) if self.is_pause(&admin.control) => Ok(()),
             Err(error @ ActivationError::TimedOut) => Err(Problem::new(
                 503,
                 "slow",

@@ -151,6 +151,8 @@ struct Catalog {
     level: std::sync::atomic::AtomicU64,
     /// The [ID](crate::cluster_id) of the cluster that this node has joined.
     cluster_id: std::sync::OnceLock<String>,
+    /// See [`Log::connector_naming`].
+    connector_naming: std::sync::OnceLock<Option<String>>,
     /// Set once JetStream has the data of another cluster. It describes that.
     replacement: std::sync::OnceLock<String>,
 }
@@ -406,6 +408,7 @@ impl Log {
 
     /// Notes the ID in the state bucket's configuration. Fails if the store has been replaced by that of another cluster.
     fn cluster_id_seen(&self, config: &serde_json::Value) -> Result<(), ApiError> {
+        self.catalog.connector_naming.get_or_init(|| cluster_id::connector_naming(config).map(str::to_owned));
         let Some(found) = cluster_id::of(config) else { return Ok(()) };
         let joined = self.catalog.cluster_id.get_or_init(|| found.to_owned());
         if joined == found {
@@ -425,6 +428,16 @@ impl Log {
     /// Notes that a whole backup was restored, which lets the edges of a lost cluster join this one.
     pub async fn mark_restored(&self) -> Result<(), ApiError> {
         scan::retry(|| cluster_id::mark_restored(&self.writes.state)).await
+    }
+
+    /// The text that [`Log::set_connector_naming`] had stored when this node opened the store.
+    pub fn connector_naming(&self) -> Option<&str> {
+        self.catalog.connector_naming.get()?.as_deref()
+    }
+
+    /// Stores how the connectors of restored data are named at their targets. No edge may be running.
+    pub async fn set_connector_naming(&self, naming: Option<&str>) -> Result<(), ApiError> {
+        scan::retry(|| cluster_id::set_connector_naming(&self.writes.state, naming)).await
     }
 
     /// Applies reloaded settings.

@@ -61,6 +61,18 @@ pub struct Manifest {
     pub version: String,
     /// Set for the backup of one tenant.
     pub tenant: Option<String>,
+    /// Set for a whole backup of a single node, or of a cluster that has grown from one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub connector_naming: Option<ConnectorNaming>,
+}
+
+/// The source of the default identities that connectors have at their targets, such as a bridge's client ID.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ConnectorNaming {
+    /// The name of the single node or cluster, which begins each identity.
+    pub origin: String,
+    /// The tenant whose name is left out.
+    pub default_tenant: Option<String>,
 }
 
 /// In file order. The last four belong to the preceding [`Frame::Tenant`].

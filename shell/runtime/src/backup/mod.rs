@@ -34,6 +34,7 @@ pub struct Contents {
     pub tenants: Vec<(TenantId, String)>,
     /// The streams of those tenants, and possibly others.
     pub streams: Vec<StreamObject>,
+    pub connector_naming: Option<file::ConnectorNaming>,
 }
 
 pub fn read_sessions(tenant: &str, records: &[(Key, Bytes)]) -> io::Result<Transfer> {
@@ -62,7 +63,13 @@ fn write_frames(store: &StoreHandle, contents: Contents, out: &mut Writer<impl i
     let mut write = |frame| out.write(&shifted(frame, timeline.current().offset));
     let version = env!("CARGO_PKG_VERSION").to_owned();
     let is_full = contents.only.is_none();
-    write(Frame::Manifest(Manifest { created_ms: created.0, version, tenant: contents.only }))?;
+    let connector_naming = if is_full { contents.connector_naming } else { None };
+    write(Frame::Manifest(Manifest {
+        created_ms: created.0,
+        version,
+        tenant: contents.only,
+        connector_naming,
+    }))?;
     store.begin().map_err(|error| match error.kind() {
         io::ErrorKind::WriteZero => io::Error::other(format!(
             "{error}; make room on the data disk, or stop the broker and run `mast backup --data-dir DIR`"

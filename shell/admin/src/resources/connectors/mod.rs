@@ -12,12 +12,15 @@ mod side_queue;
 mod task;
 
 pub use activation::{ActivationError, activate};
+pub use identity::naming_of_stopped_node;
+pub(crate) use identity::portable_naming;
 pub use own_tenant::require_local_support;
 pub use owner::{Connectors, supervise};
 pub use task::{backlog, client_id, discard_session, session_backlog};
 
 use crate::Admin;
 use crate::changes::reconcile::{Cause, Resource};
+use crate::node::control::Control;
 use crate::node::internal_client::connector_identity;
 use crate::objects::connector_name::ConnectorName;
 use crate::objects::connectors::ConnectorObject;
@@ -31,6 +34,7 @@ use mast_connector::{Reach, Target};
 use mast_core::authz::Principal;
 use mast_core::identity::{ClientType, ConnectorOwner, Identity};
 use mast_core::ids::TenantId;
+use mast_runtime::backup::file::ConnectorNaming;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -43,14 +47,16 @@ impl ConnectorObject {
     }
 
     #[doc(hidden)]
-    pub fn target(&self, config: &Config) -> Result<Target, ConfigErrors> {
+    pub fn target(&self, control: &Control) -> Result<Target, ConfigErrors> {
+        let config = control.config();
         let mut connector = given::connector(&self.tenant, &self.name, self.settings.expose())?;
         if self.unifies_numbers {
             connector.unify_numbers();
         }
         let allowed = config.settings().connectors.allow.iter().filter_map(|text| Destination::parse(text));
-        Ok(target(
-            config,
+        Ok(named_target(
+            &config,
+            identity::naming(control),
             connector,
             if self.trusted { Reach::Anywhere } else { Reach::Only(allowed.collect()) },
             self.owner(),
@@ -58,13 +64,24 @@ impl ConnectorObject {
     }
 }
 
+/// The target of a shared connector. It keeps no session there, so its identity need not follow the data into a cluster.
 fn target(config: &Config, connector: Connector, reach: Reach, owner: ConnectorOwner) -> Target {
+    named_target(config, identity::own_naming(config), connector, reach, owner)
+}
+
+fn named_target(
+    config: &Config,
+    naming: ConnectorNaming,
+    connector: Connector,
+    reach: Reach,
+    owner: ConnectorOwner,
+) -> Target {
     let Connector { tenant, name, .. } = &connector;
-    let identity = match (config.cluster.role, config.default_tenant.as_ref() == Some(tenant)) {
-        _ if connector.is_shared => format!("{}{name}", identity_prefix(config)),
-        (mast_config::Role::AllInOne, true) => format!("{}.{name}", identity::node_name(config)),
-        (mast_config::Role::AllInOne, false) => format!("{}.{tenant}.{name}", identity::node_name(config)),
-        _ => format!("{}.{tenant}.{name}", config.cluster.name),
+    let ConnectorNaming { origin, default_tenant } = naming;
+    let identity = if connector.is_shared || default_tenant.as_ref() == Some(tenant) {
+        format!("{origin}.{name}")
+    } else {
+        format!("{origin}.{tenant}.{name}")
     };
     Target {
         tenant: tenant.clone(),
@@ -78,19 +95,15 @@ fn target(config: &Config, connector: Connector, reach: Reach, owner: ConnectorO
 }
 
 /// Begins the default identity of every connector at its target.
-pub fn identity_prefix(config: &Config) -> String {
-    if config.cluster.role == mast_config::Role::AllInOne {
-        format!("{}.", identity::node_name(config))
-    } else {
-        format!("{}.", config.cluster.name)
-    }
+pub fn identity_prefix(control: &Control) -> String {
+    format!("{}.", identity::naming(control).origin)
 }
 
 /// The tenants' own connectors. The file's take precedence over stored ones of the same name.
 fn wanted(admin: &Admin) -> BTreeMap<ConnectorName, Target> {
     let (config, mut all) = (admin.control.config(), BTreeMap::new());
     for object in admin.state().connectors.values().map(|stored| &stored.value) {
-        match object.target(&config) {
+        match object.target(&admin.control) {
             Ok(target) => drop(all.insert(ConnectorName::new(&object.tenant, &object.name), target)),
             Err(error) => {
                 mast_base::error!(tenant = object.tenant, connector = object.name, %error, "invalid stored connector; it does not run")
@@ -100,7 +113,13 @@ fn wanted(admin: &Admin) -> BTreeMap<ConnectorName, Target> {
     for connector in &config.connectors {
         all.insert(
             ConnectorName::new(&connector.tenant, &connector.name),
-            target(&config, connector.clone(), Reach::Anywhere, ConnectorOwner::File),
+            named_target(
+                &config,
+                identity::naming(&admin.control),
+                connector.clone(),
+                Reach::Anywhere,
+                ConnectorOwner::File,
+            ),
         );
     }
     all

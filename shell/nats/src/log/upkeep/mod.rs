@@ -4,6 +4,7 @@ mod claims;
 pub mod core_janitor;
 pub(super) mod erasing;
 pub(super) mod generations;
+pub mod hold;
 pub(super) mod level;
 pub(super) mod migrate;
 pub(super) mod rewrite;

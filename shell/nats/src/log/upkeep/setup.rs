@@ -1,6 +1,6 @@
 //! Creates the buckets and partitions, or checks that they have the settings that mast relies on.
 
-use super::migrate;
+use super::{hold, migrate};
 use crate::api::{Api, ApiError, Backoff};
 use crate::log::LogSettings;
 use crate::log::format::names::Streams;
@@ -98,12 +98,14 @@ pub(in crate::log) async fn create_partitions(
     Ok(())
 }
 
-/// Creates the buckets. Revisions start after `migrated`, because partition 0 continues the stream of format 1.
-async fn create_buckets(
+/// Creates the buckets. Revisions start after `migrated`, because partition 0 continues the stream of format 1. `hold`
+/// becomes the store's [`hold`].
+pub(super) async fn create_buckets(
     streams: &Streams,
     options: &NatsOptions,
     level: u64,
     migrated: u64,
+    hold: Option<&str>,
 ) -> Result<(), ApiError> {
     let found = info(&streams.state).await?;
     let previous = match found {
@@ -121,6 +123,9 @@ async fn create_buckets(
     let [mut state, retained, queues] = [&streams.state, &streams.retained, &streams.queues]
         .map(|api| settings(&format!("$KV.{}.>", &api.stream()["KV_".len()..]), &replicas, true));
     state["metadata"] = metadata;
+    if let Some(hold) = hold {
+        state["metadata"][hold::KEY] = json!(hold);
+    }
     // If the account requires stream limits, the buckets get 15%, 15% and 44% of the cluster's, and the partitions 25%.
     let percent = cluster_record::max_bytes(&state).unwrap_or(0) / 100;
     // The limit of an existing bucket changes only with a conversion.
@@ -166,12 +171,12 @@ async fn prepare_once(
 ) -> Result<(), ApiError> {
     let old = migrate::OldStream::new(streams, options);
     if let Some(layout) = layout(streams).await? {
-        create_buckets(streams, options, settings.supported_level(), 0).await?;
+        create_buckets(streams, options, settings.supported_level(), 0, None).await?;
         create_partitions(streams, layout.newest()).await?;
         return old.retire().await;
     }
     let migrated = unless_complete(streams, old.seal(settings.lease)).await?;
-    create_buckets(streams, options, settings.supported_level(), migrated.unwrap_or(0)).await?;
+    create_buckets(streams, options, settings.supported_level(), migrated.unwrap_or(0), None).await?;
     let layout = Layout {
         generations: vec![Generation { first: 1, count: settings.partitions.max(1), levels: None }],
     };

@@ -1,6 +1,7 @@
 //! Saves a cluster token on this machine, and adds the keys that use it to the configuration file.
 
 use crate::cli::{ConfigArgs, Failure};
+use crate::identity;
 use mast_base::user_file::{self, Limit};
 use mast_cluster::core_data::own_hosts;
 use mast_config::cluster_token::{Token, TokenError, is_token};
@@ -264,6 +265,8 @@ impl LocalConfig {
         let staged = self.stage(token, &target)?;
         let readable = staged.as_ref().map(NamedTempFile::path).or(uses_file.then_some(&*token_file));
         let config = self.check(&self.text, Some(role), readable).map_err(|errors| invalid(&errors))?;
+        let moving = identity::begin_move(&config)
+            .map_err(|error| Failure::new(format!("nothing changed: {error}")))?;
         let is_unchanged = staged.is_none() && lines.is_empty();
         if let Some(staged) = staged {
             self.save(staged, &target, &config).map_err(|error| unusable(&token_file, error))?;
@@ -271,11 +274,14 @@ impl LocalConfig {
         }
         let is_complete = lines.is_empty() || self.add(&lines, &config);
         warn_of_overrides(token, &config);
+        if let Some(line) = &moving {
+            eprintln!("{line}");
+        }
         let name = &config.cluster.name;
         if !is_complete {
             return Ok(Outcome::Incomplete);
         }
-        if is_unchanged {
+        if is_unchanged && moving.is_none() {
             eprintln!(
                 "nothing changed: this node already has the role {role} and the token of the cluster {name}"
             );

@@ -1,0 +1,111 @@
+//! `mast restore` with a cluster node's own configuration, and what bridges need after a restore.
+
+use crate::support::{assert_contains, sh, sh_fails, subscribe_and_leave};
+use mast_tests::broker::fresh_ip;
+use mast_tests::cluster::{core_config, member};
+use mast_tests::{Broker, Client, Connect};
+use std::net::Ipv4Addr;
+
+const RECEIVED: &str =
+    r#"mast_connector_messages_total{tenant="default",connector="link",outcome="received"}"#;
+
+/// The command that restores `all.backup` with a node's configuration.
+fn restore(ip: Ipv4Addr, arguments: &str) -> String {
+    let server = mast_tests::nats::binary();
+    format!(
+        "MAST__CLUSTER__BIND={ip} MAST__CLUSTER__CLIENT_BIND={ip} \
+         mast restore all.backup -c mast.toml --nats-server '{}' {arguments}",
+        server.display()
+    )
+}
+
+fn subscriber(broker: &Broker, filter: &str) -> Client {
+    let mut client = broker.client("");
+    client.subscribe(filter, 1);
+    client
+}
+
+fn bridge(hub: &Broker, topics: &str) -> String {
+    let address = hub.address();
+    format!(
+        "[tenant.default.connector.link]\nurl = ['mqtt://{address}']\ntopics = [{topics}]\nretry_min = '20ms'\n\
+         retry_max = '200ms'\n"
+    )
+}
+
+#[test]
+fn the_configuration_of_a_core_edge_node_restores_there_and_elsewhere() {
+    let source = Broker::start();
+    assert_eq!(source.client("").retain("kept", "1", 1), 0);
+    let ip = fresh_ip();
+    let mut nodes = [1, 2, 3].map(|n| member(&core_config(n, 3, ip).replace("'core'", "'core,edge'"), ip));
+    sh(&source, &format!("mast backup {}/all.backup", nodes[0].dir().display()));
+    for node in &mut nodes {
+        node.env("MAST__CLUSTER__ROLE", "core");
+        node.spawn();
+    }
+    nodes.iter_mut().for_each(Broker::wait_ready);
+    sh(&nodes[0], &restore(ip, "--data-dir data"));
+    sh(&nodes[0], &restore(ip, "--data-dir elsewhere --force"));
+    assert_eq!(sh(&nodes[0], "ls -A elsewhere"), "");
+
+    nodes[0].env("MAST__CLUSTER__ROLE", "core,edge");
+    nodes[0].restart();
+    assert_eq!(subscriber(&nodes[0], "kept").message().text(), "1");
+    assert_eq!(nodes[0].metric("mast_cluster_cores") as u64, 3);
+    let refusal = sh_fails(&nodes[0], &restore(ip, "--data-dir data --force"));
+    assert_contains(&refusal, &["stop these edges first: core1", "--role core", "nothing was written"]);
+}
+
+#[test]
+fn a_bridge_keeps_its_remote_session_when_its_node_is_restored_into_a_cluster() {
+    let hub = Broker::start();
+    let ip = fresh_ip();
+    let link = bridge(&hub, "'down/# in 1'");
+    let mut site = member(&link, ip);
+    site.launch();
+    site.until("the bridge's subscription", || {
+        hub.client("").publish("down/probe", "", 1) == 0 && site.metric(RECEIVED) >= 1.0
+    });
+    subscribe_and_leave(&site, "device", "down/command");
+    sh(&site, "mast backup all.backup");
+    // The second round restores the cluster's own backup.
+    for round in ["first", "second"] {
+        assert!(site.terminate().success());
+        assert_eq!(hub.client("").publish("down/command", round, 1), 0);
+        site.configure(&format!("[cluster]\nrole = 'core,edge'\n{link}"));
+        sh(&site, "cp data/bootstrap-token token; mast cluster forget --data-dir data");
+        sh(&site, &format!("{}; cp token data/bootstrap-token", restore(ip, "--data-dir data")));
+        site.launch();
+        let mut device = Connect::v5("device").persistent().open(&site);
+        while device.message().text() != round {}
+        sh(&site, "mast backup all.backup --force");
+    }
+}
+
+#[test]
+fn a_bridge_updates_a_hub_that_was_restored_from_an_older_backup() {
+    let mut hub = Broker::start();
+    let site = Broker::with(&bridge(&hub, "'up/# out 1', 'shared/# out 1', 'shared/+ in 1'"));
+    let mut at_hub = subscriber(&hub, "up/a");
+    let mut device = site.client("");
+    assert_eq!(device.retain("shared/a", "from the site", 1), 0);
+    assert_eq!(subscriber(&hub, "shared/a").message().text(), "from the site");
+    for (value, then) in [("old", "mast backup all.backup"), ("new", "true")] {
+        assert_eq!(device.retain("up/a", value, 1), 0);
+        while at_hub.message().text() != value {}
+        sh(&hub, then);
+    }
+    let delivered = r#"mast_connector_messages_total{tenant="default",connector="link",outcome="delivered"}"#;
+    site.until("the hub's acknowledgements", || site.metric(delivered) >= 3.0);
+    assert!(hub.terminate().success());
+    sh(&hub, "mast restore all.backup --data-dir data --force");
+    hub.launch();
+    let mut at_hub = subscriber(&hub, "up/a");
+    while at_hub.message().text() != "new" {}
+    // Only `up/a` was sent again: the hub may have a newer value of a topic that travels both ways.
+    assert_eq!(device.publish("up/a", "marker", 1), 0);
+    while at_hub.message().text() != "marker" {}
+    site.until("both acknowledgements", || site.metric(delivered) >= 5.0);
+    assert_eq!(site.metric(delivered) as u64, 5);
+}
