@@ -146,10 +146,8 @@ async fn to_record(admin: Arc<Admin>) -> Result<Vec<Alarm>, Problem> {
     let caller = Caller::of_broker(Arc::clone(&admin));
     let mut alarms = node_alarms(&admin);
     alarms.extend(tenant_alarms(&admin, None));
-    let is_responsible = admin.is_responsible().await != Ok(false);
-    alarms
-        .extend(mast_admin::jobs::alarms::of_cluster(&admin, is_responsible, cluster_alarms(&caller)).await);
-    if is_responsible {
+    alarms.extend(mast_admin::jobs::alarms::of_cluster(&admin, cluster_alarms(&caller)).await);
+    if admin.is_responsible().await != Ok(false) {
         alarms.extend(shared_alarms::find(&admin).await);
         alarms.extend(super::restore::alarms(&admin).await);
     }

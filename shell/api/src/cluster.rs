@@ -277,6 +277,22 @@ async fn verify(caller: Caller) -> Result<Response, Problem> {
     Ok(answer(200, &Verification { cores }))
 }
 
+/// Writes the audit record of an action on a node, before that is taken.
+async fn audit(caller: &Caller, action: &'static str, node: &str) -> Result<(), Problem> {
+    match caller.note(action, format!("node/{node}")).await {
+        Err(problem) if problem.code == Problem::slow().code => {
+            let Problem { what, way_out, .. } = cores_failed(caller, ApiError::Silence).await;
+            Err(Problem::new(
+                problem.status,
+                problem.code,
+                format!("nothing changed, because {what}"),
+                way_out,
+            ))
+        }
+        outcome => outcome,
+    }
+}
+
 /// How an edge is drained.
 #[derive(Debug, Default, Serialize, Deserialize, utoipa::ToSchema)]
 #[serde(deny_unknown_fields)]
@@ -316,7 +332,7 @@ pub async fn drain(
         return Err(Problem::new(409, "last_edge", "no other edge is ready to take its clients", hint));
     }
     let rate = order.rate.unwrap_or(caller.admin.control.config().cluster.drain_rate);
-    caller.note("drain", format!("node/{node}")).await?;
+    audit(&caller, "drain", &node).await?;
     edge.drain(rate, Duration::MAX).await;
     Ok(done())
 }
@@ -332,7 +348,7 @@ pub async fn undo_drain(caller: Caller, Names(node): Names<String>) -> Result<Re
     if node != edge.members.me.name {
         return forward_to_edge(&caller, &node, "DELETE", "drain", Value::Null).await;
     }
-    caller.note("undo drain", format!("node/{node}")).await?;
+    audit(&caller, "undo drain", &node).await?;
     edge.undo_drain();
     Ok(done())
 }

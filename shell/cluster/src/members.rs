@@ -402,10 +402,12 @@ impl Members {
         self.client.connection_state() == async_nats::connection::State::Connected
     }
 
-    /// Whether the heartbeats of any core node arrive.
-    pub fn hears_core(&self) -> bool {
-        let is_heard = |peer: &Peer| !peer.stopped && peer.last_heard.elapsed() < SILENT_AFTER;
-        lock(&self.known).iter().any(|(member, peer)| member.part == Part::Core && is_heard(peer))
+    /// The other members whose heartbeats arrive.
+    pub fn heard(&self) -> Vec<Member> {
+        let known = lock(&self.known);
+        let heard =
+            known.iter().filter(|(_, peer)| !peer.stopped && peer.last_heard.elapsed() < SILENT_AFTER);
+        heard.map(|(member, _)| member.clone()).collect()
     }
 
     /// The known members, each with the time since its last announcement and whether it has announced its shutdown.

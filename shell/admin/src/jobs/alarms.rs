@@ -1,6 +1,7 @@
 //! Drives [`mast_jobs::alarms`], and shows the alarms that it has recorded.
 
 use super::alarm_events;
+use super::handover::node_id;
 use crate::objects::alarms::AlarmsObject;
 use crate::state::State;
 use crate::{Admin, SELF};
@@ -9,10 +10,13 @@ use mast_base::model::problem::Problem;
 use mast_base::model::records::Object;
 use mast_base::sync::lock;
 use mast_base::ticks::until_tick;
+use mast_cluster::members::{Part, token_of};
+use mast_config::Role;
 use mast_core::time::Wall;
 pub use mast_jobs::alarms::cluster::QUORUM;
 use mast_jobs::alarms::cluster::{ClusterAlarms, Round};
 use mast_jobs::alarms::{Action, Alarm, Alarms, Event, KEEP_MS, Owner, PastAlarm};
+use mast_jobs::responsible::is_responsible;
 use mast_nats::cluster_record::DECLARATIONS;
 use mast_obs::metrics::Samples;
 use std::collections::BTreeMap;
@@ -117,25 +121,47 @@ impl AlarmHistory {
 }
 
 /// The cluster's alarms that this edge has to record in this round. `find` runs only if there can be any.
-pub async fn of_cluster(
-    admin: &Admin,
-    is_responsible: bool,
-    find: impl Future<Output = Vec<Alarm>>,
-) -> Vec<Alarm> {
+pub async fn of_cluster(admin: &Admin, find: impl Future<Output = Vec<Alarm>>) -> Vec<Alarm> {
     let Some(edge) = admin.edge.get() else { return Vec::new() };
     let history = &admin.past_alarms;
+    let me = &edge.members.me.name;
+    let heard = edge.members.heard();
+    // Heartbeats decide this, because leases do not end without a quorum. The order is that of the leases.
+    let edges = heard.iter().filter(|member| member.part == Part::Edge).map(|member| &member.name);
+    let ids = Vec::from_iter(edges.chain([me]).map(|name| node_id(name, 0)));
     let is_open = |past: &&PastAlarm| past.until.is_none() && past.alarm.is_of_cluster();
-    let own = Vec::from_iter(lock(&history.alarms).all().filter(is_open).map(|past| past.alarm.clone()));
-    let found = if is_responsible || !own.is_empty() { find.await } else { Vec::new() };
-    let mut others = edge.members.edges();
-    others.remove(&edge.members.me.name);
-    let state = admin.state();
-    let records = state.alarms.values().map(|stored| &stored.value).filter(|record| {
-        record.tenant.is_none() && record.node.as_ref().is_some_and(|node| others.contains(node))
-    });
-    let of_others =
-        records.flat_map(|record| &record.alarms).filter(is_open).map(|past| past.alarm.clone()).collect();
-    lock(&history.of_cluster).active(Wall(admin.now()), Round { found, own, of_others, is_responsible })
+    let mut round = Round {
+        own: lock(&history.alarms).all().filter(is_open).map(|past| past.alarm.clone()).collect(),
+        is_responsible: is_responsible(node_id(me, 0), &ids),
+        // The servers of an external NATS are not members.
+        hears_no_other_node: heard.iter().all(|member| member.name == *me)
+            && admin.control.config().cluster.nats.is_none(),
+        has_core: admin.control.config().cluster.role == Role::CoreEdge,
+        ..Round::default()
+    };
+    if round.is_responsible || !round.own.is_empty() || lock(&history.of_cluster).is_undecided() {
+        round.found = find.await;
+    }
+    let running = edge.members.edges();
+    let own_subject = token_of(me);
+    let now = admin.now();
+    for record in
+        admin.state().alarms.values().map(|stored| &stored.value).filter(|record| record.tenant.is_none())
+    {
+        let Some(node) = record.node.as_ref().filter(|node| *node != me) else { continue };
+        if running.contains(node) {
+            round.of_others.extend(record.alarms.iter().filter(is_open).map(|past| past.alarm.clone()));
+        }
+        let absences = record
+            .alarms
+            .iter()
+            .filter(|past| past.alarm.is_of_cluster() && past.alarm.subject == own_subject);
+        // An edge that is gone leaves its alarms open.
+        let ends =
+            absences.map(|past| past.until.unwrap_or(if running.contains(node) { now } else { past.since }));
+        round.last_missed = round.last_missed.max(ends.max().map(Wall));
+    }
+    lock(&history.of_cluster).active(Wall(now), round)
 }
 
 /// Runs rounds for as long as the broker runs. `find` returns the alarms that this node has to record now.

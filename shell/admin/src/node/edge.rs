@@ -78,7 +78,10 @@ impl Edge {
     /// Whether this edge reaches a core node or the external NATS, even if that has no quorum.
     #[doc(hidden)]
     pub fn reaches_cluster(&self) -> bool {
-        if self.has_external_nats { self.members.is_connected() } else { self.members.hears_core() }
+        if self.has_external_nats {
+            return self.members.is_connected();
+        }
+        self.members.heard().iter().any(|member| member.part == Part::Core)
     }
 
     /// The other edges that accept clients.

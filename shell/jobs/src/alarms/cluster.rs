@@ -2,6 +2,9 @@
 //!
 //! The responsible edge raises an alarm when two consecutive rounds have found it, which an election or a quick restart does not
 //! last. The edge that has raised an alarm also clears it, even if another edge has become responsible meanwhile.
+//!
+//! An edge that hears no other node cannot tell whether the others are down or it is cut off itself. It reports the lost quorum
+//! afterwards, unless they have reported its absence.
 
 use super::Alarm;
 use mast_core::time::Wall;
@@ -10,6 +13,8 @@ use mast_core::time::Wall;
 pub const QUORUM: &str = "cluster/quorum";
 /// A round can start early, so the two rounds must also be this many milliseconds apart.
 const CONFIRMATION_MS: u64 = 10_000;
+/// By this time, the other edges have raised an alarm for an edge that is cut off from them.
+const ISOLATION_MS: u64 = 25_000;
 
 /// What an edge knows at the start of a round.
 #[derive(Clone, Debug, Default)]
@@ -21,21 +26,63 @@ pub struct Round {
     /// The same for the other running edges.
     pub of_others: Vec<Alarm>,
     pub is_responsible: bool,
+    pub hears_no_other_node: bool,
+    /// This node is also a core node.
+    pub has_core: bool,
+    /// The latest time at which another edge had an alarm for this node's absence.
+    pub last_missed: Option<Wall>,
+}
+
+/// A lost quorum that was seen while no other node could be heard.
+#[derive(Debug)]
+struct Isolation {
+    alarm: Alarm,
+    since: Wall,
+    last_seen: Wall,
 }
 
 /// The alarms of the previous round, each with the time since which every round has found it.
 #[derive(Debug, Default)]
 pub struct ClusterAlarms {
     found_since: Vec<(Alarm, Wall)>,
+    isolation: Option<Isolation>,
 }
 
 impl ClusterAlarms {
+    /// Whether the next round needs the cluster's status even if this edge is not responsible and has no alarm.
+    pub const fn is_undecided(&self) -> bool {
+        self.isolation.is_some()
+    }
+
     /// Returns the alarms that are active on this edge.
     pub fn active(&mut self, now: Wall, round: Round) -> Vec<Alarm> {
-        let Round { found, mut own, of_others, is_responsible } = round;
+        let lost_quorum = round.found.iter().find(|alarm| alarm.subject == QUORUM).cloned();
+        if round.hears_no_other_node
+            && let Some(alarm) = lost_quorum
+        {
+            let since = self.isolation.as_ref().map_or(now, |isolation| isolation.since);
+            self.isolation = Some(Isolation { alarm, since, last_seen: now });
+            self.found_since.clear();
+            return round.own;
+        }
+        let has_quorum = lost_quorum.is_none();
+        let past_outage = self.isolation.take_if(|_| has_quorum).filter(|isolation| {
+            isolation.last_seen.0.abs_diff(isolation.since.0) >= ISOLATION_MS
+                && round.last_missed.is_none_or(|missed| missed.0 < isolation.since.0)
+                // Edges without a core node are all isolated together.
+                && (round.has_core || round.is_responsible)
+                && round.own.iter().chain(&round.of_others).all(|open| open.subject != QUORUM)
+        });
+        let mut active = self.confirm(now, round, has_quorum);
+        active.extend(past_outage.map(|isolation| isolation.alarm));
+        active
+    }
+
+    fn confirm(&mut self, now: Wall, round: Round, has_quorum: bool) -> Vec<Alarm> {
+        let Round { found, mut own, of_others, is_responsible, .. } = round;
         let previous = std::mem::take(&mut self.found_since);
         // Without a quorum, the status cannot show that another cause has ended.
-        if !found.iter().any(|alarm| alarm.subject == QUORUM) {
+        if has_quorum {
             own.retain(|open| {
                 found.iter().any(|alarm| alarm.kind == open.kind && alarm.subject == open.subject)
             });
@@ -87,9 +134,30 @@ mod tests {
         let mut machine = ClusterAlarms::default();
         let mut own = Vec::new();
         for (seconds, found, expected) in rounds {
-            let round = Round { found: alarms(found), own, of_others: Vec::new(), is_responsible: true };
+            let round = Round { found: alarms(found), own, is_responsible: true, ..Round::default() };
             own = machine.active(Wall(1000 * seconds), round);
             assert_eq!(own, alarms(expected), "after {seconds} s");
+        }
+    }
+
+    #[test]
+    fn an_isolated_node_reports_the_outage_afterwards_unless_it_was_missed() {
+        for (last_missed, expected) in [(None, &[QUORUM][..]), (Some(5), &[QUORUM]), (Some(70), &[])] {
+            let mut machine = ClusterAlarms::default();
+            let round = Round {
+                has_core: true,
+                last_missed: last_missed.map(|s| Wall(1000 * s)),
+                ..Round::default()
+            };
+            let election = Round { found: alarms(&[QUORUM]), is_responsible: true, ..round.clone() };
+            for seconds in [15, 30, 45] {
+                let isolated = Round { hears_no_other_node: true, ..election.clone() };
+                assert_eq!(machine.active(Wall(1000 * seconds), isolated), []);
+            }
+            assert_eq!(machine.active(Wall(60_000), election), []);
+            let own = machine.active(Wall(75_000), round.clone());
+            assert_eq!(own, alarms(expected));
+            assert_eq!(machine.active(Wall(90_000), Round { own, ..round }), []);
         }
     }
 
