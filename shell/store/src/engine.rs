@@ -11,6 +11,7 @@ use super::files::is_full;
 use super::index::NewMessage;
 use super::journal::Journal;
 use super::record::{APPEND_FIXED, GROUP_HEADER, RECORD_HEADER, align, append_len, delete_len, put_len};
+use super::revisions::Revisions;
 use super::shared::{CommitRequest, Event, MovedRecord, Request, Shared};
 use super::state::{Changes, SeededMap};
 use super::stats::{add, set};
@@ -40,7 +41,7 @@ pub struct Engine {
     shared: Arc<Shared>,
     journal: Journal,
     /// The current revision of every key.
-    keys: SeededMap<Bytes, u64>,
+    keys: Revisions,
     /// Changes since the last checkpoint.
     changes: Changes,
     batch: Batch,
@@ -81,6 +82,19 @@ impl Engine {
         keys: SeededMap<Bytes, u64>,
         changes: Changes,
     ) -> Engine {
+        let mut revisions = Revisions::with_capacity(keys.len(), shared.options.entropy);
+        for (key, revision) in keys {
+            revisions.insert(&key, revision);
+        }
+        Engine::with_revisions(shared, journal, revisions, changes)
+    }
+
+    pub(super) fn with_revisions(
+        shared: Arc<Shared>,
+        journal: Journal,
+        keys: Revisions,
+        changes: Changes,
+    ) -> Engine {
         let wall = (shared.options.clock)();
         Engine {
             shared,
@@ -118,12 +132,13 @@ impl Engine {
 
     /// All keys of a tenant.
     fn keys_of(&self, tenant: &str) -> Vec<Key> {
-        let keys = self.keys.keys().filter(|raw| {
+        let keys = self.keys.iter().map(|(raw, _)| raw).filter(|raw| {
             // An encoded key starts with its key space, the length of the tenant's name, and that name.
             let name = raw.get(2..).and_then(|tail| tail.get(..tenant.len()));
             raw.get(1).is_some_and(|len| usize::from(*len) == tenant.len()) && name == Some(tenant.as_bytes())
         });
-        let mut keys: Vec<Key> = keys.filter_map(|raw| Key::from_bytes(raw.clone())).collect();
+        let mut keys: Vec<Key> =
+            keys.filter_map(|raw| Key::from_bytes(Bytes::copy_from_slice(raw))).collect();
         keys.sort_unstable();
         keys
     }
@@ -272,7 +287,7 @@ impl Engine {
                 Write::Put { key, value, .. } => {
                     group.put(key.as_bytes(), &value);
                     let raw = copy_key(&key);
-                    let previous = self.keys.insert(raw.clone(), next);
+                    let previous = self.keys.insert(&raw, next);
                     self.batch.undo.push((raw.clone(), previous));
                     self.batch.keys.push((raw, Some((value, next))));
                     next += 1;
@@ -600,8 +615,8 @@ fn condition(write: &Write) -> Option<(&Key, Expect)> {
 }
 
 /// Checks a write's condition. The error is the key's current revision, if it exists.
-fn check_condition(keys: &SeededMap<Bytes, u64>, key: &Key, expect: Expect) -> Result<(), Option<u64>> {
-    let current = || keys.get(key.as_bytes()).copied();
+fn check_condition(keys: &Revisions, key: &Key, expect: Expect) -> Result<(), Option<u64>> {
+    let current = || keys.get(key.as_bytes());
     match expect {
         Expect::Any => Ok(()),
         Expect::Absent => current().map_or(Ok(()), |c| Err(Some(c))),
@@ -612,10 +627,10 @@ fn check_condition(keys: &SeededMap<Bytes, u64>, key: &Key, expect: Expect) -> R
     }
 }
 
-fn undo(keys: &mut SeededMap<Bytes, u64>, list: impl DoubleEndedIterator<Item = (Bytes, Option<u64>)>) {
+fn undo(keys: &mut Revisions, list: impl DoubleEndedIterator<Item = (Bytes, Option<u64>)>) {
     for (key, previous) in list.rev() {
         match previous {
-            Some(revision) => keys.insert(key, revision),
+            Some(revision) => keys.insert(&key, revision),
             None => keys.remove(&key),
         };
     }

@@ -51,7 +51,7 @@ pub(super) fn open_parts(
         registry = tenants(records)?;
         Ok(registry.clone())
     };
-    let mut opened = open::open(&files, &options, &mut load_tenants, shards, &counters)?;
+    let (mut opened, revisions) = open::recover(&files, &options, &mut load_tenants, shards, &counters)?;
     if let Some(discarded) = Discarded::find(&*files, &opened)? {
         discarded.log();
     }
@@ -108,8 +108,8 @@ pub(super) fn open_parts(
         // No other segment refers to the first, so its loss would look like a new store.
         opened.state.list_segments(&[opened.link.id])?;
     }
-    add(&shared.counters.keys, opened.keys.len() as u64);
-    let engine = Engine::new(shared.clone(), journal, opened.keys, opened.changes);
+    add(&shared.counters.keys, revisions.len() as u64);
+    let engine = Engine::with_revisions(shared.clone(), journal, revisions, opened.changes);
     let maintenance = Maintenance::new(shared.clone(), opened.state);
     Ok(Parts { shared, engine, maintenance, lock, restored: opened.restored })
 }

@@ -56,6 +56,7 @@ pub mod record;
 pub mod release;
 mod retained;
 mod retained_check;
+mod revisions;
 pub mod salvage;
 pub mod segment;
 pub mod shared;

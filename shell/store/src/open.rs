@@ -11,6 +11,7 @@ use super::index::{Index, Segment};
 use super::journal::Link;
 use super::options::StoreOptions;
 use super::record::{Group, Record, decode};
+use super::revisions::Revisions;
 use super::segment::{
     self, HeaderError, Marks, SegmentHeader, Tail, Walked, index_name, name, read_segment_header, read_whole,
     walk_file,
@@ -21,7 +22,6 @@ use super::stats::Counters;
 use super::steady_clock::SteadyClock;
 use bytes::Bytes;
 use foldhash::fast::FixedState;
-use hashbrown::HashMap;
 use mast_base::model::declared::StreamObject;
 use mast_base::model::records::{Object, parts_of};
 use mast_core::message::Message;
@@ -107,6 +107,19 @@ pub fn open(
     shards: usize,
     counters: &Arc<Counters>,
 ) -> Result<Opened, StoreError> {
+    let (mut opened, revisions) = recover(files, options, tenants, shards, counters)?;
+    opened.keys.extend(revisions.iter().map(|(key, revision)| (Bytes::copy_from_slice(key), revision)));
+    Ok(opened)
+}
+
+/// Like [`open`], but returns the revisions in a compact form and leaves [`Opened::keys`] empty.
+pub(super) fn recover(
+    files: &Arc<dyn Files>,
+    options: &StoreOptions,
+    tenants: TenantsOf<'_>,
+    shards: usize,
+    counters: &Arc<Counters>,
+) -> Result<(Opened, Revisions), StoreError> {
     let names = io_at(&**files, "", "list", files.list())?;
     if names.iter().any(|name| name == super::salvage::UNFINISHED) {
         let source = io::Error::other("the salvage that wrote it was interrupted; repeat `mast salvage`");
@@ -382,7 +395,7 @@ impl Opening<'_> {
         loaded: Loaded,
         link: Link,
         tenants: TenantsOf<'_>,
-    ) -> Result<Opened, StoreError> {
+    ) -> Result<(Opened, Revisions), StoreError> {
         self.index.settle();
         let keys = self.keys(loaded.keys);
         let admin: Vec<AdminRecord> = keys.iter().filter_map(admin_record).collect();
@@ -390,23 +403,24 @@ impl Opening<'_> {
         self.index.tenants.register(&self.registry);
         let mut unknown: BTreeMap<String, u64> = BTreeMap::new();
         let mut restored = Vec::new();
-        let keys = self.restore_keys(keys, &mut restored, &mut unknown);
+        let revisions = self.restore_keys(keys, &mut restored, &mut unknown);
         self.restore_retained(&state, &mut restored, &mut unknown)?;
         self.keep_unknown_logs(&admin, &mut unknown);
         let head = Position::at(Partition(0), Seq(self.next - 1));
         restored.push(Restored::End { head });
         self.changes.covers = self.covers;
-        Ok(Opened {
+        let opened = Opened {
             state,
             index: self.index,
-            keys,
+            keys: SeededMap::with_hasher(FixedState::with_seed(self.options.entropy)),
             changes: self.changes,
             covers: self.covers,
             link,
             restored,
             unknown: unknown.into_iter().collect(),
             torn: self.torn,
-        })
+        };
+        Ok((opened, revisions))
     }
 
     /// Marks the logs of unregistered tenants as unloaded, and counts their messages in `unknown`. A log counts only if
@@ -445,24 +459,23 @@ impl Opening<'_> {
         all: Vec<(Bytes, Bytes, u64)>,
         restored: &mut Vec<Restored>,
         unknown: &mut BTreeMap<String, u64>,
-    ) -> SeededMap<Bytes, u64> {
-        let mut table =
-            HashMap::with_capacity_and_hasher(all.len(), FixedState::with_seed(self.options.entropy));
+    ) -> Revisions {
+        let mut table = Revisions::with_capacity(all.len(), self.options.entropy);
         for (raw, value, revision) in all {
             let key = Key::from_bytes(raw.clone());
             let tenant = key.as_ref().and_then(|k| k.split()).map(|(_, tenant, _)| tenant);
             match tenant {
                 Some(tenant) if self.registry.id(tenant).is_some() => {
-                    table.insert(raw, revision);
+                    table.insert(&raw, revision);
                     restored.extend(key.map(|key| Restored::Key { key, value, revision: Seq(revision) }));
                 }
                 // Admin records were already passed to the `tenants` callback.
                 Some(OWN) => {
-                    table.insert(raw, revision);
+                    table.insert(&raw, revision);
                 }
                 // The key stays in the checkpoint until the tenant is configured again or deleted.
                 Some(tenant) => {
-                    table.insert(raw, revision);
+                    table.insert(&raw, revision);
                     *unknown.entry(tenant.to_owned()).or_default() += 1;
                 }
                 None => *unknown.entry("?".to_owned()).or_default() += 1,
