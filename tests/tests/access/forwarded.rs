@@ -30,6 +30,10 @@ fn only_a_trusted_proxy_names_its_client() {
         ("x-forwarded-for: invented, 198.51.100.1, 192.0.2.7:4711, 10.1.1.1", "192.0.2.7:0"),
         ("X-Forwarded-For: 198.51.100.1\r\nX-Forwarded-For: 2001:db8::1", "[2001:db8::1]:0"),
         ("Forwarded: for=198.51.100.1, proto=https;For=\"[2001:db8::1]:4711\"", "[2001:db8::1]:0"),
+        ("X-Forwarded-For: 192.0.2.7\r\nForwarded: proto=https;host=example.com", "192.0.2.7:0"),
+        ("Forwarded: for=\"192.0.2.7:_p1\"", "192.0.2.7:0"),
+        ("Forwarded: for=\"[2001:db8::1]:_p1\"", "[2001:db8::1]:0"),
+        ("Forwarded: for=198.51.100.1, proto=https", "address: 127."),
         ("Accept: */*", "address: 127."),
     ] {
         assert_contains(&session_with(&broker, headers), &[address]);

@@ -8,26 +8,31 @@ const CONFLICT: &str = "X-Forwarded-For and Forwarded name different clients; ma
 
 fn parse_address(text: &str) -> Option<IpAddr> {
     let text = text.trim().trim_matches('"');
+    // RFC 7239, section 6.3: a proxy can replace the port with an identifier.
+    let text = text.rsplit_once(":_").map_or(text, |(address, _)| address);
     let with_port = || text.parse().ok().map(|address: SocketAddr| address.ip());
     text.trim_matches(['[', ']']).parse().ok().or_else(with_port).map(|ip: IpAddr| ip.to_canonical())
 }
 
-fn parse_element(element: &str) -> Option<IpAddr> {
+/// The optional parameter `for` of an element of Forwarded.
+fn node_of(element: &str) -> Option<&str> {
     let mut parameters = element.split(';').filter_map(|parameter| parameter.split_once('='));
-    parse_address(parameters.find(|(name, _)| name.trim().eq_ignore_ascii_case("for"))?.1)
+    Some(parameters.find(|(name, _)| name.trim().eq_ignore_ascii_case("for"))?.1)
 }
 
 /// Each proxy appends its peer, so the client is the last hop that is not trusted. It may have invented the earlier ones.
+/// A header names no client if a trusted proxy has left its peer out.
 fn client_in(
     headers: &[httparse::Header<'_>],
     name: &str,
-    parse: fn(&str) -> Option<IpAddr>,
+    node_of: fn(&str) -> Option<&str>,
     is_trusted: &dyn Fn(IpAddr) -> bool,
 ) -> Result<Option<IpAddr>, &'static str> {
     let lines = headers.iter().filter(|header| header.name.eq_ignore_ascii_case(name));
     let mut client = None;
     for hop in lines.flat_map(|header| header.value.split(|byte| *byte == b',')).rev() {
-        let address = std::str::from_utf8(hop).ok().and_then(parse).ok_or(INVALID)?;
+        let Some(node) = node_of(std::str::from_utf8(hop).map_err(|_| INVALID)?) else { return Ok(None) };
+        let address = parse_address(node).ok_or(INVALID)?;
         client = Some(address);
         if !is_trusted(address) {
             break;
@@ -45,8 +50,8 @@ pub fn client_address(
     let mut headers = [httparse::EMPTY_HEADER; MAX_HEADERS];
     let mut parsed = httparse::Request::new(&mut headers);
     parsed.parse(request).map_err(|_| INVALID)?;
-    let common = client_in(parsed.headers, "x-forwarded-for", parse_address, is_trusted)?;
-    let standard = client_in(parsed.headers, "forwarded", parse_element, is_trusted)?;
+    let common = client_in(parsed.headers, "x-forwarded-for", |hop| Some(hop), is_trusted)?;
+    let standard = client_in(parsed.headers, "forwarded", node_of, is_trusted)?;
     match (common, standard) {
         (Some(one), Some(other)) if one != other => Err(CONFLICT),
         _ => Ok(common.or(standard)),
