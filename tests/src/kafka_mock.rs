@@ -1,7 +1,7 @@
-//! A mock Kafka broker for two cases that Apache Kafka cannot provide in a test: a throttle time that the broker does not
-//! enforce itself, and the metadata of tens of thousands of partitions. Its topic has one partition.
+//! A mock Kafka broker for cases that Apache Kafka cannot provide in a test, such as a throttle time that the broker does not
+//! enforce itself, the metadata of tens of thousands of partitions, and the behaviour of Event Hubs. Its topic has one partition.
 //!
-//! It follows the Kafka protocol guide for InitProducerId 0, Metadata 4 and Produce 3.
+//! It follows the Kafka protocol guide for InitProducerId 0, Metadata 4, Produce 3, SaslHandshake 1 and SaslAuthenticate 0.
 
 use crate::broker::fresh_ip;
 use crate::kafka::TOPIC;
@@ -19,7 +19,26 @@ pub struct State {
     pub throttle_ms: u32,
     /// Each write's time and number of records.
     pub writes: Vec<(Instant, u32)>,
+    /// The address in the metadata, if it is not the real one.
+    pub advertised: Option<SocketAddr>,
+    /// Requests for a producer ID get CLUSTER_AUTHORIZATION_FAILED.
+    pub refuses_producer_ids: bool,
+    /// The number of producer IDs so far.
+    pub producer_ids: i64,
+    /// Writes with a lower producer ID get INVALID_PRODUCER_ID_MAPPING.
+    pub first_known_producer_id: i64,
+    /// The next write is stored, and its connection is then closed.
+    pub loses_next_response: bool,
+    /// The messages of SASL logins, all of which succeed.
+    pub logins: Vec<String>,
+    /// The producer ID, epoch and first sequence number of the last write.
+    last_batch: Vec<u8>,
 }
+
+/// Event Hubs closes the connection at a larger request.
+const MAX_REQUEST_BYTES: usize = 1_046_528;
+const CLUSTER_AUTHORIZATION_FAILED: i16 = 31;
+const INVALID_PRODUCER_ID_MAPPING: i16 = 49;
 
 /// Its threads end with the test's process.
 pub struct KafkaMock {
@@ -47,6 +66,7 @@ fn topic_metadata(name: &str, partitions: u32) -> Vec<u8> {
 }
 
 fn metadata(request: &[u8], address: SocketAddr, state: &State) -> Vec<u8> {
+    let address = state.advertised.unwrap_or(address);
     // A null list asks for all topics.
     let others = if int(request, 0) == u32::MAX { state.other_topics } else { 0 };
     let [zero, one, port, count] = [0, 1, address.port().into(), 1 + others].map(u32::to_be_bytes);
@@ -63,10 +83,34 @@ fn metadata(request: &[u8], address: SocketAddr, state: &State) -> Vec<u8> {
 fn produce(body: &[u8], state: &mut State) -> Vec<u8> {
     // After the transactional ID, acks, timeout, the topic and the number of partitions.
     let at = 2 + 2 + 4 + 4 + text(TOPIC).len() + 4;
-    state.writes.push((Instant::now(), int(body, at + 8 + 57)));
+    let batch = &body[at + 8..];
+    let identity = &batch[43..57];
+    let producer_id = i64::from_be_bytes(*identity.first_chunk().expect("an ID"));
+    let is_forgotten = (0..state.first_known_producer_id).contains(&producer_id);
+    let is_repeated = producer_id >= 0 && state.last_batch == identity;
+    if !is_forgotten && !is_repeated {
+        state.writes.push((Instant::now(), int(batch, 57)));
+        state.last_batch = identity.to_vec();
+    }
+    let error = if is_forgotten { INVALID_PRODUCER_ID_MAPPING } else { 0 };
     let one = 1_u32.to_be_bytes();
-    // The partition's index, error, base offset and append time are zero.
-    [&one[..], &text(TOPIC), &one, &[0; 4 + 2 + 8 + 8], &state.throttle_ms.to_be_bytes()].concat()
+    // The partition's index, base offset and append time are zero.
+    let partition = [&[0; 4][..], &error.to_be_bytes(), &[0; 8 + 8]].concat();
+    [&one[..], &text(TOPIC), &one, &partition, &state.throttle_ms.to_be_bytes()].concat()
+}
+
+fn producer_id(state: &mut State) -> Vec<u8> {
+    let (error, id) =
+        if state.refuses_producer_ids { (CLUSTER_AUTHORIZATION_FAILED, -1) } else { (0, state.producer_ids) };
+    state.producer_ids += i64::from(error == 0);
+    // Throttle time, error, producer ID and epoch.
+    [&[0; 4][..], &error.to_be_bytes(), &id.to_be_bytes(), &[0; 2]].concat()
+}
+
+fn login(body: &[u8], state: &mut State) -> Vec<u8> {
+    state.logins.push(String::from_utf8_lossy(&body[4..]).into_owned());
+    // No error, a null message and no challenge.
+    vec![0, 0, 0xFF, 0xFF, 0, 0, 0, 0]
 }
 
 fn serve(mut stream: TcpStream, address: SocketAddr, state: &Mutex<State>) -> std::io::Result<()> {
@@ -74,6 +118,9 @@ fn serve(mut stream: TcpStream, address: SocketAddr, state: &Mutex<State>) -> st
         let mut size = [0; 4];
         stream.read_exact(&mut size)?;
         let mut request = vec![0; u32::from_be_bytes(size) as usize];
+        if request.len() > MAX_REQUEST_BYTES {
+            return Ok(());
+        }
         stream.read_exact(&mut request)?;
         let (body, state) = (
             &request[10 + usize::from(request[9])..],
@@ -82,9 +129,15 @@ fn serve(mut stream: TcpStream, address: SocketAddr, state: &Mutex<State>) -> st
         let response = match request[1] {
             0 => produce(body, state),
             3 => metadata(body, address, state),
-            // Throttle time, error, producer ID and epoch.
-            _ => vec![0; 4 + 2 + 8 + 2],
+            // No error, and an empty list of mechanisms.
+            17 => vec![0; 2 + 4],
+            22 => producer_id(state),
+            36 => login(body, state),
+            other => panic!("unexpected request {other}"),
         };
+        if request[1] == 0 && std::mem::take(&mut state.loses_next_response) {
+            return Ok(());
+        }
         stream
             .write_all(&[&(4 + response.len() as u32).to_be_bytes(), &request[4..8], &response].concat())?;
     }

@@ -81,6 +81,9 @@ fn overlap(a: &Connector, b: &Connector) -> bool {
 
 /// Refuses settings that an older edge of the cluster could not load. It would refuse a new key even with its default.
 pub(super) fn check_format_level(admin: &Admin, connector: &Connector) -> Result<(), Problem> {
+    if connector.is_set("oauth_extensions") {
+        admin.require_format_level(mast_nats::cluster_record::SASL_EXTENSIONS, "oauth_extensions")?;
+    }
     let new_keys: &[&str] = match connector.kind {
         ConnectorType::Local => return require_local_support(admin),
         // The other OAuth keys need `oauth_token_url`.

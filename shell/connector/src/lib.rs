@@ -265,7 +265,7 @@ impl Target {
             }
             #[cfg(feature = "kafka")]
             ConnectorType::Kafka => {
-                kafka::Producer::open(self, account, address, &Arc::default()).await.map(drop)
+                kafka::Producer::open(self, account, address, &Arc::default()).await?.test_leaders().await
             }
             #[cfg(not(feature = "kafka"))]
             ConnectorType::Kafka => Err(Failure::new(NO_KAFKA)),

@@ -16,6 +16,7 @@ use percent_encoding::{AsciiSet, CONTROLS, NON_ALPHANUMERIC, utf8_percent_encode
 use serde::Serialize;
 use serde::de::IgnoredAny;
 use serde_json::{Map, json};
+use std::sync::atomic::{AtomicU64, Ordering};
 
 const HEADER_NAME: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'_').remove(b'.');
 const HEADER_VALUE: &AsciiSet = &CONTROLS.add(b'%').add(b' ');
@@ -89,10 +90,17 @@ pub(super) fn is_encoded(connector: &Connector) -> bool {
     }
 }
 
-/// The message's ID, or a random one if it has none.
+/// An ID for a message that is not stored. Later ones are higher, because an upsert orders rows of the same time by ID.
+fn new_id() -> u128 {
+    static NEXT: AtomicU64 = AtomicU64::new(0);
+    NEXT.fetch_max(mast_base::clock::Clock::wall().0 << 20, Ordering::Relaxed);
+    let order = NEXT.fetch_add(1, Ordering::Relaxed);
+    u128::from(order) << 64 | u128::from(mast_base::entropy::entropy().unwrap_or_default())
+}
+
+/// The message's ID, or a new one if it has none.
 pub(super) fn id_of(delivery: &Delivery) -> String {
-    let random = || u128::from(mast_base::entropy::entropy().unwrap_or_default());
-    let id = delivery.id().unwrap_or_else(|| random() << 64 | random());
+    let id = delivery.id().unwrap_or_else(new_id);
     // `format!` takes several times as long for 128 bits.
     let digits: [u8; 32] =
         std::array::from_fn(|at| b"0123456789abcdef"[(id >> (124 - 4 * at)) as usize % 16]);
@@ -232,7 +240,20 @@ impl Record {
                 record.row = row;
             }
         }
+        // Event Hubs closes the connection at an oversized request, which would then be repeated for ever.
+        if connector.kind == ConnectorType::Kafka
+            && record.kafka_bytes() > connector.keys.max_message_size as usize
+        {
+            return Err(Outcome::Rejected("its encoded record exceeds max_message_size".into()));
+        }
         Ok(record)
+    }
+
+    /// The size of its key, value and headers, each with room for its length.
+    fn kafka_bytes(&self) -> usize {
+        const LENGTH_BYTES: usize = 3;
+        let headers = self.headers.iter().map(|(name, value)| name.len() + value.len() + 2 * LENGTH_BYTES);
+        self.topic.len() + self.body.len() + 2 * LENGTH_BYTES + headers.sum::<usize>()
     }
 
     /// About the memory of its encoded form.

@@ -94,6 +94,8 @@ fn new_connector_settings_need_level_6() {
     for settings in &new_settings {
         assert_contains(&sh_fails(&edge, &create("new", settings)), &["format level 6"]);
     }
+    let with_extension = create("new", &format!("{kafka} {oauth} oauth_extensions=a=b"));
+    assert_contains(&sh_fails(&edge, &with_extension), &["format level 7"]);
 
     replace_in_config(&edge, "max_format_level = 5", "");
     edge.restart();

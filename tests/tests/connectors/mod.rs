@@ -6,6 +6,7 @@ mod databases;
 mod erasures;
 mod expressions;
 pub mod faults;
+mod hosted_targets;
 mod hostile_servers;
 pub mod integrations;
 mod kafka;

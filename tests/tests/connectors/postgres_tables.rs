@@ -8,6 +8,24 @@ use mast_tests::postgres::{Postgres, USER};
 use serde_json::json;
 
 #[test]
+fn an_upsert_keeps_the_later_of_two_qos0_states_with_the_same_time() {
+    let database = Postgres::start();
+    database.sql("CREATE TABLE r (id uuid, time timestamptz, device text PRIMARY KEY, n int)");
+    let columns = ["device=levels[1]", "n=payload.n", "time=payload.time"];
+    let (broker, api) =
+        started(settings(&database, json!({ "table": "r", "columns": columns, "upsert": ["device"] })));
+    let mut client = broker.client("device");
+    for n in [1, 2] {
+        for device in 0..40 {
+            let state = json!({ "n": n, "time": "2027-01-01T00:00:00Z" });
+            client.publish(&format!("t/{device}"), state.to_string(), 0);
+        }
+    }
+    until_counts(&broker, &api, 80, 0);
+    assert_eq!(database.sql("SELECT count(*) FROM r WHERE n = 2"), "40");
+}
+
+#[test]
 fn an_upsert_keeps_the_newest_row_of_each_key() {
     let database = Postgres::start();
     database.sql("CREATE TABLE r (id uuid, time timestamptz, device text PRIMARY KEY, n int)");

@@ -120,7 +120,7 @@ fn shown_by_chat(request: &Request) -> Result<String, u16> {
     let body: Value = serde_json::from_str(&request.body).unwrap_or_default();
     let text = |value: &Value| value.as_str().map(str::to_owned);
     let attachment = &body["attachments"][0];
-    match request.line.split([' ', '/']).nth(2).expect("a path") {
+    match request.line.split([' ', '/', '?']).nth(2).expect("a path") {
         "slack" => text(&body["text"]).ok_or(400),
         "discord" => text(&body["content"]).ok_or(400),
         "google_chat" if body.as_object().is_some_and(|fields| fields.len() == 1) => {

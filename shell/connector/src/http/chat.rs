@@ -4,6 +4,7 @@ use bytes::Bytes;
 use mast_config::connector::{Address, Connector, Format};
 use mast_core::identity::ALARM_TOPIC;
 use serde_json::{Value, json};
+use std::borrow::Cow;
 
 /// Discord has the lowest limit, which is 2,000 characters.
 const MAX_TEXT_BYTES: usize = 1900;
@@ -59,7 +60,21 @@ fn teams_message(text: &str) -> Value {
     json!({ "type": "message", "attachments": [{ "contentType": "application/vnd.microsoft.card.adaptive", "content": card }] })
 }
 
-/// Tenants and devices choose parts of the text, so it must not be able to mention anyone.
+/// Breaks up Markdown's `[label](address)` and `[label]: address`.
+fn without_labelled_links(text: &str) -> String {
+    text.replace("](", "] (").replace("]:", "] :")
+}
+
+/// Discord reports that it could not store a message only if the request waits for that.
+pub(super) fn path<'a>(connector: &Connector, address: &'a Address) -> Cow<'a, str> {
+    if connector.keys.format != Format::Discord || address.parameter("wait").is_some() {
+        return Cow::Borrowed(&address.path);
+    }
+    let separator = if address.path.contains('?') { '&' } else { '?' };
+    Cow::Owned(format!("{}{separator}wait=true", address.path))
+}
+
+/// Tenants and devices choose parts of the text, so it must not be able to mention anyone, or to hide a link's address.
 pub(crate) fn body(connector: &Connector, tenant: &str, topic: &str, payload: &[u8]) -> Bytes {
     let mut text = text_of(topic, payload);
     if connector.is_shared {
@@ -70,9 +85,12 @@ pub(crate) fn body(connector: &Connector, tenant: &str, topic: &str, payload: &[
         Format::Slack => {
             json!({ "text": text.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;") })
         }
-        Format::Discord => json!({ "content": text, "allowed_mentions": { "parse": [] } }),
-        Format::Teams => teams_message(&text),
-        Format::GoogleChat => json!({ "text": text.replace("<users/", "< users/") }),
+        Format::Discord => {
+            json!({ "content": without_labelled_links(&text), "allowed_mentions": { "parse": [] } })
+        }
+        Format::Teams => teams_message(&without_labelled_links(&text)),
+        // Its mentions and links are in angle brackets, and it has no escape for those.
+        Format::GoogleChat => json!({ "text": without_labelled_links(&text).replace('<', "\u{ff1c}") }),
         Format::Ntfy | Format::Auto | Format::Raw | Format::Json | Format::JsonEachRow | Format::Influx => {
             return text.into();
         }

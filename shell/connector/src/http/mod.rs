@@ -225,7 +225,8 @@ impl Sender<'_> {
             HeaderName::try_from(TENANT_HEADER)?,
             HeaderValue::from_str(self.account.tenant())?,
         )?;
-        let mut request = hyper::Request::post(&self.address.path).body(Full::new(body))?;
+        let path = chat::path(&self.target.connector, self.address);
+        let mut request = hyper::Request::post(&*path).body(Full::new(body))?;
         *request.headers_mut() = headers;
         Ok(request)
     }

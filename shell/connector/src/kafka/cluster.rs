@@ -45,6 +45,31 @@ impl Cluster {
         lock(&self.leaders).get(partition).cloned().flatten()
     }
 
+    pub async fn test_leaders(&self) -> Result<(), Failure> {
+        let leaders = lock(&self.leaders).clone();
+        if let Some(partition) = leaders.iter().position(Option::is_none) {
+            return Err(Failure::new(format!("partition {partition} has no leader")));
+        }
+        let request = self.metadata_request();
+        let brokers = lock(&self.brokers).clone();
+        for (address, broker) in brokers {
+            if leaders.iter().flatten().any(|leader| Arc::ptr_eq(leader, &broker)) {
+                self.client.target.timed(broker.call(&request)).await.map_err(|failure| {
+                    Failure::new(format!(
+                        "Kafka advertises {address}, which does not work ({failure}): check its advertised.listeners"
+                    ))
+                })?;
+                broker.close_unused();
+            }
+        }
+        Ok(())
+    }
+
+    fn metadata_request(&self) -> MetadataRequest {
+        let topic = MetadataRequestTopic::default().with_name(Some(topic_name(&self.client.target)));
+        MetadataRequest::default().with_topics(Some(vec![topic])).with_allow_auto_topic_creation(false)
+    }
+
     pub fn close_unused(&self) {
         for broker in lock(&self.brokers).values() {
             broker.close_unused();
@@ -70,9 +95,7 @@ impl Cluster {
 
     async fn fetch(&self) -> Result<(), Failure> {
         let target = &self.client.target;
-        let topic = MetadataRequestTopic::default().with_name(Some(topic_name(target)));
-        let request =
-            MetadataRequest::default().with_topics(Some(vec![topic])).with_allow_auto_topic_creation(false);
+        let request = self.metadata_request();
         let mut candidates = lock(&self.seeds.0).clone();
         if !candidates.contains(&self.bootstrap) {
             candidates.push_back(self.bootstrap.clone());

@@ -55,11 +55,17 @@ impl Connection {
         let keys = &target.connector.keys;
         if let Some(bearer) = bearer {
             connection.select_mechanism("OAUTHBEARER").await?;
-            let message = [b"n,,\x01auth=".as_slice(), bearer.as_bytes(), b"\x01\x01".as_slice()].concat();
+            let mut message = [b"n,,\x01auth=".as_slice(), bearer.as_bytes(), b"\x01".as_slice()].concat();
+            for extension in &keys.oauth_extensions {
+                message.extend(extension.bytes().chain([1]));
+            }
+            message.push(1);
             // RFC 7628 reports a refusal as a challenge.
             if !connection.authenticate(message).await?.is_empty() {
                 token.header(target, Some(&bearer)).await?;
-                return Err(Failure::new("it refused the OAuth token: check oauth_scope and oauth_audience"));
+                return Err(Failure::new(
+                    "it refused the OAuth token: check oauth_scope, oauth_audience and oauth_extensions",
+                ));
             }
         } else if let Some(username) = &keys.username {
             let password = keys.password.as_deref().unwrap_or_default();

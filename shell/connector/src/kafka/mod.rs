@@ -35,7 +35,19 @@ use tokio::time::{Instant, timeout_at};
 /// How often a connector that is sending checks the number of partitions.
 const METADATA_INTERVAL: Duration = Duration::from_secs(10);
 const RETRY_INTERVAL: Duration = Duration::from_millis(250);
+/// How often a connector that was refused a producer ID asks again.
+const PRODUCER_ID_INTERVAL: Duration = Duration::from_secs(2);
 const MAX_THROTTLE_MS: i32 = 300_000;
+
+/// The response to the last request for a producer ID.
+#[derive(Clone, Copy, Default)]
+enum ProducerId {
+    #[default]
+    Unknown,
+    /// With its first epoch.
+    Assigned(i64, i16),
+    RefusedAt(Instant),
+}
 
 /// What outlives a [`Producer`]'s connections. A connector's main queue and side queue share it, so that a partition
 /// takes its unconfirmed batch along when it moves.
@@ -43,8 +55,7 @@ const MAX_THROTTLE_MS: i32 = 300_000;
 pub(super) struct State {
     token: Arc<Token>,
     seeds: Seeds,
-    /// With its first epoch.
-    producer_id: tokio::sync::Mutex<Option<(i64, i16)>>,
+    producer_id: tokio::sync::Mutex<ProducerId>,
     /// A request locks its partition, because both queues can write to one after partitions were added.
     partitions: Mutex<BTreeMap<usize, Arc<tokio::sync::Mutex<Partition>>>>,
     /// Counts the calls of [`State::abandon_unconfirmed`].
@@ -137,6 +148,11 @@ impl Producer {
         })
     }
 
+    /// Logs in at the leader of each partition, whose address comes from Kafka and not from the connector's URL.
+    pub async fn test_leaders(&self) -> Result<(), Failure> {
+        self.cluster.test_leaders().await
+    }
+
     /// Returns when the topic has another number of partitions and the open requests have ended.
     pub async fn partitions_changed(&self, link: &super::Link) {
         loop {
@@ -176,19 +192,25 @@ impl Producer {
 
     async fn assign_producer_id(&self, partition: &mut Partition, broker: &Broker) -> Result<(), Failure> {
         let mut shared = self.state.producer_id.lock().await;
-        if shared.is_none() || partition.is_exhausted() {
+        let must_ask = match *shared {
+            ProducerId::Unknown => true,
+            ProducerId::Assigned(..) => partition.is_exhausted(),
+            ProducerId::RefusedAt(time) => time.elapsed() >= PRODUCER_ID_INTERVAL,
+        };
+        if must_ask {
             let response = broker.call(&InitProducerIdRequest::default().with_transactional_id(None)).await?;
             *shared = match ResponseError::try_from_code(response.error_code) {
-                None => Some((response.producer_id.0, response.producer_epoch)),
+                None => ProducerId::Assigned(response.producer_id.0, response.producer_epoch),
                 // Before Kafka 2.8, idempotence needs its own permission.
                 Some(ResponseError::ClusterAuthorizationFailed | ResponseError::UnsupportedVersion) => {
-                    Some((NO_PRODUCER_ID, 0))
+                    ProducerId::RefusedAt(Instant::now())
                 }
                 Some(error) => return Err(Failure::new(describe(&self.target, error))),
             };
         }
-        if let Some((id, epoch)) = *shared {
-            partition.start(id, epoch);
+        match *shared {
+            ProducerId::Assigned(id, epoch) => partition.start(id, epoch),
+            ProducerId::Unknown | ProducerId::RefusedAt(_) => partition.start(NO_PRODUCER_ID, 0),
         }
         Ok(())
     }
@@ -234,6 +256,7 @@ impl Producer {
             return Ok(busy(format!("partition {lane} has no leader")));
         };
         let keys = &self.target.connector.keys;
+        partition.retry_idempotence();
         loop {
             partition.follow_erasures(self.state.erasures.load(Ordering::Relaxed));
             let mut next = || partition.step(records, keys, Clock::wall());
@@ -280,6 +303,15 @@ impl Producer {
                 | ResponseError::UnknownProducerId
                 | ResponseError::InvalidProducerEpoch => {
                     partition.abandon();
+                    return Err(Failure::new(reason));
+                }
+                // Event Hubs forgets its producer IDs when it restarts.
+                ResponseError::InvalidProducerIdMapping => {
+                    let refused = partition.forget_producer_id();
+                    let mut shared = self.state.producer_id.lock().await;
+                    if matches!(*shared, ProducerId::Assigned(id, _) if Some(id) == refused) {
+                        *shared = ProducerId::Unknown;
+                    }
                     return Err(Failure::new(reason));
                 }
                 ResponseError::NotLeaderOrFollower | ResponseError::UnknownTopicOrPartition => {

@@ -44,6 +44,20 @@ impl Partition {
     pub fn start(&mut self, producer_id: i64, epoch: i16) {
         self.producer_id = Some(producer_id);
         self.epoch = epoch;
+        self.sequence = 0;
+    }
+
+    /// Gives up its producer ID and the unconfirmed batch. Returns that ID.
+    pub fn forget_producer_id(&mut self) -> Option<i64> {
+        self.unconfirmed = None;
+        self.producer_id.take()
+    }
+
+    /// Makes a partition without idempotence look for a producer ID again before its next batch.
+    pub fn retry_idempotence(&mut self) {
+        if self.unconfirmed.is_none() {
+            self.producer_id.take_if(|id| *id == NO_PRODUCER_ID);
+        }
     }
 
     pub fn step(&mut self, records: &[&Record], keys: &ConnectorKeys, now: Wall) -> Result<Step, Failure> {

@@ -130,7 +130,8 @@ section! {
         window: u16 = "1000", Kind::Int { min: 1, max: 8192 };
         /// The most messages per second that are sent to the target. 0: unlimited.
         rate: u32 = "0", Kind::Int { min: 0, max: 10_000_000 };
-        /// Outbound messages with a larger topic, properties and payload are rejected without being sent.
+        /// Outbound messages with a larger topic, properties and payload are rejected without being sent. For Kafka, it also
+        /// limits the encoded record.
         max_message_size: u32 = "256MiB", Kind::Size { min: 128, max: 268_435_460 };
         /// Keep the messages that the target rejects, so that they can be listed and sent again.
         keep_dead_letters: bool = "true", Kind::Bool;
@@ -204,6 +205,8 @@ section! {
         oauth_scope: Option<String> = "", Kind::Text;
         /// HTTP, Kafka: the audience to request.
         oauth_audience: Option<String> = "", Kind::Text;
+        /// Kafka: the SASL extensions of an OAuth login, each "NAME=VALUE".
+        oauth_extensions: Vec<String> = "", Kind::List;
         /// HTTP, Kafka: whether the client ID and secret are sent with basic authentication or in the body.
         oauth_auth: OauthAuth = "basic", Kind::Choice(OauthAuth::WORDS);
         /// InfluxDB: the measurement.

@@ -26,6 +26,7 @@ export const kafka: keys.Definition = {
       { name: "oauth_client_secret", label: "Client secret", secret: true },
       { name: "oauth_scope", label: "Scopes", help: "Separated by spaces." },
       { name: "oauth_audience", label: "Audience" },
+      { name: "oauth_extensions", label: "SASL extensions", input: "lines", help: "One NAME=VALUE per line." },
     ],
     Messages: keys.messages(keys.FORMAT, keys.EVENTS, keys.BATCH),
     Connection: keys.connection(),
