@@ -10,8 +10,13 @@ use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 /// Warnings that are normal at every start with mast's configuration.
-const EXPECTED: [&str; 3] =
-    ["TTL state is outdated", "Plaintext passwords detected", "Waiting for routing to be established"];
+const EXPECTED: [&str; 4] = [
+    "TTL state is outdated",
+    "Plaintext passwords detected",
+    "Waiting for routing to be established",
+    // A core node without a leader probes the route ports.
+    "TLS route handshake error: EOF",
+];
 
 /// The errors after which the server stops a replica, or all of JetStream, until it is restarted.
 const WRITE_FAILURES: [&str; 3] = ["will be DISABLED", "ritical write error", "disabling JetStream"];

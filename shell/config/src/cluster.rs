@@ -259,7 +259,9 @@ pub(super) fn check(layers: &mut Layers, cluster: &Cluster, mqtt: &Mqtt, remarks
     if cluster.role != Role::AllInOne && cluster.nats.is_none() && !cluster.has_secret() {
         remarks.push("the cluster has no secret: anyone on this machine can read and change its data".into());
     }
-    if cluster.role.is_core() && matches!(cluster.cores.len(), 1 | 2) {
+    // A token cannot leave its list empty, so one address is not a sign of a missing one.
+    let has_token_of_one_core = || matches!(Token::configured(cluster), Ok(Some(token)) if token.cores() == cluster.cores && token.cores().len() == 1);
+    if cluster.role.is_core() && matches!(cluster.cores.len(), 1 | 2) && !has_token_of_one_core() {
         remarks.push(
             "cluster.cores should list all cores; use one or three, since a cluster of two stops if either fails"
                 .into(),

@@ -119,7 +119,9 @@ fn ends_like_a_token(text: &str) -> bool {
 
 /// Whether a secret is meant to be a token. Either end suffices, so that a damaged token is not taken for a plain secret.
 pub fn is_token(text: &str) -> bool {
-    text.split_whitespace().any(|word| word.starts_with(PREFIX) || ends_like_a_token(word))
+    let has_version =
+        |rest: &str| rest.split_once('/').is_some_and(|(version, _)| version.parse::<u32>().is_ok());
+    text.split(PREFIX).skip(1).any(has_version) || text.split_whitespace().any(ends_like_a_token)
 }
 
 /// Whether a word contains a token's secret, or much of it.
@@ -183,7 +185,7 @@ impl Token {
     /// Ignores white space, which a terminal or a mail program may have added.
     pub fn parse(text: &str) -> Result<Token, TokenError> {
         if !is_token(text) {
-            let is_start = !text.trim().is_empty() && PREFIX.starts_with(text.trim());
+            let is_start = !text.trim().is_empty() && format!("{PREFIX}{VERSION}").starts_with(text.trim());
             return Err(if is_start { TokenError::Cut } else { TokenError::NotAToken });
         }
         let text_without_space = String::from_iter(text.split_whitespace());

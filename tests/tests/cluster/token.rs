@@ -75,9 +75,15 @@ fn a_cluster_renews_its_certificates_and_rotates_its_token_under_load() {
             assert!(!token.contains(old), "{token}");
             for node in cluster.cores.iter().chain(&cluster.edges) {
                 let log = node.log();
-                for words in
-                    [old, new, "different secret", "Authorization Violation", "another cluster", "rejects"]
-                {
+                for words in [
+                    old,
+                    new,
+                    "different secret",
+                    "Authorization Violation",
+                    "another cluster",
+                    "rejects",
+                    "route handshake error: EOF",
+                ] {
                     assert!(!log.contains(words), "{words}: {log}");
                 }
             }
@@ -107,6 +113,7 @@ fn a_certificate_follows_the_clock_and_the_token() {
     let token = init(&node, &format!("{ip}:6221"));
     use_fake_clock(&mut node);
     node.launch();
+    assert!(!node.log().contains("should list all cores"), "{}", node.log());
     let first = node.metric(EXPIRY);
     let show = |node: &Broker| sh(node, "openssl x509 -noout -text -in data/nats/tls/node.pem");
     let issued = show(&node);

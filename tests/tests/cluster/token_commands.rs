@@ -90,6 +90,7 @@ fn a_damaged_token_is_refused_with_its_cause_and_not_quoted() {
         (token[..token.len() - 30].to_owned(), "cut short"),
         (token[..20].to_owned(), "cut short"),
         (token[5..].to_owned(), "cut short"),
+        (format!("'{token}'"), "mistyped"),
         (token.replace("6222", "6224"), "mistyped"),
         (token.replace("mast-cluster", "mast-clustre"), "mistyped"),
         (format!("{token}\nalso: {token}"), "--rotate"),
@@ -120,6 +121,14 @@ fn the_token_of_another_cluster_is_refused() {
         &["another cluster", "mast cluster forget"],
     );
     assert_eq!(read(&node, "cluster-token"), read(&node, "own"));
+}
+
+#[test]
+fn a_plain_secret_may_resemble_a_token() {
+    sh(
+        &node(""),
+        "MAST__CLUSTER__SECRET=mast-cluster-very/secret mast config check -c mast.toml --role core",
+    );
 }
 
 /// The Helm chart makes tokens with text functions.
