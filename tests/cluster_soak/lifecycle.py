@@ -105,7 +105,6 @@ class Cluster:
             node.wait_ready()
 
     def _problem(self) -> str | None:
-        # These commands exit with 1 if they report a problem.
         results = [
             self._first.run(*command, "--json", admin_token=self._admin_token)
             for command in (["cluster", "status"], ["status"])

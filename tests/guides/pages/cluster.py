@@ -140,6 +140,7 @@ def scaling(guide: Guide) -> None:
     assert _holders() == set(CORES)
 
     guide.run("partitions")
+    _wait_until_healthy(CORES)
     assert guide.inline("log partitions") in run("mast cluster status")
     broker.expect_messages("-h core1")
     with hosts.config("core1").open("a") as config:
