@@ -156,8 +156,9 @@ fn a_tenant_comes_back_whole_on_every_edge() {
 fn a_tenant_of_the_configuration_and_a_deleted_one_are_restored() {
     for mut broker in node_and_cluster("[usage]\nsave_interval = '1s'\n") {
         let api = Api::bootstrap(&broker);
+        let yesterday = sh(&broker, "date -u -d yesterday +%F");
         let published = || {
-            let page = api.get("/api/v1/usage?period=total&from=2020-01-01&tenant=default").ok();
+            let page = api.get(&format!("/api/v1/usage?period=total&from={}", yesterday.trim())).ok();
             Vec::from_iter(
                 page["items"].as_array().expect("rows").iter().map(|row| row["messages_in"].clone()),
             )
