@@ -59,7 +59,7 @@ pub struct RestoreArgs {
     check: bool,
     #[command(flatten)]
     online: OnlineArgs,
-    /// The broker's configuration. With the role edge, the target is that edge's cluster.
+    /// The broker's configuration. With that of a cluster's node, the target is that cluster.
     #[command(flatten)]
     config: ConfigArgs,
 }
@@ -188,11 +188,6 @@ pub fn restore(args: RestoreArgs, before: ConfigArgs) -> Result<(), Failure> {
                 .as_bytes(),
         );
     };
-    if config.cluster.role == Role::Core {
-        return Err(Failure::usage(
-            "a cluster is restored through an edge: use --role edge, or an edge's configuration",
-        ));
-    }
     config.node_name = identity::check_restore(&config)
         .map_err(|refusal| Failure { message: refusal.to_string(), code: EXIT_CONFIG })?;
     let _owner = KeepOwner::of(&config.data_dir);
@@ -201,7 +196,7 @@ pub fn restore(args: RestoreArgs, before: ConfigArgs) -> Result<(), Failure> {
     backup
         .restore(&config, args.force, &mut progress("restoring"))
         .map_err(|error| Failure::new(error.to_string()))?;
-    if config.cluster.role == Role::CoreEdge {
+    if config.cluster.role.is_core() {
         identity::record(&config, None);
     }
     let target = match config.cluster.role {

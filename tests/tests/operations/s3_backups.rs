@@ -282,10 +282,7 @@ fn a_cluster_that_has_lost_all_disks_returns_from_s3_by_the_manual() {
     cluster.cores.iter_mut().for_each(Broker::wait_ready);
     let restore = from_manual("mast restore s3://backups/production -c");
     let server = mast_tests::nats::binary();
-    sh(
-        edge,
-        &s3.script(&format!("cp mast.toml edge.toml; {restore} --data-dir data --nats-server {server:?}")),
-    );
+    sh(&cluster.cores[0], &s3.script(&format!("{restore} --data-dir data --nats-server {server:?}")));
     cluster.edges.iter_mut().for_each(Broker::spawn);
     cluster.edges.iter_mut().for_each(Broker::wait_ready);
 
