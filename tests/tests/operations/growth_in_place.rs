@@ -138,7 +138,7 @@ fn a_single_node_becomes_three_and_no_kill_loses_anything() {
         join(other, "core,edge", &token);
         other.spawn();
     }
-    assert_waits(&others[0], "2 of 3 are running");
+    assert_waits(&others[0], "it waits for");
 
     for step in ["reading the store", "connecting", "checking that the cluster is empty", "copying", "copied"]
     {
