@@ -50,7 +50,7 @@ def set_up(guide: Guide) -> None:
     broker.expect_messages("-h edge1")
     [secret] = _secrets()
     assert not any(secret in hosts.log(node) for node in [*CORES, "edge1"])
-    _stop(["edge1", *CORES])
+    _systemctl("kill", ["edge1", *CORES])
 
     guide.skip("MQTT clients", reason="a diagram")
     _switch_from_a_plain_secret(guide)
@@ -67,7 +67,7 @@ def _switch_from_a_plain_secret(guide: Guide) -> None:
     run(f"{START}; {WAIT}")
     assert not _requires_certificates("core1")
     broker.store_messages("-h core1")
-    _stop(CORES)
+    _systemctl("stop", CORES)
 
     for node in CORES:
         run(f"ssh {node} sed -i -e /^cores/d -e /^secret_file/d {broker.CONFIG}")
@@ -76,7 +76,7 @@ def _switch_from_a_plain_secret(guide: Guide) -> None:
     run(f"{START}; {WAIT}")
     assert _requires_certificates("core1")
     broker.expect_messages("-h core3")
-    _stop(CORES)
+    _systemctl("kill", CORES)
 
 
 def _try_on_one_machine(guide: Guide) -> None:
@@ -198,9 +198,9 @@ def _log_in(output: str) -> None:
     run(f"export MAST_TOKEN={token} MAST_ADMIN=core1:18083")
 
 
-def _stop(nodes: list[str]) -> None:
+def _systemctl(verb: str, nodes: list[str]) -> None:
     for node in nodes:
-        run(f"ssh {node} systemctl stop mast")
+        run(f"ssh {node} systemctl {verb} mast")
 
 
 def _erase(node: str) -> None:
