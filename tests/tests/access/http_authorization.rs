@@ -265,3 +265,18 @@ fn a_recreated_user_does_not_inherit_the_decisions_for_its_predecessor() {
         }
     }
 }
+
+#[test]
+fn status_401_denies_one_topic_and_is_not_an_outage() {
+    for wire in ["mast", "emqx"] {
+        let service = Server::start(|request| match body(request)["topic"].as_str() {
+            Some("closed") => Response::with(401, ""),
+            _ => Response::ok(json!({ "result": "allow" })),
+        });
+        let broker = Broker::start();
+        use_service(&broker, &service, &format!("wire={wire}"));
+        let mut client = ann(Connect::v5("c")).open(&broker);
+        assert_eq!(client.publish("closed", "x", 1), 0x87, "{wire}");
+        assert!(client.publish("open", "x", 1) < 0x80, "{wire}");
+    }
+}

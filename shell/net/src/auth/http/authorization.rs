@@ -93,7 +93,7 @@ fn read_response(wire: HttpWire, status: StatusCode, body: &[u8]) -> Result<Opti
     match (wire, status.as_u16()) {
         (HttpWire::Status, 200..300) if emqx::is_ignore(body) => return Ok(None),
         (HttpWire::Status, 200..300) | (HttpWire::Emqx, 204) => return Ok(Some(true)),
-        (HttpWire::Status, 400 | 401) | (_, 403) => return Ok(Some(false)),
+        (HttpWire::Status, 400) | (_, 401 | 403) => return Ok(Some(false)),
         (HttpWire::Status, 404) => return Ok(None),
         (_, 200..300) => {}
         (_, other) => return Err(format!("status {other}")),
