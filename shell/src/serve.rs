@@ -133,6 +133,7 @@ pub fn run<E: Engine + Send + 'static>(
 ) -> Result<(), ServeError> {
     mast_obs::reclaim::fit_allocator(mast_obs::budget::bytes(&config.limits));
     let log = log::start(config.node.log_level, config.node.log_format)?;
+    mast_obs::log_output::drop_lines_if_stalled();
     log_panics();
     let prepared = Prepared::load(config)?;
     process::limit_resources();

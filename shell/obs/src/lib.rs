@@ -11,6 +11,7 @@ pub mod http_server;
 pub mod http_slots;
 pub mod input_quota;
 pub mod log;
+pub mod log_output;
 pub mod memory;
 pub mod metrics;
 pub mod notify;

@@ -55,7 +55,7 @@ impl std::io::Write for MaskingWriter {
     fn write(&mut self, event: &[u8]) -> std::io::Result<usize> {
         let masked =
             mast_base::masking::mask_text(String::from_utf8_lossy(event).trim_end_matches('\n')) + "\n";
-        std::io::stderr().write_all(masked.as_bytes()).map(|()| event.len())
+        crate::log_output::write_line(masked.as_bytes()).map(|()| event.len())
     }
 
     fn flush(&mut self) -> std::io::Result<()> {

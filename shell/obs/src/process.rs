@@ -11,6 +11,12 @@ pub fn register(metrics: &Metrics, node: &str) {
     metrics.register(move |samples| {
         let labels = &[("version", env!("CARGO_PKG_VERSION")), ("node", node.as_str())];
         samples.gauge("mast_build_info", "Constant 1; version and node's name are in the labels.", labels, 1);
+        samples.counter(
+            "mast_log_lines_dropped_total",
+            "Log lines that were dropped because the reader of standard error did not keep up.",
+            &[],
+            crate::log_output::dropped_lines(),
+        );
         process(samples);
     });
 }

@@ -15,6 +15,7 @@ mod hardening;
 mod idle_memory;
 mod interrupted_tools;
 mod load_balancer;
+mod logs;
 mod memory_budget;
 mod one_binary;
 mod online_restores;

@@ -212,6 +212,24 @@ fn options(target: &Target, plain: bool) -> BridgeOptions {
 
 const FLAG_REFUSED: BridgeError = BridgeError::Refused(Reason::UNSUPPORTED_PROTOCOL_VERSION);
 
+/// Names the setting that decides a refusal.
+fn explain(target: &Target, error: &BridgeError) -> Failure {
+    let keys = &target.connector.keys;
+    let hint = match error {
+        BridgeError::Refused(Reason::UNSUPPORTED_PROTOCOL_VERSION) if keys.protocol == Protocol::V5 => {
+            format!("; if it speaks only MQTT 3.1.1, set protocol={}", Protocol::V311.as_str())
+        }
+        BridgeError::Refused(Reason::UNSUPPORTED_PROTOCOL_VERSION) => {
+            "; check protocol and bridge_flag".to_owned()
+        }
+        BridgeError::Refused(Reason::CLIENT_IDENTIFIER_NOT_VALID) => {
+            "; set client_id to one that it accepts, such as up to 23 letters and digits".to_owned()
+        }
+        _ => String::new(),
+    };
+    Failure::new(format!("{error}{hint}"))
+}
+
 /// Runs one connection. Sets `plain` if the remote broker refuses the bridge flag, so that the next attempt omits it.
 pub(super) async fn run(
     link: &Link,
@@ -244,7 +262,7 @@ pub(super) async fn run(
         });
         let (may_read, wake_at) = polled.map_err(|error| {
             *plain |= flagged && error == FLAG_REFUSED;
-            Failure::new(error)
+            explain(target, &error)
         })?;
         if let Some(failure) = closed.take() {
             link.update(|session| bridge.closed(link.now(), &Failure::to_string(&failure), session));
@@ -308,7 +326,7 @@ pub(super) async fn test(target: &Target, account: &Account, address: &Address) 
         };
         let mut bridge = Bridge::new(options, Mono(0));
         socket.queue(bridge.take_output())?;
-        while !bridge.receive_connack(&mut socket.input).map_err(Failure::new)? {
+        while !bridge.receive_connack(&mut socket.input).map_err(|error| explain(target, &error))? {
             socket.step(true).await?;
         }
         let mut disconnect = Vec::new();

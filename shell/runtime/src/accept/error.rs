@@ -21,8 +21,7 @@ pub(super) fn certificate_problem(error: &io::Error) -> Option<&'static str> {
     })
 }
 
-/// Classifies a TLS error. A refused certificate or an incompatible client is logged as a warning, like a wrong password;
-/// other failures are routine.
+/// Classifies a TLS error. Only a failure of the connection itself is routine, and not logged as a warning.
 pub(super) fn classify_tls_error(error: io::Error, subject: Option<&str>) -> HandshakeError {
     match error.get_ref().and_then(|e| e.downcast_ref::<rustls::Error>()) {
         Some(why @ (rustls::Error::InvalidCertificate(_) | rustls::Error::NoCertificatesPresented)) => {
@@ -32,7 +31,27 @@ pub(super) fn classify_tls_error(error: io::Error, subject: Option<&str>) -> Han
         Some(why @ rustls::Error::PeerIncompatible(_)) => {
             HandshakeError::Refused(format!("TLS: {}", tls::explain(why)))
         }
-        Some(_) | None => HandshakeError::Io(error),
+        Some(rustls::Error::AlertReceived(alert)) => {
+            use rustls::AlertDescription::{
+                BadCertificate, CertificateExpired, CertificateUnknown, UnknownCA,
+            };
+            let hint = match alert {
+                UnknownCA => {
+                    ": give it the CA, and put any intermediate certificates into the listener's cert file"
+                }
+                BadCertificate | CertificateUnknown => {
+                    ": it must trust the listener's CA, and connect to a name that the certificate lists"
+                }
+                CertificateExpired => ": renew the listener's certificate, or correct the client's clock",
+                _ => "",
+            };
+            HandshakeError::Tls(format!("the client ended the handshake with the alert {alert:?}{hint}"))
+        }
+        Some(rustls::Error::InvalidMessage(rustls::InvalidMessage::InvalidContentType)) => {
+            HandshakeError::Tls("the client does not use TLS, but this listener requires it".to_owned())
+        }
+        Some(why) => HandshakeError::Tls(tls::explain(why)),
+        None => HandshakeError::Io(error),
     }
 }
 
@@ -47,6 +66,9 @@ pub(super) enum HandshakeError {
     PeerClosed,
     #[error("{0}")]
     Refused(String),
+    /// The client has given up the TLS handshake, or sent something else.
+    #[error("TLS: {0}")]
+    Tls(String),
     /// A connection limit was reached after the accept.
     #[error("{}", .0.reason())]
     Limit(Refusal),

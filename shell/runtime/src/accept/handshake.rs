@@ -121,7 +121,7 @@ impl Handshaker {
 
     fn report_failure(&self, peer: &str, error: &HandshakeError) {
         let failure = match error {
-            HandshakeError::Io(_) => Some(Failure::Error),
+            HandshakeError::Io(_) | HandshakeError::Tls(_) => Some(Failure::Error),
             HandshakeError::TimedOut(_) => Some(Failure::Timeout),
             HandshakeError::PeerClosed => Some(Failure::Left),
             HandshakeError::Refused(_) => Some(Failure::Refused),
@@ -141,6 +141,7 @@ impl Handshaker {
             HandshakeError::Violation(Violation { statement: "MQTT-3.1.4-2", .. }) => return,
             HandshakeError::TimedOut(_) => "handshake timeout",
             HandshakeError::Refused(_) => "handshake refused",
+            HandshakeError::Tls(_) => "TLS failure",
             HandshakeError::Limit(refusal) => refusal.reason(),
             HandshakeError::Violation(violation) => violation.why,
         };
@@ -152,6 +153,7 @@ impl Handshaker {
                 | HandshakeError::TimedOut(_)
                 | HandshakeError::PeerClosed
                 | HandshakeError::Refused(_)
+                | HandshakeError::Tls(_)
                 | HandshakeError::Limit(_) => None,
             };
             mast_base::warn!(listener = %self.name, %peer, reason, held_back, "not admitted: {error}");
