@@ -39,6 +39,13 @@ pub struct Census {
 }
 
 impl Shard {
+    /// The driver of a single node passes this to the store with the low-water marks. `None` during a restore. It has no
+    /// influence on any output.
+    #[doc(hidden)]
+    pub fn take_log_needs(&mut self) -> Option<crate::store::needs::LogNeeds> {
+        super::log_needs::take(&mut self.cx, &self.groups, &self.discards)
+    }
+
     /// The messages that the store has to count for a pending read.
     #[doc(hidden)]
     #[must_use]

@@ -8,7 +8,7 @@ use crate::pending::timer::Timer;
 use crate::persistence::{self, filters};
 use crate::report::sys_topics;
 use crate::session::deadlines::Due;
-use crate::shard::{Shard, timeouts};
+use crate::shard::{Shard, log_needs, timeouts};
 use crate::time::Mono;
 
 /// The interval of `Timer::Floor`, in ms. That timer is named after its first task, reporting the log's
@@ -107,8 +107,10 @@ impl Shard {
             Timer::Floor => {
                 #[cfg(debug_assertions)]
                 self.cx.clients.check_invariants();
-                self.report_low_water_marks();
-
+                self.groups.delete_memberless(&mut self.cx);
+                if !self.cx.survey.is_running() {
+                    log_needs::advance(&mut self.cx, &self.groups, &self.discards);
+                }
                 self.narrow_demand();
                 self.review_directory();
                 self.scans.cache().evict(&mut self.cx, &self.quotas);
@@ -119,7 +121,7 @@ impl Shard {
                 self.groups.expire_backlogs(&mut self.cx);
                 self.cx.set_timer(now.after_millis(FLOOR_MS), Timer::Floor);
             }
-            Timer::Survey => self.continue_survey(),
+            Timer::Survey => log_needs::advance(&mut self.cx, &self.groups, &self.discards),
             Timer::Sys => {
                 sys_topics::publish_sys(&mut self.cx);
                 let every = self.cx.clients.settings.sys_interval_ms;
