@@ -177,9 +177,11 @@ impl<'a> Undelivered<'a> {
         let read = self.covering_read(covered);
         let reader = Reader::new(self.log, &read, covered, true).map_err(|_| deleted_tenant())?;
         let mut scan = step(async { Ok(reader.open_scan(self.log, self.upto).await) }).await?;
+        let mut last_count = 0;
         while covered < self.upto {
-            if let Some(count) = scan.long_page() {
-                tokio::time::sleep_until(self.log.state.pace.page(count)).await;
+            // The filters share a page's size, so a page can be far smaller than that.
+            if scan.long_page().is_some() {
+                tokio::time::sleep_until(self.log.state.pace.page(last_count)).await;
             }
             let page = step(async {
                 let page = scan.next().await?;
@@ -187,6 +189,7 @@ impl<'a> Undelivered<'a> {
                 Ok(page.unwrap_or_default())
             });
             let page = page.await?;
+            last_count = page.len();
             // The page is complete only if its range has not been trimmed meanwhile.
             if covered < self.trimmed() {
                 break;
