@@ -19,7 +19,10 @@ const useNamesWhere = (matches: (tenant: Tenant) => boolean) =>
 export const usePlanOf = (tenant: string) =>
   useTenants((tenants) => tenants.find(({ name }) => name === tenant)?.plan ?? null).data;
 
-/** Names of the tenants that the caller can see, except those being deleted. */
-export const useTenantNames = () => useNamesWhere((tenant) => tenant.state !== "ending");
+/** The routes of a tenant that is being deleted or restored fail. */
+export const isServed = (tenant: Tenant) => tenant.state !== "ending" && tenant.state !== "restoring";
+
+/** Names of the served tenants that the caller can see. */
+export const useTenantNames = () => useNamesWhere(isServed);
 
 export const useSuspendedTenants = () => new Set(useNamesWhere((tenant) => tenant.state === "suspended").data);

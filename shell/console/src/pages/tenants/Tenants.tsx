@@ -2,6 +2,7 @@ import { Anchor, Group } from "@mantine/core";
 import { useQuery } from "@tanstack/react-query";
 import { api, bodyOf, fieldError, ifMatch, type Schemas } from "../../api/client";
 import { loadPage, type PageLoader } from "../../api/paging";
+import { isServed } from "../../api/tenants";
 import { href, navigate, replaceParams, useRoute } from "../../app/route";
 import { useScope } from "../../app/scope";
 import { ConfirmButton, DialogButton, RowButton } from "../../ui/dialog";
@@ -21,7 +22,7 @@ function Usage({ tenant, limit }: { tenant: Tenant; limit: string }) {
   const { data } = useQuery({
     queryKey: ["limits", tenant.name],
     queryFn: () => bodyOf(api.GET("/tenants/{tenant}/limits", { params: { path: { tenant: tenant.name } } })),
-    enabled: tenant.state !== "ending",
+    enabled: isServed(tenant),
     refetchInterval: 15_000,
   });
   const row = data?.items.find(({ name }) => name === limit);
@@ -31,6 +32,7 @@ function Usage({ tenant, limit }: { tenant: Tenant; limit: string }) {
 function TenantActions({ tenant }: { tenant: Tenant }) {
   const selected = useScope().tenant;
   if (tenant.state === "ending") return <Status color="yellow">Deleting</Status>;
+  if (tenant.state === "restoring") return <Status color="yellow">Restoring</Status>;
   const suspension =
     tenant.state === "suspended" ? <ResumeButton tenant={tenant.name} /> : <SuspendButton tenant={tenant.name} />;
   const edit = (
