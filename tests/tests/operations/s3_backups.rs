@@ -155,7 +155,7 @@ fn errors_name_their_remedy_and_disclose_no_key() {
 fn a_schedule_reads_every_page_of_the_listing_and_prunes_only_its_own_backups() {
     let s3 = S3::start();
     let foreign = ["site/mast-20261231-0300.backup", "site/mast-x/mast-000001-0000000000001.backup"];
-    let old = (1..=1002).map(|number| format!("site/mast-{number:06}-0000000000001.backup"));
+    let old = (1..=1002).map(|number| format!("site/mast-{number:06}-9999999999999.backup"));
     fs::create_dir_all(s3.path("site/mast-x")).unwrap();
     for key in old.chain(foreign.map(str::to_owned)) {
         fs::write(s3.path(&key), "earlier").unwrap();
@@ -163,14 +163,25 @@ fn a_schedule_reads_every_page_of_the_listing_and_prunes_only_its_own_backups() 
     let broker = scheduled(&s3, "keep = 1000");
     broker.until("a backup", || broker.log().contains("site/mast-001003-"));
     assert!(count(&s3, |request| request.contains("continuation-token")) > 0);
-    assert_eq!(s3.names("site").first().unwrap(), "mast-000004-0000000000001.backup");
+    assert_eq!(s3.names("site").first().unwrap(), "mast-000004-9999999999999.backup");
     assert!(foreign.iter().all(|key| s3.path(key).exists()));
+}
+
+#[test]
+fn an_empty_store_does_not_displace_the_objects_of_the_lost_one() {
+    let s3 = S3::start();
+    let lost = "site/mast-000001-1700000000000.backup";
+    fs::create_dir(s3.path("site")).unwrap();
+    fs::write(s3.path(lost), "earlier").unwrap();
+    let broker = scheduled(&s3, "keep = 1");
+    broker.until("a backup", || broker.log().contains("site/mast-000002-"));
+    assert!(s3.path(lost).exists());
 }
 
 #[test]
 fn a_failed_or_interrupted_scheduled_backup_prunes_nothing() {
     let s3 = S3::start();
-    let good = BTreeSet::from(["mast-000001-0000000000001.backup".to_owned()]);
+    let good = BTreeSet::from(["mast-000001-9999999999999.backup".to_owned()]);
     fs::create_dir(s3.path("site")).unwrap();
     fs::write(s3.path("site").join(good.first().unwrap()), "earlier").unwrap();
     s3.set_rule(|request| if is_read(request) { Fault::DamageResponse } else { Fault::None });

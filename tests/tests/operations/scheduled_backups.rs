@@ -52,6 +52,31 @@ fn a_cluster_keeps_its_newest_backups_and_they_can_be_restored() {
     keeps_the_newest_backups(Broker::of_cluster);
 }
 
+fn keeps_the_backups_of_a_lost_store(start: fn(&str) -> Broker) {
+    let directory = tempfile::tempdir().unwrap();
+    let lost =
+        [1, 2, 3].map(|number| directory.path().join(format!("mast-00000{number}-1700000000000.backup")));
+    for file in &lost {
+        fs::write(file, "earlier").unwrap();
+    }
+    let broker = start(&format!("[backup]\ndir = {:?}\ninterval = \"1s\"\nkeep = 2\n", directory.path()));
+    let api = Api::bootstrap(&broker);
+    let later = directory.path().join("mast-000006").display().to_string();
+    broker
+        .until("three backups", || api.get("/api/v1/backups").items("file").iter().any(|file| *file > later));
+    assert_eq!(lost.map(|file| file.exists()), [false, true, true]);
+}
+
+#[test]
+fn an_empty_node_does_not_displace_the_backups_of_the_lost_one() {
+    keeps_the_backups_of_a_lost_store(Broker::with);
+}
+
+#[test]
+fn an_empty_cluster_does_not_displace_the_backups_of_the_lost_one() {
+    keeps_the_backups_of_a_lost_store(Broker::of_cluster);
+}
+
 #[test]
 fn a_missing_directory_raises_an_alarm_until_a_backup_succeeds() {
     let parent = tempfile::tempdir().unwrap();
@@ -62,6 +87,9 @@ fn a_missing_directory_raises_an_alarm_until_a_backup_succeeds() {
     broker.until("the alarm", || alarms().contains("no scheduled backup has succeeded"));
     assert_contains(&alarms(), &["unmounted"]);
     assert_contains(&sh(&broker, "mast config check -c mast.toml"), &["remark: backup.dir", "unmounted"]);
+    let (has_passed, _, errors) = api.command(&["backups"], "");
+    assert!(!has_passed, "a directory that cannot be listed is not an empty one");
+    assert_contains(&errors, &["unmounted"]);
     fs::create_dir(&directory).unwrap();
     broker.until("its end", || !alarms().contains("backup"));
     fs::rename(directory, parent.path().join("elsewhere")).unwrap();

@@ -2,7 +2,7 @@
 //!
 //! An upload completes only if its data was a valid backup. The object is then read back, and only then are older ones deleted.
 
-use super::backup_directory::{BackupFile, next_name, sort_newest_first};
+use super::backup_directory::{BackupFile, Retention, next_name, sort_newest_first};
 use super::s3::{Client, Location, Upload};
 use aws_lc_rs::digest::{Context, SHA256};
 use mast_core::ids::TenantId;
@@ -136,11 +136,11 @@ impl BackupBucket {
         verified.map(|()| totals)
     }
 
-    /// Adds a numbered backup without storing it locally, and then deletes all but the newest `keep`.
+    /// Adds a numbered backup without storing it locally, and then deletes those that it displaces.
     pub(super) fn add(
         &self,
         now: u64,
-        keep: usize,
+        retention: Retention,
         write: impl FnOnce(&mut dyn Write) -> io::Result<()> + Send,
     ) -> io::Result<PathBuf> {
         // Listed first, so that two nodes that upload at once never delete each other's new backup.
@@ -158,7 +158,7 @@ impl BackupBucket {
                 _ => uploaded,
             }
         })?;
-        for file in earlier.iter().skip(keep - 1) {
+        for file in retention.displaced(&earlier) {
             let deleted = self.client.delete(&self.location.key(name_of(file)));
             deleted.map_err(|error| {
                 io::Error::other(format!("{name} was stored, but older backups remain: {error}"))

@@ -49,6 +49,33 @@ pub(super) fn next_name(earlier: &[BackupFile], now: u64) -> String {
     format!("mast-{number:06}-{now:013}.backup")
 }
 
+/// Which backups stay when one is added.
+#[derive(Clone, Copy)]
+pub(crate) struct Retention {
+    keep: usize,
+    /// In milliseconds since the epoch. A store that has lost its data starts anew, and must not displace the backups of that data.
+    store_created: u64,
+}
+
+impl Retention {
+    pub(super) const fn new(keep: usize, store_created: u64) -> Retention {
+        Retention { keep, store_created }
+    }
+
+    /// Those of `earlier`, which is sorted, that a new backup displaces. Backups that predate the store are counted separately.
+    pub(super) fn displaced(self, earlier: &[BackupFile]) -> impl Iterator<Item = &BackupFile> {
+        let (own, inherited): (Vec<_>, Vec<_>) =
+            earlier.iter().partition(|file| file.created >= self.store_created);
+        if let Some(newest) = inherited.first() {
+            mast_base::warn!(
+                newest = %newest.path.display(),
+                "keeping the backups that are older than this store; restore one if data was lost, or delete them"
+            );
+        }
+        own.into_iter().skip(self.keep - 1).chain(inherited.into_iter().skip(self.keep))
+    }
+}
+
 /// The backups in a directory, newest first.
 pub(crate) fn list(directory: &Path) -> io::Result<Vec<BackupFile>> {
     let mut files = Vec::new();
@@ -84,11 +111,11 @@ fn write_verified(path: &Path, write: impl FnOnce(&mut dyn Write) -> io::Result<
     Ok(())
 }
 
-/// Adds a backup, and then deletes all but the newest `keep`. The caller holds the [`lock`].
+/// Adds a backup, and then deletes those that it displaces. The caller holds the [`lock`].
 pub(crate) fn add(
     directory: &Path,
     now: u64,
-    keep: usize,
+    retention: Retention,
     write: impl FnOnce(&mut dyn Write) -> io::Result<()>,
 ) -> io::Result<PathBuf> {
     let partial = directory.join(PARTIAL);
@@ -99,7 +126,7 @@ pub(crate) fn add(
     let path = directory.join(next_name(&earlier, now));
     fs::rename(partial, &path)?;
     File::open(directory)?.sync_all()?;
-    earlier.iter().skip(keep - 1).try_for_each(|file| fs::remove_file(&file.path))?;
+    retention.displaced(&earlier).try_for_each(|file| fs::remove_file(&file.path))?;
     Ok(path)
 }
 
@@ -112,7 +139,8 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         let earlier = directory.path().join("mast-000001-1798700400000.backup");
         fs::write(&earlier, "earlier").unwrap();
-        let error = add(directory.path(), 5, 1, |out| out.write_all(b"damaged")).unwrap_err();
+        let error =
+            add(directory.path(), 5, Retention::new(1, 0), |out| out.write_all(b"damaged")).unwrap_err();
         assert!(error.to_string().contains("invalid"), "{error}");
         assert_eq!(
             Vec::from_iter(fs::read_dir(&directory).unwrap().map(|entry| entry.unwrap().path())),

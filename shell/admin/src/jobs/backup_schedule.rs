@@ -1,7 +1,7 @@
 //! Writes a backup whenever the newest one in `backup.dir` is older than `backup.interval`.
 
 use super::backup_bucket::BackupBucket;
-use super::backup_directory::{self, BackupFile};
+use super::backup_directory::{self, BackupFile, Retention};
 use super::s3::Location;
 use crate::Admin;
 use mast_base::sync::lock;
@@ -104,9 +104,17 @@ impl Schedule {
         self.refresh(admin, list())
     }
 
+    /// A store is as old as its first audit record. Once that has been evicted, all backups count as its own.
+    fn retention(&self, admin: &Admin) -> Retention {
+        let state = admin.state();
+        let first = state.audit.values().find(|record| record.value.number == 1);
+        Retention::new(self.keep, first.map_or(0, |record| record.value.at))
+    }
+
     fn check_directory(&self, admin: &Admin) -> io::Result<()> {
         let list = || backup_directory::list(&self.dir);
-        let add = || backup_directory::add(&self.dir, admin.now(), self.keep, |out| write(admin, out));
+        let add =
+            || backup_directory::add(&self.dir, admin.now(), self.retention(admin), |out| write(admin, out));
         self.back_up_if_due(admin, list, || backup_directory::lock(&self.dir), add).map(drop)
     }
 
@@ -117,7 +125,7 @@ impl Schedule {
             Some(cluster) => Ok(cluster.claim(&location.to_string())?.map(Some)),
             None => Ok(Some(None)),
         };
-        let add = || bucket.add(admin.now(), self.keep, |out| write(admin, out));
+        let add = || bucket.add(admin.now(), self.retention(admin), |out| write(admin, out));
         let left = self.back_up_if_due(admin, || bucket.list(), claim, add)?;
         self.pause(admin, left.min(BUCKET_PAUSE));
         Ok(())

@@ -15,7 +15,12 @@ pub fn backups(args: BackupsArgs) -> Result<(), Failure> {
     let job = args.access.job()?;
     let page: Page<serde_json::Value> = job.client.read("/api/v1/backups")?;
     if page.items.is_empty() && !job.json {
-        eprintln!("mast: there is no scheduled backup; if backup.dir is set, `mast status` shows the cause");
+        let alarms: Page<serde_json::Value> = job.client.read("/api/v1/alarms")?;
+        let alarm = alarms.items.iter().find(|alarm| alarm["kind"] == "backup");
+        if let Some(cause) = alarm.and_then(|alarm| alarm["message"].as_str()) {
+            return Err(Failure::new(format!("no backup can be listed: {cause}")));
+        }
+        eprintln!("mast: there is no scheduled backup");
         return Ok(());
     }
     job.table(page.items, &["created", "bytes", "node", "file"])
