@@ -263,7 +263,7 @@ fn an_edge_reports_a_core_node_that_died_before_it_started() {
     make_leader(&cluster, 0);
     kill(&mut cluster.cores[2]);
     cluster.edges[0].restart();
-    wait_for_problem(&cluster, &["it has a replica, but does not respond"]);
+    wait_for_problem(&cluster, &["it counts towards the quorum, but does not respond"]);
     let (has_passed, _, errors) = cluster.apis()[0].command(&["cluster", "verify"], "");
     assert!(!has_passed);
     assert_contains(&errors, &["is not verified: it does not respond"]);
