@@ -25,7 +25,10 @@ fn is_single(identity: Option<&Identity>, contents: &Contents) -> bool {
 /// Keeps a node from starting in one part of the directory.
 fn lock_part(data_dir: &Path, part: &str) -> io::Result<Option<File>> {
     lock(data_dir, part).map_err(|error| match error {
-        ForgetError::Running(_) => io::Error::new(io::ErrorKind::ResourceBusy, error),
+        ForgetError::Running(path) => io::Error::new(
+            io::ErrorKind::ResourceBusy,
+            format!("{} is in use by a running node; stop it first", path.display()),
+        ),
         ForgetError::Io { path, source } => {
             io::Error::new(source.kind(), format!("{}: {source}", path.display()))
         }

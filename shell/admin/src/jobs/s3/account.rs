@@ -45,7 +45,10 @@ impl Account {
                 (format!("https://s3.{region}.amazonaws.com{country}"), style)
             }
         };
-        let invalid = "AWS_ENDPOINT_URL is invalid: expected a URL such as https://s3.example.com";
+        let invalid = match get("AWS_ENDPOINT_URL_S3") {
+            Some(_) => "AWS_ENDPOINT_URL_S3 is invalid: expected a URL such as https://s3.example.com",
+            None => "AWS_ENDPOINT_URL is invalid: expected a URL such as https://s3.example.com",
+        };
         let bucket = Bucket::new(endpoint.parse().map_err(|_| invalid)?, style, bucket.to_owned(), region);
         Ok(Account {
             bucket: bucket.map_err(|_| invalid)?,
@@ -84,9 +87,12 @@ mod tests {
         let both =
             [("AWS_ENDPOINT_URL", "http://127.0.0.1:1"), ("AWS_ENDPOINT_URL_S3", "http://127.0.0.1:2\n")];
         assert_eq!(base_url("abc", &both).unwrap(), "http://127.0.0.1:2/abc/");
-        for (name, value) in
-            [("AWS_ENDPOINT_URL", "localhost:9000"), ("AWS_REGION", "a/b"), ("AWS_ACCESS_KEY_ID", "")]
-        {
+        for (name, value) in [
+            ("AWS_ENDPOINT_URL", "localhost:9000"),
+            ("AWS_ENDPOINT_URL_S3", "localhost:9000"),
+            ("AWS_REGION", "a/b"),
+            ("AWS_ACCESS_KEY_ID", ""),
+        ] {
             assert!(base_url("abc", &[(name, value)]).unwrap_err().contains(name));
         }
     }
