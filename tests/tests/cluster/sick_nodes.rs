@@ -139,3 +139,19 @@ fn a_sole_core_node_may_list_itself() {
     core.restart();
     assert_eq!(core.metric("mast_cluster_cores"), 1.0);
 }
+
+#[test]
+fn commands_name_the_core_nodes_that_the_quorum_lacks() {
+    let mut cluster = Cluster::start();
+    let apis = cluster.apis();
+    cluster.cores[1..].iter_mut().for_each(kill);
+    let cause = "the core nodes have no quorum: no response from core2, core3";
+    cluster.edges[0].until("the alarm", || apis[0].get("/api/v1/alarms").text.contains(cause));
+    // At most one of the edges has recorded it.
+    for api in &apis {
+        let (has_passed, listed, remarks) = api.command(&["alarms"], "");
+        assert!(has_passed && (listed.contains("no quorum") || remarks.contains(cause)), "{listed}{remarks}");
+    }
+    let (has_passed, _, errors) = apis[0].command(&["tenant", "create", "acme"], "");
+    assert!(!has_passed && errors.contains(cause), "{errors}");
+}

@@ -153,8 +153,15 @@ pub fn certificates(args: CertificatesArgs) -> Result<(), Failure> {
 
 pub fn alarms(args: AlarmsArgs) -> Result<(), Failure> {
     let job = args.access.job()?;
-    let path = super::of_tenant("/api/v1/alarm-history", job.tenant(args.tenant)?);
-    let mut alarms: Vec<Value> = job.all(&path, args.limit)?;
+    let tenant = job.tenant(args.tenant)?;
+    // Without a quorum, the edge that records an alarm cannot store it for the others.
+    let current = if tenant.is_none() { job.client.cluster_alarms() } else { Vec::new() };
+    let mut alarms: Vec<Value> = job.all(&super::of_tenant("/api/v1/alarm-history", tenant), args.limit)?;
+    for alarm in current {
+        if !alarms.iter().any(|listed| listed["until"].is_null() && listed["subject"] == alarm.subject) {
+            eprintln!("mast: active, but not in this list: {}", alarm.message);
+        }
+    }
     if !job.json {
         for alarm in alarms.iter_mut().filter(|alarm| alarm["until"].is_null()) {
             alarm["until"] = "active".into();

@@ -5,6 +5,7 @@ use crate::cli::Failure;
 use bytes::Bytes;
 use http_body_util::{BodyExt, Full};
 use hyper::header::{AUTHORIZATION, CONTENT_TYPE, HeaderValue, IF_MATCH};
+use mast_admin::objects::alarms::Alarm;
 use mast_api::tokens::Scope;
 pub use mast_api::wire::escape;
 use mast_net::auth::http::client::{HttpClient, HttpError};
@@ -69,7 +70,7 @@ impl Client {
                 std::thread::sleep(Duration::from_millis(pause));
                 continue;
             }
-            return Err(self.refusal(status, &value));
+            return Err(self.explained_refusal(status, &value));
         }
     }
 
@@ -87,7 +88,7 @@ impl Client {
             (status, problem) if codes.iter().any(|code| problem["code"] == *code) => {
                 Ok(Err(self.refusal(status, &problem)))
             }
-            (status, problem) => Err(self.refusal(status, &problem)),
+            (status, problem) => Err(self.explained_refusal(status, &problem)),
         }
     }
 
@@ -97,6 +98,25 @@ impl Client {
             return Failure::new(format!("{} returned status {status}", self.address));
         }
         Failure::new(format!("{}; {} ({})", text("what"), text("way_out"), text("code")))
+    }
+
+    /// A request that the cluster did not serve cannot tell why, but the alarms can.
+    fn explained_refusal(&self, status: u16, problem: &Value) -> Failure {
+        let mut failure = self.refusal(status, problem);
+        if matches!(problem["code"].as_str(), Some("slow" | "store_unavailable")) {
+            for alarm in self.cluster_alarms() {
+                failure.message += &format!("\nthe cluster reports: {}", alarm.message);
+            }
+        }
+        failure
+    }
+
+    /// The cluster's alarms at this moment. There are none for a tenant's token, or if the request fails.
+    pub(super) fn cluster_alarms(&self) -> Vec<Alarm> {
+        let page = self.send_once("GET", "/api/v1/alarms", None).and_then(|(_, page)| parse(&page["items"]));
+        let mut alarms: Vec<Alarm> = page.unwrap_or_default();
+        alarms.retain(Alarm::is_of_cluster);
+        alarms
     }
 
     fn unreachable(&self, error: &dyn std::fmt::Display) -> Failure {
@@ -137,7 +157,7 @@ impl Client {
         match start().map_err(|error| self.unreachable(&error))? {
             (200, download) => Ok(download),
             (status, problem) => {
-                Err(self.refusal(status, &serde_json::from_reader(problem).unwrap_or_default()))
+                Err(self.explained_refusal(status, &serde_json::from_reader(problem).unwrap_or_default()))
             }
         }
     }

@@ -16,7 +16,7 @@ const START_TIMEOUT: Duration = Duration::from_secs(10);
 const SILENCE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The core nodes, once all respond and have a quorum, or as they are after a short wait.
-fn wait_for_cores(job: &Job) -> Result<Vec<NodeStatus>, Failure> {
+fn wait_for_cores(job: &Job, timeout: Duration) -> Result<Vec<NodeStatus>, Failure> {
     let began = Instant::now();
     loop {
         let status = job.client.get("/api/v1/cluster")?;
@@ -25,7 +25,7 @@ fn wait_for_cores(job: &Job) -> Result<Vec<NodeStatus>, Failure> {
         let are_known =
             status["stream"]["wanted"].as_u64().is_some_and(|wanted| nodes.len() as u64 >= wanted);
         let all_respond = nodes.iter().all(|node| node.view.version.is_some());
-        if are_known && all_respond || began.elapsed() > START_TIMEOUT {
+        if are_known && all_respond || began.elapsed() > timeout {
             return Ok(nodes);
         }
         std::thread::sleep(POLL_INTERVAL);
@@ -33,7 +33,8 @@ fn wait_for_cores(job: &Job) -> Result<Vec<NodeStatus>, Failure> {
 }
 
 pub(super) fn run(job: &Job, timeout: Duration) -> Result<(), Failure> {
-    let before = wait_for_cores(job)?;
+    let began = Instant::now();
+    let before = wait_for_cores(job, timeout.min(START_TIMEOUT))?;
     let started: Verification = parse(&job.client.send("POST", "/api/v1/cluster/verify", &())?)?;
     let is_silent = |node: &NodeStatus| {
         let name = &node.view.name;
@@ -45,8 +46,7 @@ pub(super) fn run(job: &Job, timeout: Duration) -> Result<(), Failure> {
     let is_busy = |node: &NodeStatus| {
         matches!(node.health.replicas, Some(ReplicaState::Verifying | ReplicaState::CatchingUp))
     };
-    let began = Instant::now();
-    let mut last_progress = began;
+    let mut last_progress = Instant::now();
     let mut progress = Progress::start();
     let status = loop {
         std::thread::sleep(2 * POLL_INTERVAL);
