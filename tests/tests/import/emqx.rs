@@ -469,3 +469,44 @@ fn republish_rules_become_local_connectors() {
     assert_eq!(messages[0].topic, "out/plc/in/1");
     assert_eq!(messages[0].text(), r#"{"v":31}"#);
 }
+
+#[test]
+fn a_listener_on_all_ipv6_addresses_also_serves_ipv4_unless_another_one_does() {
+    let broker = prepare(
+        "listeners.tcp.both.bind = \"[::]:25110\"
+         listeners.tcp.four.bind = \"0.0.0.0:25111\"
+         listeners.tcp.six.bind = \"[::]:25111\"",
+        "",
+    );
+    import(&broker, "emqx.conf default.tar.gz", 0);
+    let hosts = |name: &str| {
+        sh(&broker, &format!("grep -A 9 -F '[listener.tcp_{name}]' out/mast.toml | grep -m 1 ^bind"))
+    };
+    assert_contains(&hosts("both"), &[r#"["::", "0.0.0.0"]"#]);
+    assert_contains(&hosts("six"), &[r#"["::"]"#]);
+}
+
+#[test]
+fn an_offline_session_gets_qos_0_messages_unless_emqx_dropped_them() {
+    for (settings, expected) in [("", "qos 0"), ("mqtt.mqueue_store_qos0 = false", "qos 1")] {
+        let mut broker = prepare(settings, "");
+        import_and_start(&mut broker, "default.tar.gz", 0);
+        let device = || open(&broker, user("root", "device").persistent());
+        let mut first = device();
+        first.subscribe("command", 1);
+        first.disconnect();
+        let mut sender = open(&broker, user("root", "sender"));
+        sender.publish("command", "qos 0", 0);
+        sender.publish("command", "qos 1", 1);
+        assert_eq!(device().message().text(), expected);
+    }
+}
+
+#[test]
+fn a_key_that_is_left_from_emqx_4_gets_a_note_and_opens_nothing() {
+    let mut broker = prepare("allow_anonymous = true\nacl_nomatch = allow", "");
+    let report = import_and_start(&mut broker, "default.tar.gz", 0);
+    assert_contains(&report, &["allow_anonymous", "acl_nomatch", "EMQX ignores it since version 5"]);
+    assert!(accepts(&broker, user("ann", "ann")));
+    assert!(!accepts(&broker, Connect::v5("c")));
+}

@@ -21,6 +21,13 @@ const NOT_NEEDED: [&str; 12] = [
     "sysmon",
     "telemetry",
 ];
+/// Keys of EMQX 4, each with the setting that has replaced it.
+const OBSOLETE: [(&str, &str); 4] = [
+    ("acl_deny_action", "authorization.deny_action"),
+    ("acl_file", "authorization.sources"),
+    ("acl_nomatch", "authorization.no_match"),
+    ("allow_anonymous", "authentication"),
+];
 const FLAGS: [(&str, &str); 3] = [
     ("mqtt.retain_available", "retain_available"),
     ("mqtt.wildcard_subscription", "wildcard_available"),
@@ -53,6 +60,14 @@ pub(super) fn convert(plan: &mut Plan<'_>, config: &Node) {
         mqtt.set("max_packet_size", format!("{}B", size.min(MAX_PACKET_SIZE)));
         if size > MAX_PACKET_SIZE {
             plan.report.add(Outcome::Changed, node.place(), "mqtt.max_packet_size", "lowered to 30 MiB");
+        }
+    }
+    convert_qos0_queueing(plan, config);
+    for (name, successor) in OBSOLETE {
+        if let Some(node) = config.get(name) {
+            node.mark_reported();
+            let note = format!("EMQX ignores it since version 5; only `{successor}` applies");
+            plan.report.add(Outcome::Changed, node.place(), name, note);
         }
     }
     for name in NOT_NEEDED {
@@ -97,6 +112,16 @@ pub(super) fn convert(plan: &mut Plan<'_>, config: &Node) {
     }
     if config.flag("retainer.enable") == Some(false) {
         plan.report.add(Outcome::Changed, config.place(), "retainer.enable", "mast stores retained messages");
+    }
+}
+
+/// Unlike mast, EMQX queues QoS 0 messages for offline sessions by default.
+fn convert_qos0_queueing(plan: &mut Plan<'_>, config: &Node) {
+    let path = "mqtt.mqueue_store_qos0";
+    if config.flag(path) != Some(false) {
+        plan.document.table("offline", config.place()).set("keep_qos0", true);
+        let note = "an offline session gets QoS 0 messages only if it subscribed with QoS 1 or 2";
+        plan.report.add(Outcome::Changed, config.place(), path, note);
     }
 }
 

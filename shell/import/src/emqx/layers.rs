@@ -211,7 +211,10 @@ fn decode(plan: &mut Plan<'_>, place: &Place, bytes: &[u8]) -> Option<String> {
 }
 
 fn parse_text(plan: &mut Plan<'_>, place: &Place, text: &str) -> Option<Node> {
-    if text.lines().any(|line| line.starts_with("listener.tcp.") || line.starts_with("allow_anonymous")) {
+    let has_any = |keys: &[&str]| text.lines().any(|line| keys.iter().any(|key| line.starts_with(key)));
+    // An upgraded file often keeps old keys, for which EMQX 5 only warns.
+    let is_upgraded = has_any(&["listeners", "authentication", "authorization"]);
+    if !is_upgraded && has_any(&["listener.tcp.", "allow_anonymous"]) {
         return plan.checked(place, "configuration", Err("it is for EMQX 4; convert it to EMQX 5 first"));
     }
     checked_syntax(plan, place, "configuration", hocon::parse(text, place))

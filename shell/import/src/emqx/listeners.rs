@@ -7,7 +7,8 @@ use super::plan::Plan;
 use super::zone::Zone;
 use crate::document::Document;
 use crate::report::{Outcome, Place};
-use std::net::SocketAddr;
+use std::collections::BTreeSet;
+use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::PathBuf;
 
 /// Each type, with the port of the listener `default`, which EMQX runs unless it is disabled.
@@ -24,6 +25,8 @@ struct Listener<'a> {
     node: &'a Node,
     kind: &'static str,
     default_port: u16,
+    /// The ports of all listeners that are bound to IPv4.
+    ipv4_ports: &'a BTreeSet<u16>,
     /// Its table in mast's configuration.
     table: String,
 }
@@ -38,12 +41,12 @@ enum Access<'a> {
 /// Returns whether any listener accepts anonymous clients.
 pub(super) fn convert(plan: &mut Plan<'_>, config: &Node, chain: &Chain) -> bool {
     let implicit = Node::empty(config.place().clone());
+    let ipv4_ports = &ipv4_ports(config, &implicit);
     let mut has_anonymous = false;
     let mut has_listener = false;
     for (kind, default_port) in TYPES {
         let path = format!("listeners.{kind}");
-        let mut entries = config.entries(&path);
-        if entries.len() > MAX_PER_TYPE {
+        if config.entries(&path).len() > MAX_PER_TYPE {
             plan.report.add(
                 Outcome::Error,
                 config.place(),
@@ -52,17 +55,14 @@ pub(super) fn convert(plan: &mut Plan<'_>, config: &Node, chain: &Chain) -> bool
             );
             continue;
         }
-        if entries.iter().all(|(name, _)| *name != "default") {
-            entries.push(("default", &implicit));
-        }
-        for (index, (name, node)) in entries.into_iter().enumerate() {
+        for (index, (name, node)) in with_default(config, &path, &implicit).into_iter().enumerate() {
             let subject = format!("{path}.{name:.64}");
             let is_plain =
                 name.len() <= 32 && name.chars().all(|c| matches!(c, 'a'..='z' | '0'..='9' | '_' | '-'));
             let table =
                 if is_plain { format!("listener.{kind}_{name}") } else { format!("listener.{kind}{index}") };
-            let listener = Listener { config, node, kind, default_port, table };
-            if node.scalar() == Some("marked_for_deletion") || !node.is_enabled() {
+            let listener = Listener { config, node, kind, default_port, ipv4_ports, table };
+            if is_disabled(node) {
                 plan.report.add(Outcome::NotNeeded, node.place(), &subject, "disabled");
                 continue;
             }
@@ -101,6 +101,39 @@ pub(super) fn convert(plan: &mut Plan<'_>, config: &Node, chain: &Chain) -> bool
         plan.report.add(Outcome::Error, config.place(), "listeners", "none can be converted");
     }
     has_anonymous
+}
+
+fn with_default<'a>(config: &'a Node, path: &str, implicit: &'a Node) -> Vec<(&'a str, &'a Node)> {
+    let mut entries = config.entries(path);
+    if entries.iter().all(|(name, _)| *name != "default") {
+        entries.push(("default", implicit));
+    }
+    entries
+}
+
+fn is_disabled(listener: &Node) -> bool {
+    listener.scalar() == Some("marked_for_deletion") || !listener.is_enabled()
+}
+
+fn address(listener: &Node, default_port: u16) -> Option<SocketAddr> {
+    let Some(bind) = listener.text("bind") else { return Some(([0; 4], default_port).into()) };
+    let (host, port) = bind.rsplit_once(':').unwrap_or(("", bind));
+    let host = match host {
+        "" => "0.0.0.0",
+        "localhost" => "127.0.0.1",
+        other => other.trim_matches(['[', ']']),
+    };
+    Some(SocketAddr::new(host.parse().ok()?, port.parse().ok()?))
+}
+
+fn ipv4_ports(config: &Node, implicit: &Node) -> BTreeSet<u16> {
+    let addresses = TYPES.into_iter().flat_map(|(kind, default_port)| {
+        let listeners = with_default(config, &format!("listeners.{kind}"), implicit).into_iter();
+        listeners
+            .filter(|(_, node)| !is_disabled(node))
+            .filter_map(move |(_, node)| address(node, default_port))
+    });
+    addresses.filter(SocketAddr::is_ipv4).map(|address| address.port()).collect()
 }
 
 impl Listener<'_> {
@@ -194,17 +227,6 @@ impl Listener<'_> {
         }
     }
 
-    fn address(&self) -> Option<SocketAddr> {
-        let Some(bind) = self.node.text("bind") else { return Some(([0; 4], self.default_port).into()) };
-        let (host, port) = bind.rsplit_once(':').unwrap_or(("", bind));
-        let host = match host {
-            "" => "0.0.0.0",
-            "localhost" => "127.0.0.1",
-            other => other.trim_matches(['[', ']']),
-        };
-        Some(SocketAddr::new(host.parse().ok()?, port.parse().ok()?))
-    }
-
     fn pem_file(&self, plan: &mut Plan<'_>, key: &'static str, default: &str) -> Result<PathBuf, String> {
         let path = plan.pem_file_of(key, self.node.text_or(&format!("ssl_options.{key}"), default))?;
         if path.ends_with(default.trim_start_matches("etc/")) {
@@ -216,10 +238,16 @@ impl Listener<'_> {
 
     fn write(&self, plan: &mut Plan<'_>, access: &Access<'_>) -> Result<(), String> {
         let node = self.node;
-        let address = self.address().ok_or("bind must be a port, or an IP address with a port")?;
+        let address =
+            address(node, self.default_port).ok_or("bind must be a port, or an IP address with a port")?;
+        let mut hosts = vec![address.ip().to_string()];
+        // EMQX's socket for `[::]` also accepts IPv4, and mast's does not. If IPv4 is taken, the host must have turned that off.
+        if address.ip() == Ipv6Addr::UNSPECIFIED && !self.ipv4_ports.contains(&address.port()) {
+            hosts.push(Ipv4Addr::UNSPECIFIED.to_string());
+        }
         let mut document = Document::default();
         let table = document.table(&self.table, node.place());
-        table.set("bind", [address.ip().to_string()]).set("port", address.port()).set("tenant", TENANT);
+        table.set("bind", hosts).set("port", address.port()).set("tenant", TENANT);
         if self.kind.starts_with("ws") {
             table.set("kind", "ws").set("path", node.text("websocket.mqtt_path").unwrap_or("/mqtt"));
         }
