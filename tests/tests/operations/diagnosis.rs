@@ -62,3 +62,19 @@ fn each_cause_is_named() {
         expect("device", "revoked", "stolen");
     }
 }
+
+#[test]
+fn a_full_window_is_named_with_its_setting() {
+    for broker in node_and_cluster("") {
+        let api = Api::bootstrap(&broker);
+        let mut collector = Connect::v5("collector").persistent().open(&broker);
+        collector.subscribe("readings", 1);
+        let mut sensor = broker.client("sensor");
+        for _ in 0..100 {
+            sensor.publish("readings", "20", 1);
+        }
+        let page = || api.run(&["device", "collector", "-t", "default"]);
+        broker.until("the finding", || page().contains("has not acknowledged 64 messages, so 36 more wait"));
+        assert_contains(&page(), &["mqtt.max_inflight"]);
+    }
+}

@@ -137,7 +137,8 @@ impl Findings {
             self.add(
                 "not_acknowledging",
                 format!(
-                    "It has not acknowledged {} messages, so {} more wait",
+                    "It has not acknowledged {} messages, so {} more wait; its window is full, and is the lower of \
+                     mqtt.max_inflight and the client's Receive Maximum",
                     session.inflight, session.queued
                 ),
             );
