@@ -24,6 +24,7 @@ TESTS: dict[str, Callable[[Guide], None]] = {
     "migrate-from-mosquitto": mosquitto.follow,
     "operations": service.operations,
     "postgresql": postgresql.follow,
+    "restore-online": backup.restore_online,
     "storage": service.storage,
     "two-tenants-tls": elsewhere.two_tenants_tls,
     "upgrade": service.upgrade,

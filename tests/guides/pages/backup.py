@@ -1,4 +1,4 @@
-"""docs/backup.md, on a packaged single node."""
+"""docs/backup.md, on a packaged single node, and docs/restore-online.md."""
 
 import stat
 from pathlib import Path
@@ -17,7 +17,7 @@ def follow(guide: Guide) -> None:
     broker.install_package()
     _take_backups(guide)
     scheduled = _schedule(guide)
-    guide.skip('dir = "s3://', "mast backup s3://", reason=S3_TESTS)
+    guide.skip('dir = "s3://', "mast backup s3://", "--tenant", reason=S3_TESTS)
 
     restore = f"{AS_MAST} {guide.take('mast restore')}"
     run("chown mast mast.backup")
@@ -30,6 +30,28 @@ def follow(guide: Guide) -> None:
         run(restore)
         _expect_restored()
     guide.skip("production --check", "production -c", reason=S3_TESTS)
+
+
+def restore_online(guide: Guide) -> None:
+    broker.start("mast --data-dir data")
+    broker.use_token("data")
+    run("mast tenant create acme; echo secret | mast user create -t acme ann")
+    broker.store_messages(ANN)
+    run("mast backup whole.backup")
+    guide.run("mast backup")
+    restore = guide.take("--online")
+    report = guide.take("restored the tenant").partition(":")[0]
+
+    def undo_a_mistake() -> None:
+        run(f"mast pub {ANN} -t plant/state -m mistake -q 1 -r")
+        assert report in run(restore)
+        broker.expect_messages(ANN)
+
+    undo_a_mistake()
+    run("rm acme.backup")
+    for step in ["spare.toml", "mast restore whole.backup", "mast backup acme.backup"]:
+        guide.run(step)
+    undo_a_mistake()
 
 
 def _take_backups(guide: Guide) -> None:

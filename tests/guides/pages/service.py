@@ -68,8 +68,14 @@ def storage(guide: Guide) -> None:
 
     flash_card = ["[store]", guide.inline("checkpoint_interval ="), guide.inline("durability =")]
     Path("mast.toml").write_text("\n".join(flash_card))
-    broker.start("mast --data-dir NEW -c mast.toml")
+    mast = broker.start("mast --data-dir NEW -c mast.toml")
     broker.expect_messages()
+    assert mast.stop() == 0
+
+    Path("mast.toml").write_text(guide.take("on_damage"))
+    broker.start("mast --data-dir DIR -c mast.toml")
+    broker.expect_messages()
+    assert Path(f"DIR/{guide.inline('store.damaged/')}").is_file()
 
 
 def upgrade(guide: Guide) -> None:
