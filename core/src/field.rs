@@ -53,6 +53,9 @@ pub(crate) struct Sink {
     /// The numbers of the shared values already written, by address. `None` outside a snapshot, where each is
     /// written in full.
     shared: Option<HashMap<(usize, TypeId), u64, FixedState>>,
+    shared_count: u64,
+    /// See [`Sink::packing`].
+    is_packing: bool,
 }
 
 impl Sink {
@@ -65,11 +68,42 @@ impl Sink {
         Sink { whole: true, ..Sink::new(Payloads::All) }
     }
 
+    /// A sink for a value that stays in memory. It omits nothing but unallocated parts, and [`Source::unpacking`] reads it.
+    pub fn packing() -> Sink {
+        Sink { is_packing: true, ..Sink::whole() }
+    }
+
+    pub const fn is_packing(&self) -> bool {
+        self.is_packing
+    }
+
     /// Writes a snapshot of a value. Each shared value in it is written once.
     pub fn moment(&mut self, value: &impl Field) {
         self.shared = Some(HashMap::default());
+        self.shared_count = 0;
         value.put(self);
         self.shared = None;
+    }
+
+    /// Writes a shared value in full. In a snapshot, later occurrences of `name` refer to it.
+    pub fn first_occurrence(&mut self, name: Option<(usize, TypeId)>, put: impl FnOnce(&mut Sink)) {
+        if self.shared.is_none() {
+            return put(self);
+        }
+        self.u8(0);
+        put(self);
+        // Numbered after any shared values nested in it, which is the order in which they are read.
+        self.shared_count += 1;
+        if let Some((shared, name)) = self.shared.as_mut().zip(name) {
+            shared.insert(name, self.shared_count);
+        }
+    }
+
+    /// Writes a value that is freed before the snapshot ends. Its addresses can recur, so they must not identify anything.
+    pub fn temporary(&mut self, put: impl FnOnce(&mut Sink)) {
+        let lasting = self.shared.as_mut().map(core::mem::take);
+        put(self);
+        self.shared = lasting;
     }
 
     /// Whether a snapshot is being written.
@@ -130,11 +164,21 @@ pub(crate) struct Source<'a> {
     shared: Option<Vec<Box<dyn Any>>>,
     /// Filler shared by all values of which only the length is known.
     blank: Bytes,
+    is_unpacking: bool,
 }
 
 impl<'a> Source<'a> {
     pub const fn new(rest: &'a [u8]) -> Source<'a> {
-        Source { rest, shared: None, blank: Bytes::new() }
+        Source { rest, shared: None, blank: Bytes::new(), is_unpacking: false }
+    }
+
+    /// Reads the output of [`Sink::packing`].
+    pub const fn unpacking(rest: &'a [u8]) -> Source<'a> {
+        Source { rest, shared: None, blank: Bytes::new(), is_unpacking: true }
+    }
+
+    pub const fn is_unpacking(&self) -> bool {
+        self.is_unpacking
     }
 
     /// Reads a snapshot written by [`Sink::moment`], and restores its sharing.
@@ -459,15 +503,9 @@ pub(crate) fn put_shared<T: ?Sized + 'static>(
     put: impl FnOnce(&T, &mut Sink),
 ) {
     let name = (Arc::as_ptr(value).addr(), TypeId::of::<T>());
-    let Some(shared) = &out.shared else { return put(value, out) };
-    if let Some(number) = shared.get(&name).copied() {
-        return out.number(number);
-    }
-    out.u8(0);
-    put(value, out);
-    // Numbered after any shared values nested in it, which is the order in which they are read.
-    if let Some(shared) = &mut out.shared {
-        shared.insert(name, shared.len() as u64 + 1);
+    match out.shared.as_ref().and_then(|shared| shared.get(&name)).copied() {
+        Some(number) => out.number(number),
+        None => out.first_occurrence(Some(name), |out| put(value, out)),
     }
 }
 

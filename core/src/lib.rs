@@ -49,6 +49,7 @@ pub mod timer;
 pub mod topic;
 
 mod admin;
+mod chunked;
 mod clients;
 mod context;
 mod dead_letter;
@@ -73,6 +74,7 @@ mod session;
 mod slab;
 mod sparkplug;
 mod sparse;
+mod split_table;
 mod tenant_state;
 
 #[doc(hidden)]

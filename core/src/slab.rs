@@ -10,32 +10,17 @@ pub struct Slab<T> {
     slots: Vec<(u32, Option<T>)>,
     free: Vec<u32>,
     len: usize,
-    /// See [`Slab::watch`]. A snapshot omits it.
-    changed: Option<Changed>,
-}
-
-/// One bit for each watched slot, which is set if its value may have changed.
-#[derive(Debug)]
-struct Changed(Vec<u64>);
-
-impl Changed {
-    #[inline]
-    fn mark(&mut self, idx: u32) {
-        if let Some(word) = self.0.get_mut(idx as usize / 64) {
-            *word |= 1 << (idx % 64);
-        }
-    }
 }
 
 impl<T> Default for Slab<T> {
     fn default() -> Slab<T> {
-        Slab { slots: Vec::new(), free: Vec::new(), len: 0, changed: None }
+        Slab { slots: Vec::new(), free: Vec::new(), len: 0 }
     }
 }
 
 impl<T: Field> Field for Slab<T> {
     fn put(&self, out: &mut Sink) {
-        let Slab { slots, free, len: _, changed: _ } = self;
+        let Slab { slots, free, len: _ } = self;
         slots.put(out);
         free.put(out);
     }
@@ -43,12 +28,7 @@ impl<T: Field> Field for Slab<T> {
         let (slots, free): (Vec<(u32, Option<T>)>, Vec<u32>) = Field::take(from)?;
         let len = slots.iter().filter(|slot| slot.1.is_some()).count();
         let is_free = |at: &u32| slots.get(*at as usize).is_some_and(|slot| slot.1.is_none());
-        (len + free.len() == slots.len() && free.iter().all(is_free)).then_some(Slab {
-            slots,
-            free,
-            len,
-            changed: None,
-        })
+        (len + free.len() == slots.len() && free.iter().all(is_free)).then_some(Slab { slots, free, len })
     }
 }
 
@@ -57,53 +37,13 @@ impl<T> Slab<T> {
     pub fn insert(&mut self, value: T) -> (u32, u32) {
         self.len += 1;
         if let Some(idx) = self.free.pop() {
-            self.mark_changed(idx);
             let slot = &mut self.slots[idx as usize];
             slot.1 = Some(value);
             (idx, slot.0)
         } else {
-            self.mark_changed(self.end());
             self.slots.push((0, Some(value)));
             ((self.slots.len() - 1) as u32, 0)
         }
-    }
-
-    #[inline]
-    fn mark_changed(&mut self, idx: u32) {
-        if let Some(changed) = &mut self.changed {
-            changed.mark(idx);
-        }
-    }
-
-    /// Starts noting which values are added or changed before the index `end`.
-    pub fn watch(&mut self, end: u32) {
-        self.changed = Some(Changed(alloc::vec![0; (end as usize).div_ceil(64)]));
-    }
-
-    /// Stops watching, and passes `visit` each value before `end` that may have changed. Those are all of them if no watch has
-    /// lasted.
-    pub fn end_watch(&mut self, end: u32, mut visit: impl FnMut(&T)) {
-        let Some(Changed(words)) = self.changed.take() else {
-            return self.between(0, end).for_each(visit);
-        };
-        for (first, mut word) in (0..).step_by(64).zip(words) {
-            while word != 0 {
-                let idx = first + word.trailing_zeros();
-                word &= word - 1;
-                self.between(idx, end.min(idx + 1)).for_each(&mut visit);
-            }
-        }
-    }
-
-    /// The index after the last slot.
-    pub const fn end(&self) -> u32 {
-        self.slots.len() as u32
-    }
-
-    /// The values from the index `from` to before `end`.
-    pub fn between(&self, from: u32, end: u32) -> impl Iterator<Item = &T> {
-        let slots = self.slots.get(from as usize..end.min(self.end()) as usize).unwrap_or_default();
-        slots.iter().filter_map(|(_, value)| value.as_ref())
     }
 
     /// The value at `idx`, unless the handle is stale.
@@ -118,7 +58,6 @@ impl<T> Slab<T> {
     /// Like `get`, but mutable.
     #[inline]
     pub fn get_mut(&mut self, idx: u32, generation: u32) -> Option<&mut T> {
-        self.mark_changed(idx);
         match self.slots.get_mut(idx as usize) {
             Some((g, Some(value))) if *g == generation => Some(value),
             Some(_) | None => None,
@@ -149,7 +88,6 @@ impl<T> Slab<T> {
     }
 
     pub fn values_mut(&mut self) -> impl Iterator<Item = &mut T> {
-        self.changed = None;
         self.slots.iter_mut().filter_map(|(_, value)| value.as_mut())
     }
 

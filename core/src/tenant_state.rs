@@ -1,6 +1,9 @@
 //! A shard's per-tenant state: indexes, interest and clients. Each tenant has its own, so a lookup cannot
 //! reach another tenant.
 
+mod client_table;
+
+use self::client_table::ClientTable;
 use crate::authz::Denials;
 use crate::field::{put_skipped, take_default};
 use crate::ids::{SessionId, SessionUid, TenantId};
@@ -20,8 +23,6 @@ use crate::topic::{Interest, RetainedIndex, Subscriber, TopicIndex};
 use alloc::boxed::Box;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
-
-use hashbrown::HashMap;
 
 /// A retained message and its position in the store's order.
 #[derive(Clone, Debug)]
@@ -85,7 +86,7 @@ pub(crate) struct TenantState {
     pub remote: Vec<RemoteInterest>,
     /// Increases with each change of `remote`.
     pub remote_version: u64,
-    pub clients: HashMap<Box<str>, SessionId, foldhash::fast::FixedState>,
+    pub clients: ClientTable,
     /// On the tenant's home shard: its retained messages.
     pub retained: RetainedIndex<Retained>,
     /// Bytes used by the retained messages that are held in memory.
@@ -145,7 +146,7 @@ impl TenantState {
             own_durable: interest(),
             remote: Vec::new(),
             remote_version: 0,
-            clients: HashMap::with_hasher(foldhash::fast::FixedState::with_seed(seed)),
+            clients: ClientTable::new(seed),
             retained: RetainedIndex::new(seed),
             retained_resident: 0,
             counters: TenantCounters::default(),

@@ -3,8 +3,9 @@
 use crate::shard_support::{Client, Node, packet, text};
 use mast_core::codec::Version;
 use mast_core::ids::TenantId;
-use mast_core::settings::Settings;
+use mast_core::settings::{OfflineLimits, Settings, WhenFull};
 use mast_core::shard::Census;
+use mast_core::sys::Drop;
 use mast_core::tenant::registry::Registry;
 
 const NOISY: TenantId = TenantId(0);
@@ -292,11 +293,7 @@ fn sessions_and_groups_stored_on_one_shard_resume_when_their_tenant_is_spread() 
 #[test]
 fn the_low_water_mark_of_many_sessions_takes_several_steps() {
     let mut node = node(1, STEP_BUDGET);
-    for n in 0..5 * STEP_BUDGET {
-        let client = node.connect(Version::V5, &format!("d{n}"), 3600);
-        node.subscribe(client, &format!("d/{n}"), 1);
-        node.drop_socket(client);
-    }
+    enroll(&mut node, 5 * STEP_BUDGET);
     let publisher = connect(&mut node, NOISY, "p");
     node.publish(publisher, "d/0", b"command", 1);
     node.advance_ms(5200);
@@ -305,4 +302,42 @@ fn the_low_water_mark_of_many_sessions_takes_several_steps() {
     assert!(node.floors.contains_key(&(0, NOISY)));
     let needs = node.shards[0].take_log_needs().expect("the needs");
     assert_eq!(needs.tenants[&NOISY].sessions.len(), 5 * STEP_BUDGET as usize);
+}
+
+/// Offline devices, each with a subscription of its own.
+fn enroll(node: &mut Node, count: u32) {
+    for n in 0..count {
+        let client = node.connect(Version::V5, &format!("d{n}"), 3600);
+        node.subscribe(client, &format!("d/{n}"), 1);
+        node.drop_socket(client);
+    }
+}
+
+#[test]
+fn new_backlog_limits_reach_many_offline_sessions_in_several_steps() {
+    let mut node = node(1, 4096);
+    enroll(&mut node, 1200);
+    node.advance_ms(2000);
+    let filters = |node: &Node| node.census()[0].filters;
+    for (when_full, expected) in [(WhenFull::RefuseNew, 2400), (WhenFull::DropOldest, 1200)] {
+        let offline = OfflineLimits { when_full, ..Settings::default().offline };
+        node.reconfigure(Settings { offline, ..Settings::default() });
+        assert!((1201..2400).contains(&filters(&node)), "{}", filters(&node));
+        node.advance_ms(1000);
+        assert_eq!(filters(&node), expected);
+    }
+}
+
+#[test]
+fn an_expired_message_is_found_behind_more_sessions_than_one_step_searches() {
+    let mut node = node(1, 4096);
+    enroll(&mut node, 4200);
+    node.tenant = QUIET;
+    let device = node.connect(Version::V5, "device", 3600);
+    node.subscribe(device, "t", 1);
+    node.drop_socket(device);
+    let publisher = connect(&mut node, QUIET, "p");
+    node.send(publisher, &packet(0x32, &[&text("t"), &[0, 1], &[5, 0x02, 0, 0, 0, 1], b"stale"]));
+    node.advance_ms(6000);
+    assert_eq!(node.counters()[0].drops[Drop::Expired as usize], 1);
 }

@@ -11,6 +11,7 @@ use crate::history::Replay;
 use crate::ids::{SessionUid, TenantId};
 use crate::pending::ops::{AdminRead, Op};
 use crate::persistence::Persistence;
+use crate::session::table::Held;
 use crate::store::partitioned::{HistoryReader, Measurement};
 use crate::store::port::{LogFilter, LogRead};
 use crate::store::position::{EMBEDDED, Position};
@@ -48,14 +49,15 @@ fn totals(cx: &Context) -> Inspected {
 
 fn subscriptions(clients: &Clients, tenant: TenantId, from: u32, name: Option<&str>) -> Inspected {
     let (mut found, mut visited) = (Vec::new(), 0);
-    for (idx, _, session) in clients.sessions.iter_from(from) {
+    for (id, held) in clients.sessions.iter_from(from) {
         if visited >= MAX_SESSIONS_VISITED {
-            return Inspected::Subscriptions(found, Some(idx));
+            return Inspected::Subscriptions(found, Some(id.idx));
         }
         visited += 1;
-        if session.tenant() != tenant {
+        if held.tenant() != tenant {
             continue;
         }
+        let session = held.session();
         visited += session.subscriptions().len();
         for (filter, subscription) in session.subscriptions() {
             let inner = topic::split_share(filter).ok().flatten().map_or(&**filter, |shared| shared.filter);
@@ -77,25 +79,25 @@ fn subscriptions(clients: &Clients, tenant: TenantId, from: u32, name: Option<&s
 
 fn members(clients: &Clients, tenant: TenantId, filter: &str, from: u32) -> Inspected {
     let mut sessions = clients.sessions.iter_from(from);
-    let visited = sessions.by_ref().take(MAX_SESSIONS_VISITED).map(|(_, _, session)| session);
-    let found =
-        visited.filter(|session| session.tenant() == tenant && session.subscriptions().contains_key(filter));
+    let visited = sessions.by_ref().take(MAX_SESSIONS_VISITED).map(|(_, held)| held);
+    let own = visited.filter(|held| held.tenant() == tenant).map(Held::session);
+    let found = own.filter(|session| session.subscriptions().contains_key(filter));
     let found = found.map(|session| (session.uid(), session.client_id().into())).collect();
-    Inspected::Members(found, sessions.next().map(|(idx, ..)| idx))
+    Inspected::Members(found, sessions.next().map(|(id, _)| id.idx))
 }
 
 fn find(clients: &Clients, tenant: Option<TenantId>, text: &str, from: u32) -> Inspected {
     let mut sessions = clients.sessions.iter_from(from);
-    let visited = sessions.by_ref().take(MAX_SESSIONS_VISITED).map(|(_, _, session)| session);
-    let found = visited.filter(|session| {
-        tenant.is_none_or(|tenant| tenant == session.tenant())
-            && !crate::identity::is_http_session(session.client_id())
+    let visited = sessions.by_ref().take(MAX_SESSIONS_VISITED).map(|(_, held)| held);
+    let own = visited.filter(|held| tenant.is_none_or(|tenant| tenant == held.tenant())).map(Held::session);
+    let found = own.filter(|session| {
+        !crate::identity::is_http_session(session.client_id())
             && session.principal().into_iter().chain([session.client_id()]).any(|name| contains(name, text))
     });
     let found = found
         .map(|session| (session.tenant(), session.client_id().into(), session.conn().is_some()))
         .collect();
-    Inspected::Found(found, sessions.next().map(|(idx, ..)| idx))
+    Inspected::Found(found, sessions.next().map(|(id, _)| id.idx))
 }
 
 /// `None` if the response follows a read from the store.

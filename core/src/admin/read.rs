@@ -43,13 +43,13 @@ pub(crate) fn list_sessions(
 ) -> Answer {
     let mut found = Vec::new();
     let mut next = None;
-    for (visited, (idx, generation, session)) in clients.sessions.iter_from(from).enumerate() {
+    for (visited, (id, held)) in clients.sessions.iter_from(from).enumerate() {
         if found.len() >= max as usize || visited >= MAX_SESSIONS_VISITED {
-            next = Some(idx);
+            next = Some(id.idx);
             break;
         }
-        if session.tenant() == tenant && filter.admits(session) {
-            found.push(SessionId { idx, generation });
+        if held.tenant() == tenant && filter.admits(&held.session()) {
+            found.push(id);
         }
     }
     let sessions = found.into_iter().filter_map(|id| session_info(clients, id)).collect();
@@ -138,6 +138,7 @@ fn session_info(clients: &mut Clients, id: SessionId) -> Option<SessionInfo> {
         epoch: session.epoch(),
         last_disconnect: session.last_disconnect(),
     };
+    drop(session);
     info.connection = conn.and_then(|id| clients.conn(id)).map(|conn| ConnectionInfo {
         id: conn.id(),
         version: conn.version(),

@@ -374,6 +374,20 @@ impl Principal {
             .is_some_and(|prefix| topic.strip_prefix(prefix).is_none_or(crate::receipt::is_reserved))
     }
 
+    pub(crate) fn denying_all() -> Principal {
+        Principal {
+            rules: Box::default(),
+            shared: Box::default(),
+            count: 0,
+            mount_point: Added::default(),
+            has_denied_subscriptions: Added::default(),
+            erasures: Added::default(),
+            reads_all: false,
+            by_quality: false,
+            otherwise: Verdict { allowed: false, layer: Layer::NoRule, rule: None },
+        }
+    }
+
     /// Denies reading the messages that these erasures cover.
     #[doc(hidden)]
     pub fn withhold(&mut self, erasures: Arc<Vec<Erasure>>) {

@@ -28,7 +28,7 @@ impl DirectReceiver {
         id: SessionId,
         grant: Grant,
     ) -> Option<DirectReceiver> {
-        let session = clients.sessions.get(id.idx, id.generation)?;
+        let session = clients.sessions.connected(id)?;
         let conn = clients.conns.get(session.conn()?.idx as usize)?.as_ref()?;
         if session.tenant() != tenant
             || session.feed().is_behind()
@@ -49,7 +49,7 @@ impl DirectReceiver {
     #[inline(always)]
     pub fn write(&self, clients: &mut Clients, parts: &MessageParts<'_>) -> bool {
         debug_assert!(parts.qos == QoS::AtMostOnce && !parts.retain);
-        let Some(session) = clients.sessions.get(self.session.idx, self.session.generation) else {
+        let Some(session) = clients.sessions.connected(self.session) else {
             return false;
         };
         let Some(Some(conn)) = clients.conns.get_mut(self.conn.idx as usize) else { return false };

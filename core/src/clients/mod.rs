@@ -15,8 +15,8 @@ use crate::peer::GroupRef;
 use crate::peer::delivery::Delivery;
 use crate::receipt::Receipt;
 use crate::session::Session;
+use crate::session::table::SessionTable;
 use crate::settings::Settings;
-use crate::slab::Slab;
 use crate::store::position::Position;
 use crate::sys::drops::{DropStats, Lost, Party, Role};
 use crate::sys::{Counters, Drop};
@@ -58,7 +58,7 @@ pub(crate) struct Clients {
     /// The same moment in system time, for stamps and credentials.
     pub system_now: Now,
     pub settings: Box<Settings>,
-    pub sessions: Slab<Session>,
+    pub sessions: SessionTable,
     pub conns: Vec<Option<Box<Conn>>>,
     pub dirty: Vec<ConnId>,
     /// The position up to which committed messages have been offered to sessions.
@@ -128,7 +128,7 @@ impl Clients {
             let attached = session.is_some_and(|session| session.conn() == Some(conn.id()));
             assert!(attached || !conn.is_online(), "an online connection has no session");
         }
-        for (idx, generation, session) in self.sessions.iter() {
+        for (session_id, session) in self.sessions.active() {
             assert_ne!(
                 session.conn().is_some(),
                 session.away().is_some(),
@@ -139,7 +139,7 @@ impl Clients {
             let conn =
                 self.conns[id.idx as usize].as_ref().filter(|conn| conn.id() == id && !conn.is_closing());
             let conn = conn.expect("a session's connection is open");
-            assert_eq!((conn.session(), conn.tenant()), (SessionId { idx, generation }, session.tenant()));
+            assert_eq!((conn.session(), conn.tenant()), (session_id, session.tenant()));
         }
     }
 

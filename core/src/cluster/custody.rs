@@ -38,8 +38,7 @@ struct Loaded {
 impl Loaded {
     /// False once the session has ended or moved, or this node has written its record and so become the owner.
     fn is_current(&self, clients: &Clients) -> bool {
-        let session = clients.sessions.get(self.session.idx, self.session.generation);
-        session.is_some_and(|session| session.stored().revision() == Some(self.revision))
+        clients.sessions.revision(self.session) == Some(self.revision)
     }
 }
 

@@ -63,18 +63,25 @@ impl Demand {
         is_local(filter) || self.shapes.get(&tenant).is_some_and(|shapes| shapes.covers(filter))
     }
 
-    /// Once per interval, drops the shapes that neither the filters `in_use` nor recent requests need.
-    pub fn narrow<'a>(&mut self, now: Mono, in_use: impl Iterator<Item = (TenantId, &'a str)>) {
-        if self.shapes.is_empty() || now < self.narrowed.after_millis(NARROW_INTERVAL_MS) {
-            return;
+    /// Whether it is time to look for unused shapes.
+    pub fn is_due(&self, now: Mono) -> bool {
+        !self.shapes.is_empty() && now >= self.narrowed.after_millis(NARROW_INTERVAL_MS)
+    }
+
+    /// Keeps a filter that is still in use through the next [`Demand::narrow`].
+    pub fn renew(&mut self, tenant: TenantId, filter: &str) {
+        if !is_local(filter) {
+            self.unreported.filters.push((tenant, filter.into()));
+            self.recent.entry(tenant).or_default().add(filter);
         }
+    }
+
+    /// Drops the shapes that neither the filters `in_use` nor those requested or renewed since the last call need.
+    pub fn narrow<'a>(&mut self, now: Mono, in_use: impl Iterator<Item = (TenantId, &'a str)>) {
         self.narrowed = now;
         self.unreported.ends_period = true;
+        in_use.for_each(|(tenant, filter)| self.renew(tenant, filter));
         let mut needed = core::mem::take(&mut self.recent);
-        for (tenant, filter) in in_use.filter(|(_, filter)| !is_local(filter)) {
-            self.unreported.filters.push((tenant, filter.into()));
-            needed.entry(tenant).or_default().add(filter);
-        }
         self.shapes.retain(|tenant, shapes| {
             let needed = needed.remove(tenant).unwrap_or_default();
             if *shapes != needed && shapes.covers_all(&needed) {

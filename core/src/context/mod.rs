@@ -32,8 +32,8 @@ use crate::pending::timer::Timer;
 use crate::rng::Rng;
 use crate::session::ClientKey;
 use crate::session::outgoing::Outgoing;
+use crate::session::table::SessionTable;
 use crate::settings::Settings;
-use crate::slab::Slab;
 use crate::store::port::{Durability, Read, Write};
 use crate::store::position::Position;
 use crate::sys::Counters;
@@ -106,6 +106,8 @@ pub(crate) struct Context {
     pub lacks_quorum: Added<bool, 8>,
     pub custody: Added<Custody, 9>,
     pub survey: Added<survey::Survey, 10>,
+    /// The next session slot whose backlog has yet to follow a change of the limits.
+    pub backlog_review: Added<Option<u32>, 11>,
     /// A complete pass whose needs the driver has yet to take.
     finished_survey: Option<Box<survey::Pass>>,
     pub activity: Recorder,
@@ -134,7 +136,7 @@ pub(crate) struct Context {
 crate::field::fields! {
     Context {
         me, shards, rng, hash_seed, interest_seed, clients, tenants, tenancy, rules_version, meter, membership, links, demand,
-        restoring, restoring_shards, restrictions, options, serials, decisions, short_lease, drain_ends, lacks_quorum, custody, survey, draining, resumable, readmit, ops, wheel, own_messages, batches, armed, next_token;
+        restoring, restoring_shards, restrictions, options, serials, decisions, short_lease, drain_ends, lacks_quorum, custody, survey, backlog_review, draining, resumable, readmit, ops, wheel, own_messages, batches, armed, next_token;
         activity(put_skipped, take_default), effects(put_skipped, take_default), requests(put_skipped, take_default),
         lists(put_skipped, take_default), props(put_skipped, take_default), finished_survey(put_skipped, take_default)
     }
@@ -156,7 +158,7 @@ impl Context {
                 now,
                 system_now: now,
                 settings: Box::new(config.settings),
-                sessions: Slab::default(),
+                sessions: SessionTable::default(),
                 conns: Vec::new(),
                 dirty: Vec::new(),
                 head: Position::start(),
@@ -185,6 +187,7 @@ impl Context {
             lacks_quorum: Added::default(),
             custody: Added::default(),
             survey: Added::default(),
+            backlog_review: Added::default(),
             finished_survey: None,
             serials: Added::default(),
             decisions: Added::default(),

@@ -13,9 +13,10 @@ use crate::invariant::DebugExpect;
 use crate::message::Message;
 use crate::origin;
 use crate::pending::ops::Op;
+use crate::pending::timer::Timer;
 use crate::persistence::Persistence;
 use crate::session::Session;
-use crate::slab::Slab;
+use crate::session::table::Held;
 use crate::store::port::{LogEntry, ReadResult};
 use crate::store::position::{EMBEDDED, Position, Seq};
 use crate::store::reads::{self, Page};
@@ -29,6 +30,8 @@ use alloc::sync::Arc;
 /// Log reads per timer tick on a single node, where they are indexed, and in a cluster, where they scan.
 const READS_PER_TICK: u32 = 1024;
 const CLUSTER_READS_PER_TICK: u32 = 64;
+/// The session slots that one step searches.
+const SLOTS_PER_STEP: u32 = 4096;
 
 /// Schedules passes over the offline sessions of tenants whose logged messages expire. One read runs at a time.
 #[derive(Debug, Default)]
@@ -71,25 +74,28 @@ impl ExpirySweep {
     }
 
     /// The session to read next, if a read may start.
-    fn next(&mut self, sessions: &Slab<Session>, head: &Position) -> Option<SessionId> {
+    fn next(&mut self, cx: &mut Context) -> Option<SessionId> {
         if self.reading || self.reads_left == 0 || self.tenants.is_empty() {
             return None;
         }
-        let found = sessions.iter_from(self.slot).find(|(_, _, session)| {
-            session.conn().is_none()
-                && session.feed().is_behind()
-                && !session.feed().read_pos().covers_all(head)
-                && !session.subscriptions().is_empty()
-                && self.tenants.contains(&session.tenant())
-        });
-        let Some((idx, generation, _)) = found else {
-            self.tenants.clear();
+        let end = self.slot + SLOTS_PER_STEP;
+        let is_next =
+            |held: Held<'_>| self.tenants.contains(&held.tenant()) && has_backlog(held, &cx.clients.head);
+        let found =
+            cx.clients.sessions.between(self.slot, end).find(|(_, held)| is_next(*held)).map(|(id, _)| id);
+        let Some(id) = found else {
+            if end < cx.clients.sessions.end() {
+                self.slot = end;
+                cx.arm_once(Timer::Expiry, 1);
+            } else {
+                self.tenants.clear();
+            }
             return None;
         };
-        self.slot = idx;
+        self.slot = id.idx;
         self.reading = true;
         self.reads_left -= 1;
-        Some(SessionId { idx, generation })
+        Some(id)
     }
 
     /// Ends a read. With `again`, the same session is next.
@@ -106,11 +112,11 @@ impl ExpirySweep {
     }
 
     /// Reads a session's oldest message, or a `whole_page` once that has turned out to be expired.
-    fn read_backlog_front(&mut self, cx: &mut Context, whole_page: bool) {
+    pub(crate) fn read_backlog_front(&mut self, cx: &mut Context, whole_page: bool) {
         if cx.draining {
             return;
         }
-        let Some(id) = self.next(&cx.clients.sessions, &cx.clients.head) else { return };
+        let Some(id) = self.next(cx) else { return };
         let epoch = cx.clients.session(id).map_or(0, |session| session.epoch());
         let Some(read) = pages::log_read(&mut cx.clients, id).debug_expect("the session exists") else {
             return;
@@ -204,6 +210,22 @@ impl ExpirySweep {
             persistence.store_if_changed_offline(cx, id);
         }
         (expired > 0 || page.trimmed > 0) && front.is_none()
+    }
+}
+
+/// Whether a session is offline and may have messages in the log.
+fn has_backlog(held: Held<'_>, head: &Position) -> bool {
+    match held {
+        Held::Unpacked(session) => {
+            session.conn().is_none()
+                && session.feed().is_behind()
+                && !session.feed().read_pos().covers_all(head)
+                && !session.subscriptions().is_empty()
+        }
+        Held::Packed(_, packed) => {
+            let session = packed.outline();
+            !session.read_pos.covers_all(head) && session.has_subscriptions()
+        }
     }
 }
 

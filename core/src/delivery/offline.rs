@@ -30,6 +30,9 @@ use alloc::vec::Vec;
 
 /// Interval between measurements of a full session's backlog, in ms.
 const MEASURE_INTERVAL_MS: u64 = 5_000;
+/// The slots that one step of [`review_backlogs`] visits, and the pause after it in ms. Each can cause a read.
+const REVIEW_STEP: u32 = 512;
+const REVIEW_PAUSE_MS: u64 = 1;
 
 /// The session's durable filters, excluding shared subscriptions.
 fn durable_filters(session: &Session) -> Vec<(Box<str>, SubOptions)> {
@@ -40,7 +43,7 @@ fn durable_filters(session: &Session) -> Vec<(Box<str>, SubOptions)> {
         .collect()
 }
 
-fn refuses_new(settings: &Settings) -> bool {
+pub(crate) fn refuses_new(settings: &Settings) -> bool {
     settings.offline.when_full == WhenFull::RefuseNew
 }
 
@@ -85,9 +88,22 @@ pub(crate) fn unwatch_backlog(cx: &mut Context, id: SessionId) {
 
 /// Starts, stops or repeats the counting of backlogs after a change of settings.
 pub(crate) fn offline_limits_changed(cx: &mut Context) {
+    if refuses_new(&cx.clients.settings) || cx.tenants.iter().any(|tenant| !tenant.away.is_empty()) {
+        *cx.backlog_review = Some(0);
+        review_backlogs(cx);
+    }
+}
+
+/// Applies the current settings to the backlogs of the next sessions.
+pub(crate) fn review_backlogs(cx: &mut Context) {
+    let Some(from) = cx.backlog_review.take() else { return };
+    let end = from + REVIEW_STEP;
+    if end < cx.clients.sessions.end() {
+        *cx.backlog_review = Some(end);
+        cx.arm_once(Timer::BacklogReview, REVIEW_PAUSE_MS);
+    }
     let refuses = refuses_new(&cx.clients.settings);
-    let ids: Vec<SessionId> =
-        cx.clients.sessions.iter().map(|(idx, generation, _)| SessionId { idx, generation }).collect();
+    let ids = Vec::from_iter(cx.clients.sessions.between(from, end).map(|(id, _)| id));
     for id in ids {
         if !refuses {
             unwatch_backlog(cx, id);

@@ -46,7 +46,7 @@ pub(crate) fn resolve(
     (!principal.is_open()).then(|| Box::new(principal))
 }
 
-/// Resolves the permissions again for all sessions whose tenant's rules differ from `former`.
+/// Resolves the permissions again for the sessions that are not at rest and whose tenant's rules differ from `former`.
 pub(crate) fn refresh(cx: &mut Context, former: &Rules) {
     let tenants = cx.tenancy.rules.changed_since(former);
     if !tenants.is_none() {
@@ -56,13 +56,12 @@ pub(crate) fn refresh(cx: &mut Context, former: &Rules) {
 
 pub(crate) fn refresh_tenants(cx: &mut Context, is_changed: impl Fn(TenantId) -> bool) {
     let mut changed = Vec::new();
-    let sessions = cx.clients.sessions.iter();
-    for (idx, generation, session) in sessions.filter(|(_, _, s)| is_changed(s.tenant())) {
+    for (id, session) in cx.clients.sessions.active().filter(|(_, s)| is_changed(s.tenant())) {
         let tenant = session.tenant();
         let user = session.principal();
         let permissions = resolve(cx, tenant, user, session.client_id(), session.claims());
         if permissions.is_some() || session.permissions().is_some() {
-            changed.push((SessionId { idx, generation }, permissions));
+            changed.push((id, permissions));
         }
     }
     for (id, permissions) in changed {
@@ -167,7 +166,7 @@ pub(crate) fn note_denial(
             let Some(session) = cx
                 .clients
                 .sessions
-                .get(id.idx, id.generation)
+                .get_mut(id.idx, id.generation)
                 .debug_expect("a request is denied while its session exists")
             else {
                 return;

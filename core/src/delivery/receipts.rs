@@ -32,7 +32,7 @@ fn has_receipts(options: &ShardOptions, session: &Session) -> bool {
 pub(super) fn acknowledged(cx: &mut Context, id: SessionId, index: usize, code: Reason) -> bool {
     let Some(session) = cx.clients.sessions.get(id.idx, id.generation) else { return false };
     let Some(entry) = session.window().inflight().get(index) else { return false };
-    if !has_receipts(&cx.options, session) || !entry.may_be_command() {
+    if !has_receipts(&cx.options, &session) || !entry.may_be_command() {
         return false;
     }
     if !entry.sent {
@@ -73,7 +73,7 @@ fn build(
     reason: Option<&str>,
 ) -> Option<Receipt> {
     let session = cx.clients.sessions.get(id.idx, id.generation)?;
-    if !has_receipts(&cx.options, session) || cx.options.is_erased(command) {
+    if !has_receipts(&cx.options, &session) || cx.options.is_erased(command) {
         return None;
     }
     let payload = receipt::payload(status, receipt::id_of(command)?, cx.clients.system_now.wall, reason);

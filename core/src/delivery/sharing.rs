@@ -347,8 +347,8 @@ pub(crate) fn keep_started(cx: &mut Context) {
         return;
     }
     let mut started = Vec::new();
-    for (idx, generation, session) in cx.clients.sessions.iter() {
-        let member = MemberRef { shard: cx.me, session: SessionId { idx, generation }, uid: session.uid() };
+    for (id, session) in cx.clients.sessions.active() {
+        let member = MemberRef { shard: cx.me, session: id, uid: session.uid() };
         for entry in session.window().inflight().iter().filter(|entry| entry.stage != Stage::Reserving) {
             if let (Source::Group { group, delivery }, QoS::ExactlyOnce) = (entry.source, entry.qos) {
                 started.push((group, delivery, member));

@@ -171,10 +171,10 @@ impl Groups {
         }
         let is_selected = |cx: &Context, group: GroupRef| again(group.leader, cx.links.node_at(group.leader));
         let mut found = Vec::new();
-        for (idx, generation, session) in cx.clients.sessions.iter() {
+        for (id, session) in cx.clients.sessions.active() {
             for (filter, subscription) in session.subscriptions() {
                 if subscription.group().is_some_and(|group| is_selected(cx, group)) {
-                    found.push((SessionId { idx, generation }, filter.clone(), subscription.options().qos));
+                    found.push((id, filter.clone(), subscription.options().qos));
                 }
             }
         }
@@ -195,12 +195,12 @@ impl Groups {
         let raw = alloc::format!("$share/{group}/{filter}");
         let start = cx.clients.head.clone();
         let mut found = Vec::new();
-        for (idx, generation, session) in cx.clients.sessions.iter() {
+        for (id, session) in cx.clients.sessions.active() {
             if session.tenant() == *tenant
                 && let Some(subscription) = session.subscriptions().get(&*raw)
                 && subscription.group().is_some_and(|group| cx.links.node_at(group.leader) != Some(leader))
             {
-                found.push((SessionId { idx, generation }, subscription.options().qos));
+                found.push((id, subscription.options().qos));
             }
         }
         self.rejoin_departing(cx, |cx, own_tenant, own_filter, group| {

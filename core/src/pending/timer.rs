@@ -15,6 +15,10 @@ pub(crate) enum Timer {
     Floor,
     /// Continues the pass that finds the low-water marks.
     Survey,
+    /// Continues the search for backlogs with expired messages.
+    Expiry,
+    /// Continues applying changed limits to offline backlogs.
+    BacklogReview,
     /// Publishes the `$SYS` topics.
     Sys,
     /// Retries a session's failed cursor write or log read.

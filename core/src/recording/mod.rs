@@ -246,6 +246,17 @@ impl Recorded {
         self.shard.handle(now, input);
     }
 
+    /// Handles [`Input::Restore`] for each of the records.
+    #[doc(hidden)]
+    pub fn restore_all(&mut self, now: Now, records: &[crate::store::port::Restored]) {
+        for record in records {
+            if let Some(recorder) = &mut self.recorder {
+                recorder.input(now, &Input::Restore(record.clone()));
+            }
+            self.shard.restore_borrowed(now, record);
+        }
+    }
+
     /// See [`Shard::poll`]. `out` must be empty.
     #[inline]
     pub fn poll(&mut self, now: Now, out: &mut Outbox) -> Step {

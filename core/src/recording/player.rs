@@ -133,7 +133,7 @@ impl Player {
     pub fn present(&self) -> impl Iterator<Item = Present<'_>> {
         let clients = &self.shard.cx.clients;
         clients.conns.iter().flatten().map(|conn| {
-            let session = clients.sessions.get(conn.session().idx, conn.session().generation);
+            let session = clients.sessions.connected(conn.session());
             let client = session.map_or("", |session| session.client_id());
             let (version, received, waiting) = (conn.version(), conn.unprocessed(), conn.out().len());
             Present { conn: conn.id(), client, version, received, waiting }

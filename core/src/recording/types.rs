@@ -190,11 +190,13 @@ impl Field for IpAddr {
 
 impl Field for Position {
     fn put(&self, out: &mut Sink) {
-        self.iter().collect::<Vec<_>>().put(out);
+        self.iter().count().put(out);
+        self.iter().for_each(|part| part.put(out));
     }
     fn take(from: &mut Source<'_>) -> Option<Position> {
         let mut position = Position::start();
-        for (partition, seq) in Vec::<(Partition, Seq)>::take(from)? {
+        for _ in 0..from.number()? {
+            let (partition, seq): (Partition, Seq) = Field::take(from)?;
             position.raise(partition, seq);
         }
         Some(position)

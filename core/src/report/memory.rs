@@ -5,9 +5,10 @@ use crate::conn::Conn;
 use crate::context::Context;
 use crate::ids::TenantId;
 use crate::message::Message;
-use crate::session::Session;
 use crate::session::feed::{Feed, Queued};
+use crate::session::table::Held;
 use crate::session::window::Inflight;
+use crate::session::{Outline, Session};
 use crate::tenant::memory::{Footprint, subscription_bytes, unreleased_id_bytes};
 use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
 use alloc::sync::Arc;
@@ -62,9 +63,11 @@ impl MemorySweep {
         for conn in cx.clients.conns.iter().take(to as usize).skip(from as usize).flatten() {
             self.add_conn(cx, conn);
         }
-        let mut sessions = cx.clients.sessions.iter_from(from).peekable();
-        while let Some((_, _, session)) = sessions.next_if(|(index, ..)| *index < to) {
-            self.add_session(session);
+        for (_, held) in cx.clients.sessions.between(from, to) {
+            match held {
+                Held::Unpacked(session) => self.add_session(session),
+                Held::Packed(tenant, packed) => self.add_packed(tenant, &packed.outline(), packed.bytes()),
+            }
         }
         let mut groups = groups(from).peekable();
         while let Some((_, tenant, filter, feed, parked)) = groups.next_if(|(index, ..)| *index < to) {
@@ -72,7 +75,7 @@ impl MemorySweep {
             self.of(tenant).output +=
                 queue_bytes(feed.pending(), |queued| Some(&queued.message)) + parked as u64;
         }
-        if cx.clients.conns.len() > to as usize || sessions.peek().is_some() || groups.peek().is_some() {
+        if cx.clients.conns.len() > to as usize || cx.clients.sessions.end() > to || groups.peek().is_some() {
             return false;
         }
         // Only tenants are left, so skip the IDs of the deleted ones.
@@ -96,6 +99,13 @@ impl MemorySweep {
         footprint.clients += cx.decisions.bytes_of(conn.id()) as u64;
         footprint.input += conn.unprocessed().len() as u64;
         footprint.output += output as u64;
+    }
+
+    fn add_packed(&mut self, tenant: TenantId, session: &Outline<'_>, bytes: usize) {
+        let footprint = self.of(tenant);
+        footprint.clients += (bytes + SESSION_INDEX_BYTES + 3 * session.client_id.len()) as u64;
+        footprint.subscriptions +=
+            session.filters().map(|(filter, _)| u64::from(subscription_bytes(filter))).sum::<u64>();
     }
 
     fn add_session(&mut self, session: &Session) {

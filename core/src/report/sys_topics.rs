@@ -62,7 +62,7 @@ fn gather_counters(clients: &mut Clients, tenants: &mut Tenants) {
     for conn in clients.conns.iter_mut().flatten() {
         let Some(tenant) = tenants.get_mut(conn.tenant().0 as usize) else { continue };
         conn.traffic_mut().move_to(&mut tenant.counters);
-        let session = clients.sessions.get(conn.session().idx, conn.session().generation);
+        let session = clients.sessions.connected(conn.session());
         if let Some(session) = session.filter(|session| session.conn() == Some(conn.id())) {
             tenant.counters.inflight += session.window().inflight().len() as u64;
             tenant.counters.stored += session.feed().pending().len() as u64;

@@ -51,6 +51,11 @@ impl Session {
         }
     }
 
+    /// Whether new permissions would make deliveries wait.
+    pub fn has_noted_denial(&self) -> bool {
+        self.stored().barrier().0 & DENIED != 0
+    }
+
     pub fn note_new_permissions(&mut self) {
         if self.is_persistent() {
             let barrier = self.stored_mut().barrier_mut();

@@ -25,6 +25,7 @@ pub(crate) mod replay_progress;
 pub(crate) mod replays;
 mod reread;
 pub(crate) mod rewinds;
+pub(crate) mod table;
 pub(crate) mod will;
 pub(crate) mod window;
 
@@ -36,6 +37,7 @@ mod state;
 mod stored;
 mod subscription;
 
+pub(crate) use state::packed::Outline;
 pub(crate) use state::{Login, Session};
 pub(crate) use subscription::Subscription;
 
@@ -88,9 +90,16 @@ impl OfflinePeriod {
 /// matches one of the `applications` patterns, and a device otherwise.
 pub(crate) fn client_type(claims: &Claims, client_id: &str, applications: &[Box<str>]) -> ClientType {
     claims.attribute(ClientType::ATTRIBUTE).and_then(ClientType::parse).unwrap_or_else(|| {
-        let matches = applications.iter().any(|pattern| crate::authz::glob_matches(pattern, client_id));
-        if matches { ClientType::Application } else { ClientType::Device }
+        if is_listed_application(client_id, applications) {
+            ClientType::Application
+        } else {
+            ClientType::Device
+        }
     })
+}
+
+fn is_listed_application(client_id: &str, applications: &[Box<str>]) -> bool {
+    applications.iter().any(|pattern| crate::authz::glob_matches(pattern, client_id))
 }
 
 /// Identifies a session or a group in a topic index.

@@ -6,6 +6,7 @@
 //! messages after a SUBSCRIBE.
 
 mod denied_subscriptions;
+pub(super) mod packed;
 mod subscriptions;
 
 use self::denied_subscriptions::is_out_of_reach;

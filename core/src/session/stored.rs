@@ -212,6 +212,10 @@ impl Stored {
         self.wanted || self.writing
     }
 
+    pub(super) fn barrier(&self) -> DropBarrier {
+        *self.barrier
+    }
+
     pub(super) fn barrier_mut(&mut self) -> &mut DropBarrier {
         &mut self.barrier
     }

@@ -468,12 +468,14 @@ impl Shard {
     }
 
     /// Applies another shard's interest changes and acknowledges them.
-    pub(crate) fn interest(&mut self, from: ShardIx, token: u64, changes: Vec<InterestChange>) {
+    pub(crate) fn interest(&mut self, from: ShardIx, token: u64, mut changes: Vec<InterestChange>) {
         if changes.is_empty() {
             self.cx.restoring_shards.remove(&from);
             self.groups.read_claimed(&mut self.cx);
             self.quotas.answer_early_requests(&mut self.cx);
         }
+        // A restart announces every filter. The sort is stable, so the changes of one key stay in order.
+        changes.sort_by_key(|change| change.key.part());
         for change in changes {
             // The sender may know a tenant that this shard does not know yet.
 

@@ -5,7 +5,7 @@
 
 use crate::codec::Reason;
 use crate::effect::Effect;
-use crate::ids::{SessionId, TenantId};
+use crate::ids::TenantId;
 use crate::peer::GroupRef;
 use crate::pending::ops::AdminCommit;
 use crate::shard::Shard;
@@ -51,9 +51,8 @@ impl Shard {
     }
 
     fn end_sessions(&mut self, tenant: TenantId) -> Vec<Write> {
-        let of = self.cx.clients.sessions.iter().filter(|(_, _, s)| s.tenant() == tenant);
-        let ids: Vec<SessionId> =
-            of.map(|(idx, generation, _)| SessionId { idx, generation }).take(SESSIONS_PER_STEP).collect();
+        let own = self.cx.clients.sessions.of_tenant(tenant);
+        let ids = Vec::from_iter(own.map(|(id, _)| id).take(SESSIONS_PER_STEP));
         let mut writes = Vec::new();
         for id in ids {
             let Some(session) = self.cx.clients.session(id) else { continue };
@@ -99,7 +98,7 @@ impl Shard {
     }
 
     pub(super) fn remaining_of_tenant(&mut self, tenant: TenantId) -> u64 {
-        let sessions = self.cx.clients.sessions.iter().filter(|(_, _, s)| s.tenant() == tenant).count();
+        let sessions = self.cx.clients.sessions.count_of(tenant);
         let others = match &self.cluster {
             Some(cluster) => cluster.loading().filter(|client| client.0 == tenant).count(),
             None => self.cx.tenants.state_mut(tenant).map_or(0, |t| t.retained.len()),

@@ -4,6 +4,7 @@ use crate::delivery::permissions;
 use crate::erasure::erase;
 use crate::options::ShardOptions;
 use crate::shard::Shard;
+use alloc::vec::Vec;
 
 /// Runs when an erasure begins, and again when it ends, because messages are read from the store until it has blanked them.
 pub(super) fn follow_options(shard: &mut Shard, former: &ShardOptions) {
@@ -11,7 +12,10 @@ pub(super) fn follow_options(shard: &mut Shard, former: &ShardOptions) {
     if changed.is_empty() {
         return;
     }
-    for session in shard.cx.clients.sessions.values_mut() {
+    let affected =
+        shard.cx.clients.sessions.active().filter(|(_, session)| changed.contains_key(&session.tenant()));
+    for id in Vec::from_iter(affected.map(|(id, _)| id)) {
+        let Some(session) = shard.cx.clients.live_session(id) else { continue };
         let Some(erasures) = changed.get(&session.tenant()) else { continue };
         session.feed_mut().erase(erasures);
         for message in session.window_mut().bodies_mut() {

@@ -16,9 +16,9 @@ use crate::peer::cast::Cast;
 use crate::planted::{Planted, is_planted};
 use crate::route_cache::{Peers, is_same};
 use crate::session::outgoing::{Grant, Outgoing};
-use crate::session::{Session, Sub, Target};
+use crate::session::table::SessionTable;
+use crate::session::{Sub, Target};
 use crate::shard::Shard;
-use crate::slab::Slab;
 use crate::store::notice::StoreNotice;
 use crate::store::port::Committed;
 use crate::store::position::{Partition, Seq};
@@ -569,7 +569,7 @@ impl Shard {
 /// The delivery options of one subscription; `None` for the publisher's own message under No Local
 /// [MQTT-3.8.3-3].
 #[inline(always)]
-fn grant_of(sub: &Sub, sessions: &Slab<Session>, publisher: SessionUid, retain: bool) -> Option<Grant> {
+fn grant_of(sub: &Sub, sessions: &SessionTable, publisher: SessionUid, retain: bool) -> Option<Grant> {
     if sub.no_local()
         && let Target::Session(id) = sub.key.target()
         && sessions.get(id.idx, id.generation).is_some_and(|s| s.uid() == publisher)
@@ -587,7 +587,7 @@ fn grant_of(sub: &Sub, sessions: &Slab<Session>, publisher: SessionUid, retain: 
 /// Identifiers [MQTT-3.3.4-2], [MQTT-3.3.4-3]. `subs` must be sorted by key.
 fn merge(
     subs: &[Sub],
-    sessions: &Slab<Session>,
+    sessions: &SessionTable,
     publisher: SessionUid,
     retain: bool,
     out: &mut Vec<(Target, Grant)>,

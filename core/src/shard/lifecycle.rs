@@ -421,5 +421,6 @@ impl Shard {
             }
         }
         self.update_presence(id);
+        self.cx.clients.sessions.may_rest(id.idx);
     }
 }

@@ -6,15 +6,12 @@ use crate::delivery::discards::Discards;
 use crate::effect::Effect;
 use crate::group::Groups;
 use crate::ids::TenantId;
-use crate::pending::timer::Timer;
 use crate::store::needs::LogNeeds;
 
-/// Starts or continues a pass over the sessions. At its end, it reports each tenant's low-water mark (its *floor*): the log
-/// position up to which no session or group on this shard needs any message.
-pub(super) fn advance(cx: &mut Context, groups: &Groups, discards: &Discards) {
-    let Some((head, mut floors)) = survey::step(cx) else {
-        return cx.set_timer(cx.clients.now.mono.after_millis(1), Timer::Survey);
-    };
+/// Reports each tenant's low-water mark (its *floor*): the log position up to which no session or group on this shard needs
+/// any message.
+pub(super) fn report_floors(cx: &mut Context, groups: &Groups, discards: &Discards, found: survey::Findings) {
+    let survey::Findings { head, mut floors, .. } = found;
     // Drivers start a round of reports at ID 0, even if that tenant was deleted.
     if cx.tenants.is_deleted(TenantId(0)) {
         floors.insert(TenantId(0), head.clone());

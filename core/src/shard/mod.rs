@@ -68,7 +68,6 @@ use crate::persistence::Persistence;
 use crate::quota::Quotas;
 use crate::retained::scan::Scans;
 use crate::route_cache::{RouteCache, RouteTable};
-use crate::session::Session;
 use crate::session::deadlines::Deadlines;
 use crate::settings::Settings;
 use crate::shard::cluster::Cluster;
@@ -278,7 +277,7 @@ impl Shard {
             Input::CommitDone { op, result } => self.commit_done(op, result),
             Input::ReadDone { op, result } => self.read_done(op, result),
             Input::AuthDone { op, answer } => self.auth_done(op, answer),
-            Input::Restore(record) => self.restore(record),
+            Input::Restore(record) => self.restore(&record),
             Input::Cast { from, cast } => self.handle_broadcast(from, cast),
             Input::Letter { from, shard, letter } => self.link_message(from, shard, letter),
             Input::Tick => {}
@@ -307,6 +306,13 @@ impl Shard {
             Input::Move(order) => self.move_clients(order),
             Input::Drain { reason } => self.drain(reason),
         }
+        self.finish_input();
+    }
+
+    /// Like [`Input::Restore`], without a copy of the record. Every shard sees all records, and keeps few of them.
+    pub(crate) fn restore_borrowed(&mut self, now: Now, record: &crate::store::port::Restored) {
+        self.set_time(now);
+        self.restore(record);
         self.finish_input();
     }
 
@@ -355,6 +361,7 @@ impl Shard {
         if self.cx.clients.conns.len() + self.cx.clients.sessions.len() <= 64 {
             self.cx.clients.check_invariants();
         }
+        self.cx.clients.sessions.pack_resting();
         out.drained = self.cx.draining && self.is_quiet();
         if self.has_work() { Step::More } else { Step::Idle { wake: self.next_timer() } }
     }
@@ -417,7 +424,7 @@ impl Shard {
     #[must_use]
     pub fn client_on(&self, id: ConnId) -> Option<(crate::ids::TenantId, alloc::boxed::Box<str>)> {
         let conn = self.cx.clients.conns.get(id.idx as usize)?.as_ref()?;
-        let session = self.cx.clients.sessions.get(conn.session().idx, conn.session().generation)?;
+        let session = self.cx.clients.sessions.connected(conn.session())?;
         (session.conn() == Some(id)).then(|| session.client_key())
     }
 
@@ -428,7 +435,7 @@ impl Shard {
         let id = self.cx.tenants.client(admission.identity.tenant, &admission.client_id);
         id.and_then(|id| self.cx.clients.sessions.get(id.idx, id.generation))
             .filter(|session| session.may_be_claimed_for(admission.identity.principal.as_deref()))
-            .map_or(0, Session::subscription_bytes)
+            .map_or(0, |session| session.subscription_bytes())
     }
 
     /// The received bytes of a connection that are not processed yet. They start at a packet.

@@ -78,11 +78,11 @@ impl Shard {
         }
         let is_changed = |tenant| self.cx.options.shows_presence(tenant) != former.shows_presence(tenant);
         let mut changed = Vec::new();
-        for (idx, generation, session) in self.cx.clients.sessions.iter() {
+        for (id, session) in self.cx.clients.sessions.active() {
             if session.conn().is_some() && is_changed(session.tenant()) {
                 let is_owed =
                     session.presence().is_owed() || is_shown(&self.cx, session.tenant(), session.client_id());
-                changed.push((SessionId { idx, generation }, is_owed));
+                changed.push((id, is_owed));
             }
         }
         for (id, is_owed) in changed {
@@ -159,7 +159,7 @@ impl Shard {
         let is_crowded =
             self.cx.restrictions.of(session.tenant()).is_some_and(|restriction| restriction.retained);
         let expiry_secs = if is_crowded { CROWDED_EXPIRY_SECS } else { OFFLINE_EXPIRY_SECS };
-        let payload = payload_of(&self.cx, session, is_online);
+        let payload = payload_of(&self.cx, &session, is_online);
         let client_id = session.client_key().1;
         let principal = session.principal().map(String::from);
         let mount = session.mount();

@@ -115,7 +115,7 @@ impl Shard {
         let online = |c: &&Conn| c.tenant() == id && c.is_online();
         let conns = self.cx.clients.conns.iter().filter_map(Option::as_deref).filter(|c| !c.is_connector());
         usage.connections = conns.filter(online).count() as u64;
-        for (_, _, session) in self.cx.clients.sessions.iter().filter(|(_, _, s)| s.tenant() == id) {
+        for session in self.cx.clients.sessions.of_tenant(id).map(|(_, held)| held.session()) {
             usage.persistent_sessions += u64::from(session.counts_as_persistent());
             usage.subscriptions += session.counted_subscriptions();
         }
@@ -200,7 +200,7 @@ impl Shard {
     pub fn places_wanted(&self) -> BTreeSet<(Place, bool)> {
         let mut places =
             BTreeSet::from_iter(self.groups.departing_places(&self.cx).map(|place| (place, false)));
-        for (_, _, session) in self.cx.clients.sessions.iter() {
+        for (_, session) in self.cx.clients.sessions.active() {
             let conn = session.conn().and_then(|id| self.cx.clients.conns.get(id.idx as usize)?.as_deref());
             let online = conn.is_some_and(|conn| conn.is_online());
             for (filter, subscription) in session.subscriptions() {

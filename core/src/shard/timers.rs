@@ -3,6 +3,7 @@
 
 use crate::cluster::links::RESEND_MS;
 use crate::context::meter::SESSION_WORK;
+use crate::context::survey;
 use crate::delivery::{offline, pages};
 use crate::pending::timer::Timer;
 use crate::persistence::{self, filters};
@@ -70,17 +71,17 @@ impl Shard {
         self.schedule.set_due_deadlines(self.deadlines.next().is_some_and(|at| at <= now));
     }
 
-    /// Stops requesting topics from the cluster that no subscription, group or cached retained filter needs
-    /// any more.
-    fn narrow_demand(&mut self) {
-        let subscribed = self.cx.clients.sessions.iter().flat_map(|(_, _, session)| {
-            let own = session.subscriptions().keys().filter(|filter| !filter.starts_with("$share/"));
-            own.map(|filter| (session.tenant(), &**filter))
-        });
-        self.cx.demand.narrow(
-            self.cx.clients.now.mono,
-            subscribed.chain(self.groups.filters()).chain(self.scans.cache().filters()),
-        );
+    /// Takes a step of the pass over the sessions. After one that has renewed their filters, it stops requesting topics from
+    /// the cluster that no subscription, group or cached retained filter needs any more.
+    fn advance_survey(&mut self) {
+        let Some(found) = survey::step(&mut self.cx) else {
+            return self.cx.set_timer(self.cx.clients.now.mono.after_millis(1), Timer::Survey);
+        };
+        if found.has_renewed_demand {
+            let others = self.groups.filters().chain(self.scans.cache().filters());
+            self.cx.demand.narrow(self.cx.clients.now.mono, others);
+        }
+        log_needs::report_floors(&mut self.cx, &self.groups, &self.discards, found);
     }
 
     fn fire(&mut self, timer: Timer) {
@@ -108,10 +109,9 @@ impl Shard {
                 #[cfg(debug_assertions)]
                 self.cx.clients.check_invariants();
                 self.groups.delete_memberless(&mut self.cx);
-                if !self.cx.survey.is_running() {
-                    log_needs::advance(&mut self.cx, &self.groups, &self.discards);
+                if self.cx.survey.is_due(now) {
+                    self.advance_survey();
                 }
-                self.narrow_demand();
                 self.review_directory();
                 self.scans.cache().evict(&mut self.cx, &self.quotas);
                 self.groups.expire_orphans(&mut self.cx);
@@ -121,7 +121,9 @@ impl Shard {
                 self.groups.expire_backlogs(&mut self.cx);
                 self.cx.set_timer(now.after_millis(FLOOR_MS), Timer::Floor);
             }
-            Timer::Survey => log_needs::advance(&mut self.cx, &self.groups, &self.discards),
+            Timer::Survey => self.advance_survey(),
+            Timer::Expiry => self.expiry.read_backlog_front(&mut self.cx, false),
+            Timer::BacklogReview => offline::review_backlogs(&mut self.cx),
             Timer::Sys => {
                 sys_topics::publish_sys(&mut self.cx);
                 let every = self.cx.clients.settings.sys_interval_ms;

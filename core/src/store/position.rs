@@ -76,10 +76,22 @@ impl FromIterator<Seq> for Position {
 }
 
 /// A log position: the last covered sequence of each partition. An unlisted partition is at 0.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
+#[derive(Debug, Default, PartialEq, Eq, Hash)]
 pub struct Position {
     /// Sorted by partition, no zero entries.
     parts: SmallVec<[(Partition, Seq); 1]>,
+}
+
+/// A derived `clone` would collect the entries one by one.
+impl Clone for Position {
+    #[inline]
+    fn clone(&self) -> Position {
+        let parts = match self.parts[..] {
+            [only] => SmallVec::from_buf([only]),
+            _ => SmallVec::from_slice(&self.parts),
+        };
+        Position { parts }
+    }
 }
 
 impl Position {

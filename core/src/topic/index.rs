@@ -3,7 +3,7 @@
 //! Filters without wildcards are stored whole in a hash table, and the others in a trie of levels. Measured
 //! with `benches/benches/topic_index.rs` (19-byte filters, one 16-byte subscriber each): 105 B of heap per
 //! filter at 10^6 filters. A match takes 0.15 µs at 10^4 filters and, limited by cache misses, 1.2 µs at
-//! 10^6. The slowest insert up to 10^6 takes about 20 ms, when the edge table doubles.
+//! 10^6.
 
 use super::filter::has_wildcard;
 use super::hash::KeyedHash;

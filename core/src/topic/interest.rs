@@ -4,9 +4,8 @@
 
 use super::filter::{is_dollar, next_level};
 use super::hash::KeyedHash;
-use super::slab::is_sparse;
 use crate::field::{Field, Sink, Source};
-use hashbrown::HashTable;
+use crate::split_table::SplitTable;
 
 /// The key under which a filter is counted: a hash of its first two levels, up to the first wildcard. All
 /// shards of a process share the seed, so they compute the same keys.
@@ -18,6 +17,11 @@ crate::field::newtypes!(CoarseKey);
 impl CoarseKey {
     /// The key of filters that start with a wildcard. It matches every topic that does not start with `$`.
     pub const ANY: CoarseKey = CoarseKey(0);
+
+    /// Many keys are added faster in this order, because each part of a table then stays in the CPU's cache.
+    pub(crate) const fn part(self) -> usize {
+        crate::split_table::part_of(self.0)
+    }
 }
 
 /// The keys that a filter matching one topic can have.
@@ -34,25 +38,33 @@ pub struct TopicKeys {
 pub struct Interest {
     hash: KeyedHash,
     any: u64,
-    counts: HashTable<(CoarseKey, u32)>,
+    /// Every shard has a copy of all keys, and in a fleet most belong to one filter. So only the others have a count.
+    keys: SplitTable<CoarseKey>,
+    /// The number of filters after the first.
+    further: SplitTable<(CoarseKey, u32)>,
 }
 
 impl Field for Interest {
     fn put(&self, out: &mut Sink) {
-        let Interest { hash, any, counts } = self;
+        let Interest { hash, any, keys, further } = self;
         hash.put(out);
         any.put(out);
-        counts.len().put(out);
-        counts.iter().for_each(|count| count.put(out));
+        keys.len().put(out);
+        for key in keys.iter() {
+            (*key, 1 + further.find(key.0, |(k, _)| k == key).map_or(0, |(_, count)| *count)).put(out);
+        }
     }
     fn take(from: &mut Source<'_>) -> Option<Interest> {
         let (hash, any) = Field::take(from)?;
-        let mut counts = HashTable::new();
+        let mut interest = Interest { hash, any, keys: SplitTable::new(), further: SplitTable::new() };
         for _ in 0..from.number()? {
-            let count: (CoarseKey, u32) = Field::take(from)?;
-            counts.insert_unique(count.0.0, count, |(key, _)| key.0);
+            let (key, count): (CoarseKey, u32) = Field::take(from)?;
+            interest.keys.insert(key.0, key, |k| k.0);
+            if count > 1 {
+                interest.further.insert(key.0, (key, count - 1), |(k, _)| k.0);
+            }
         }
-        Some(Interest { hash, any, counts })
+        Some(interest)
     }
 }
 
@@ -60,7 +72,7 @@ impl Interest {
     /// An empty interest. All shards of a process must use the same `seed`.
     #[must_use]
     pub fn new(seed: u64) -> Interest {
-        Interest { hash: KeyedHash::new(seed), any: 0, counts: HashTable::new() }
+        Interest { hash: KeyedHash::new(seed), any: 0, keys: SplitTable::new(), further: SplitTable::new() }
     }
 
     fn key(&self, levels: &[u8]) -> CoarseKey {
@@ -102,10 +114,15 @@ impl Interest {
             return self.any == 1;
         }
         // The key is a keyed hash already.
-        let entry = self.counts.entry(key.0, |(k, _)| *k == key, |(k, _)| k.0).or_insert((key, 0));
-        let count = &mut entry.into_mut().1;
-        *count += 1;
-        *count == 1
+        if !self.has(key) {
+            self.keys.insert(key.0, key, |k| k.0);
+            return true;
+        }
+        match self.further.find_mut(key.0, |(k, _)| *k == key) {
+            Some((_, count)) => *count += 1,
+            None => self.further.insert(key.0, (key, 1), |(k, _)| k.0),
+        }
+        false
     }
 
     /// Removes a filter from the count. Returns true if it was the last with its key. An unknown key is
@@ -116,23 +133,21 @@ impl Interest {
             self.any = self.any.saturating_sub(1);
             return last;
         }
-        let Ok(mut entry) = self.counts.find_entry(key.0, |(k, _)| *k == key) else { return false };
-        entry.get_mut().1 -= 1;
-        if entry.get().1 > 0 {
-            return false;
+        let Some((_, count)) = self.further.find_mut(key.0, |(k, _)| *k == key) else {
+            return self.keys.remove(key.0, |k| *k == key, |k| k.0).is_some();
+        };
+        *count -= 1;
+        if *count == 0 {
+            self.further.remove(key.0, |(k, _)| *k == key, |(k, _)| k.0);
         }
-        entry.remove();
-        if is_sparse(self.counts.len(), self.counts.capacity()) {
-            self.counts.shrink_to(self.counts.len() * 2, |(k, _)| k.0);
-        }
-        true
+        false
     }
 
     /// False only if no counted filter matches `topic`.
     #[must_use]
     pub fn may_match(&self, topic: &str) -> bool {
         self.any > 0 && !is_dollar(topic)
-            || !self.counts.is_empty() && self.may_match_keys(&self.keys_of_topic(topic))
+            || !self.keys.is_empty() && self.may_match_keys(&self.keys_of_topic(topic))
     }
 
     /// [`may_match`](Self::may_match) with keys that any `Interest` of the same seed computed.
@@ -144,13 +159,13 @@ impl Interest {
     }
 
     fn has(&self, key: CoarseKey) -> bool {
-        self.counts.find(key.0, |(k, _)| *k == key).is_some()
+        self.keys.find(key.0, |k| *k == key).is_some()
     }
 
     /// True if nothing is counted.
     #[must_use]
     pub fn is_empty(&self) -> bool {
-        self.any == 0 && self.counts.is_empty()
+        self.any == 0 && self.keys.is_empty()
     }
 }
 

@@ -4,7 +4,6 @@
 //! [`retained`] finds the topics that match a filter. [`interest`] is a cheap, coarse test of whether another
 //! shard could have a match. [`naive`] is the reference implementation that all of them are tested against.
 
-mod chunked;
 mod cover;
 pub(crate) mod emqx;
 pub(crate) mod escape;

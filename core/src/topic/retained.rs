@@ -4,20 +4,40 @@
 //! order for scans. In that order all names below a level are adjacent, so a scan can skip ranges that cannot
 //! match. A scan's position is just a name, so it stays valid when the index changes between steps.
 
-use super::chunked::Chunked;
 use super::filter::{has_wildcard, is_dollar, matches};
 use super::hash::KeyedHash;
-use super::slab::GenericSlab;
+use super::slab::Slab;
 use super::sorted::Sorted;
 use super::text_table::TextTable;
 use crate::field::{Added, Field, Sink, Source};
+use alloc::boxed::Box;
 use alloc::string::String;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 use core::cmp::Ordering::{Greater, Less};
 use core::ops::ControlFlow;
 
-type Entries<V> = GenericSlab<Chunked<Option<(Arc<str>, V)>>>;
+type Entries<V> = Slab<Option<(Name, V)>>;
+
+#[derive(Clone, Debug)]
+struct Name(Box<str>);
+
+impl core::ops::Deref for Name {
+    type Target = str;
+    fn deref(&self) -> &str {
+        &self.0
+    }
+}
+
+/// Released snapshots have a name as a shared value.
+impl Field for Name {
+    fn put(&self, out: &mut Sink) {
+        out.first_occurrence(None, |out| self.0.put(out));
+    }
+    fn take(from: &mut Source<'_>) -> Option<Name> {
+        Arc::<str>::take(from).map(|name| Name(Box::from(&*name)))
+    }
+}
 
 fn name_at<V>(entries: &Entries<V>, at: u32) -> &str {
     entries.get(at).as_ref().map_or("", |(name, _)| name)
@@ -286,14 +306,14 @@ impl<V> RetainedIndex<V> {
     pub fn new(seed: u64) -> RetainedIndex<V> {
         RetainedIndex {
             hash: KeyedHash::new(seed),
-            entries: GenericSlab::new(),
+            entries: Slab::new(),
             by_hash: TextTable::new(),
             by_name: Sorted::default(),
             name_bytes: 0,
         }
     }
 
-    fn entry(&self, at: u32) -> Option<&(Arc<str>, V)> {
+    fn entry(&self, at: u32) -> Option<&(Name, V)> {
         self.entries.get(at).as_ref()
     }
 
@@ -308,7 +328,7 @@ impl<V> RetainedIndex<V> {
             let (_, old) = self.entries.get_mut(at).as_mut()?;
             return Some(core::mem::replace(old, value));
         }
-        let at = self.entries.add(Some((Arc::from(topic), value)));
+        let at = self.entries.add(Some((Name(topic.into()), value)));
         self.by_hash.insert(hash, at);
         self.by_name.insert(at, |other| name_at(&self.entries, other) < topic);
         self.name_bytes += topic.len();
@@ -352,9 +372,7 @@ impl<V> RetainedIndex<V> {
     /// Estimated heap bytes, excluding allocator overhead and memory owned by the values.
     #[must_use]
     pub fn heap_bytes(&self) -> usize {
-        // An `Arc<str>` has two counters before the text.
-        let names = self.name_bytes + self.len() * 2 * size_of::<usize>();
-        names + self.by_name.heap_bytes() + self.entries.heap_bytes() + self.by_hash.heap_bytes()
+        self.name_bytes + self.by_name.heap_bytes() + self.entries.heap_bytes() + self.by_hash.heap_bytes()
     }
 
     /// All topics in byte order.

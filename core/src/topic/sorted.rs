@@ -13,6 +13,12 @@ impl Sorted {
     /// The run and offset of the first number for which `before` is false. If there is none, the end of the
     /// last run.
     fn locate(&self, before: impl Fn(u32) -> bool) -> (usize, usize) {
+        // A restart adds the names in order.
+        if let Some(run) = self.0.last()
+            && run.last().is_some_and(|last| before(*last))
+        {
+            return (self.0.len() - 1, run.len());
+        }
         let all_but_last = &self.0[..self.0.len().saturating_sub(1)];
         let run = all_but_last.partition_point(|run| run.last().is_some_and(|last| before(*last)));
         (run, self.0.get(run).map_or(0, |run| run.partition_point(|number| before(*number))))

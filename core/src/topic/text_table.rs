@@ -1,9 +1,8 @@
 //! A hash table from strings to slab slots. The strings stay in the slab. The table stores 32 bits of each
 //! hash, so that it can grow without reading them: 10^6 strings would cost 10^6 cache misses in one insert.
 
-use super::slab::is_sparse;
 use crate::field::{Field, Sink, Source};
-use hashbrown::HashTable;
+use crate::split_table::SplitTable;
 
 #[derive(Clone, Copy, Debug)]
 struct Entry {
@@ -22,7 +21,7 @@ fn spread(tag: u32) -> u64 {
 /// Slot numbers, keyed by the [`KeyedHash`](super::hash::Keyed) hash of their strings.
 #[derive(Clone, Debug)]
 pub(super) struct TextTable {
-    table: HashTable<Entry>,
+    table: SplitTable<Entry>,
 }
 
 impl Field for TextTable {
@@ -42,7 +41,7 @@ impl Field for TextTable {
 
 impl TextTable {
     pub(super) const fn new() -> TextTable {
-        TextTable { table: HashTable::new() }
+        TextTable { table: SplitTable::new() }
     }
 
     /// The slot with this hash for which `same` confirms that the strings are equal.
@@ -54,17 +53,12 @@ impl TextTable {
     /// Adds a slot whose string is not in the table yet.
     pub(super) fn insert(&mut self, hash: u64, at: u32) {
         let tag = hash as u32;
-        self.table.insert_unique(spread(tag), Entry { tag, at }, |e| spread(e.tag));
+        self.table.insert(spread(tag), Entry { tag, at }, |e| spread(e.tag));
     }
 
     /// Removes a slot. Its string may already be gone.
     pub(super) fn remove(&mut self, hash: u64, at: u32) {
-        if let Ok(entry) = self.table.find_entry(spread(hash as u32), |e| e.at == at) {
-            entry.remove();
-        }
-        if is_sparse(self.table.len(), self.table.capacity()) {
-            self.table.shrink_to(self.table.len() * 2, |e| spread(e.tag));
-        }
+        self.table.remove(spread(hash as u32), |e| e.at == at, |e| spread(e.tag));
     }
 
     pub(super) fn is_empty(&self) -> bool {
@@ -72,6 +66,6 @@ impl TextTable {
     }
 
     pub(super) fn heap_bytes(&self) -> usize {
-        super::slab::table_bytes(self.table.capacity(), size_of::<Entry>())
+        self.table.heap_bytes()
     }
 }

@@ -6,10 +6,10 @@
 
 use super::hash::KeyedHash;
 use super::level::Levels;
-use super::slab::{Slab, is_sparse, table_bytes};
+use super::slab::Slab;
 use crate::field::{Field, Sink, Source};
 use crate::planted::{Planted, is_planted};
-use hashbrown::HashTable;
+use crate::split_table::SplitTable;
 use smallvec::SmallVec;
 
 /// No node, or no list.
@@ -64,7 +64,7 @@ type Path = SmallVec<[(u32, Step, u32); 16]>;
 #[derive(Clone, Debug)]
 pub(super) struct Trie {
     nodes: Slab<Node>,
-    edges: HashTable<Edge>,
+    edges: SplitTable<Edge>,
     levels: Levels,
 }
 
@@ -85,7 +85,7 @@ fn levels_of(path: Option<&[u8]>) -> impl Iterator<Item = &[u8]> {
 
 impl Trie {
     pub(super) const fn new() -> Trie {
-        Trie { nodes: Slab::new(), edges: HashTable::new(), levels: Levels::new() }
+        Trie { nodes: Slab::new(), edges: SplitTable::new(), levels: Levels::new() }
     }
 
     /// Encodes the trie for a snapshot.
@@ -100,10 +100,10 @@ impl Trie {
     /// The inverse of [`Trie::put`]. `hash` must be the owning index's hash.
     pub(super) fn take(hash: &KeyedHash, from: &mut Source<'_>) -> Option<Trie> {
         let (nodes, levels) = Field::take(from)?;
-        let mut edges = HashTable::new();
+        let mut edges = SplitTable::new();
         for _ in 0..from.number()? {
             let edge = Edge::take(from)?;
-            edges.insert_unique(hash.pair(edge.parent, edge.level), edge, |e| hash.pair(e.parent, e.level));
+            edges.insert(hash.pair(edge.parent, edge.level), edge, |e| hash.pair(e.parent, e.level));
         }
         Some(Trie { nodes, edges, levels })
     }
@@ -145,7 +145,7 @@ impl Trie {
         let child = self.nodes.add(Node::default());
         self.nodes.get_mut(at).literal_children += 1;
         let edge = Edge { parent: at, level: id, child };
-        self.edges.insert_unique(hash.pair(at, id), edge, |e| hash.pair(e.parent, e.level));
+        self.edges.insert(hash.pair(at, id), edge, |e| hash.pair(e.parent, e.level));
         child
     }
 
@@ -212,13 +212,8 @@ impl Trie {
     fn remove_edge(&mut self, hash: &KeyedHash, parent: u32, level: u32) {
         self.nodes.get_mut(parent).literal_children -= 1;
         let found = |e: &Edge| e.parent == parent && e.level == level;
-        if let Ok(entry) = self.edges.find_entry(hash.pair(parent, level), found) {
-            entry.remove();
-        }
+        self.edges.remove(hash.pair(parent, level), found, |e| hash.pair(e.parent, e.level));
         self.levels.release(hash, level);
-        if is_sparse(self.edges.len(), self.edges.capacity()) {
-            self.edges.shrink_to(self.edges.len() * 2, |e| hash.pair(e.parent, e.level));
-        }
     }
 
     /// Calls `found` with the list of every filter that matches `topic`, shorter filters first. Returns the
@@ -301,8 +296,6 @@ impl Trie {
     }
 
     pub(super) fn heap_bytes(&self) -> usize {
-        self.nodes.heap_bytes()
-            + table_bytes(self.edges.capacity(), size_of::<Edge>())
-            + self.levels.heap_bytes()
+        self.nodes.heap_bytes() + self.edges.heap_bytes() + self.levels.heap_bytes()
     }
 }

@@ -53,7 +53,7 @@ fn in_memory(session: &Session) -> u64 {
 /// Counts the queued messages that have outlived an UNSUBSCRIBE only because a QoS 0 subscription matches them. They end
 /// with the connection, because the session does not read them from the log again.
 pub(crate) fn count_live_only(cx: &mut Context, id: SessionId) {
-    let Some(session) = cx.clients.sessions.get(id.idx, id.generation) else { return };
+    let Some(session) = cx.clients.sessions.get_mut(id.idx, id.generation) else { return };
     if session.client_id().starts_with(CONNECTOR_PREFIX) {
         return;
     }
@@ -126,7 +126,7 @@ impl Discards {
     /// when its connection ended.
     pub fn of_offline(&self, cx: &Context, id: SessionId, cause: Cause) -> Option<Backlog> {
         let session = cx.clients.sessions.get(id.idx, id.generation)?;
-        session.outlives_connection().then(|| self.of_session(cx, session, cause))
+        session.outlives_connection().then(|| self.of_session(cx, &session, cause))
     }
 
     /// Counts a backlog once the commit that deletes its session, if there is one, has completed.
@@ -156,7 +156,8 @@ impl Discards {
         // A persistent session without a record continues on another node.
         let has_moved = session.is_persistent() && !session.is_stored();
         if !session.outlives_connection() && !has_moved {
-            let backlog = self.of_session(cx, session, Cause::SessionExpired);
+            let backlog = self.of_session(cx, &session, Cause::SessionExpired);
+            drop(session);
             self.count(cx, backlog);
         }
     }
@@ -169,10 +170,11 @@ impl Discards {
             return;
         }
         let backlog =
-            Backlog::new(&cx.clients, session, Cause::Unsubscribed, queued, ended.iter(), &self.announced);
+            Backlog::new(&cx.clients, &session, Cause::Unsubscribed, queued, ended.iter(), &self.announced);
         if backlog.has_unread() {
             cx.meter.charge(session.subscriptions().len());
         }
+        drop(session);
         self.count(cx, backlog);
     }
 

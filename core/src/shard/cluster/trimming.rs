@@ -6,7 +6,7 @@ use crate::context::Context;
 use crate::delivery::discards::Discards;
 use crate::delivery::pages;
 use crate::group::Groups;
-use crate::ids::{SessionId, TenantId};
+use crate::ids::TenantId;
 use crate::pending::ops::Op;
 use crate::quota::Quotas;
 use crate::session::Subscription;
@@ -27,10 +27,10 @@ pub(crate) fn report_low_water(cx: &mut Context, groups: &mut Groups, discards: 
     let lagging = cx
         .clients
         .sessions
-        .iter()
-        .filter(|(_, _, session)| !session.is_persistent() && session.feed().is_behind());
+        .active()
+        .filter(|(_, session)| !session.is_persistent() && session.feed().is_behind());
     let sessions =
-        lagging.map(|(_, _, session)| ((session.tenant(), ALL_TOPICS), session.feed().read_pos().clone()));
+        lagging.map(|(_, session)| ((session.tenant(), ALL_TOPICS), session.feed().read_pos().clone()));
     let discarded = discards
         .unread()
         .flat_map(|backlog| {
@@ -52,9 +52,9 @@ pub(crate) fn skip_gap(cx: &mut Context, quotas: &Quotas, groups: &mut Groups, e
     let readers = cx
         .clients
         .sessions
-        .iter()
-        .filter(|(_, _, session)| session.subscriptions().values().any(Subscription::is_durable));
-    for id in readers.map(|(idx, generation, _)| SessionId { idx, generation }).collect::<Vec<_>>() {
+        .active()
+        .filter(|(_, session)| session.subscriptions().values().any(Subscription::is_durable));
+    for id in readers.map(|(id, _)| id).collect::<Vec<_>>() {
         let Some(session) = cx.clients.session(id) else { continue };
         session.feed_mut().fall_behind(&head);
         if !session.is_persistent() {

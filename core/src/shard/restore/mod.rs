@@ -4,6 +4,9 @@
 //! A running single node loads the sessions of a restored tenant in the same way. From the first key on, every shard counts
 //! as restoring again, so that no message is missed and no group's cursor is deleted before its members have joined.
 
+mod collected;
+
+use self::collected::{Collected, RawRecord};
 use crate::codec::SubOptions;
 use crate::delivery::{offline, permissions, sharing};
 use crate::effect::LogEvent;
@@ -47,8 +50,6 @@ struct SessionRecords {
     keys: Vec<Key>,
 }
 
-crate::field::fields! { SessionRecords { record, cursor, filters, inbound, keys } }
-
 impl SessionRecords {
     /// Adds a record; `None` if it is malformed. `tail` is the part of its key after the client ID.
     fn add(&mut self, space: Space, tail: &[u8], value: &[u8], revision: Seq) -> Option<()> {
@@ -75,7 +76,7 @@ impl SessionRecords {
 /// Records collected until the restore ends.
 #[derive(Debug, Default)]
 pub(crate) struct Restoring {
-    sessions: BTreeMap<(TenantId, Box<str>), SessionRecords>,
+    sessions: Collected,
     watermarks: BTreeMap<(TenantId, u16), (u64, Position)>,
 }
 
@@ -90,19 +91,22 @@ struct Assembled {
 }
 
 impl Shard {
-    pub(crate) fn restore(&mut self, record: Restored) {
+    pub(crate) fn restore(&mut self, record: &Restored) {
         match record {
             // A cluster node starts without any sessions of its own.
             Restored::Key { key, value, revision } if self.cx.is_clustered() => {
-                self.record_seen(&CommittedRecord { seq: revision, key, value: Some(value) });
+                self.record_seen(&CommittedRecord {
+                    seq: *revision,
+                    key: key.clone(),
+                    value: Some(value.clone()),
+                });
             }
             Restored::Key { key, value, revision } => {
                 if !self.cx.restoring && self.cx.restoring_shards.insert(self.cx.me) {
                     self.cx.restoring_shards.extend((0..self.cx.shards).map(ShardIx));
                 }
-                let space = key.split().map(|(space, _, _)| space);
-                if self.restore_key(&key, &value, revision).is_none() {
-                    let space = space.map_or("unknown", space_name);
+                if self.restore_key(key, value, *revision).is_none() {
+                    let space = key.space().map_or("unknown", space_name);
                     self.cx.log(LogEvent::BadRecord { space });
                 }
             }
@@ -110,19 +114,18 @@ impl Shard {
                 if self.cx.home(message.tenant) != self.cx.me {
                     return;
                 }
-                self.cx.set_stored_retained(partition, seq, &message);
+                self.cx.set_stored_retained(*partition, *seq, message);
             }
             Restored::End { .. } if !self.cx.restoring => {
                 if self.cx.restoring_shards.remove(&self.cx.me) {
-                    let tenants =
-                        BTreeSet::from_iter(self.restored.sessions.keys().map(|(tenant, _)| *tenant));
+                    let tenants = BTreeSet::from_iter(self.restored.sessions.tenants());
                     let sessions = self.assemble_sessions(tenants);
                     self.resume_sessions(sessions);
                     self.groups.read_claimed(&mut self.cx);
                 }
             }
             Restored::End { head } => {
-                self.cx.clients.head = head;
+                self.cx.clients.head = head.clone();
                 self.finish_restoring();
                 let head = self.cx.clients.head.clone();
                 self.scans.head_moved(&head);
@@ -138,7 +141,9 @@ impl Shard {
             // The key has no tenant, or one that this node does not currently serve. Leave it untouched.
             return Some(());
         };
-        if let Some(summaries) = summaries(key, value) {
+        if space == Space::Watermark
+            && let Some(summaries) = summaries(key, value)
+        {
             let at_home = self.cx.home(tenant) == self.cx.me;
             let state = self.cx.tenants.state_mut(tenant)?;
             for Summary { topic, seq, size, expires } in summaries.take_while(|_| at_home) {
@@ -173,9 +178,10 @@ impl Shard {
         if self.cx.shard_for(tenant, client) != self.cx.me {
             return Some(());
         }
-        let parts = self.restored.sessions.entry((tenant, Box::from(client))).or_default();
-        parts.keys.push(key.clone());
-        parts.add(space, tail, value, revision)
+        self.restored
+            .sessions
+            .push(tenant, RawRecord { space, client_id: client.as_bytes(), tail, value, revision });
+        Some(())
     }
 
     fn finish_restoring(&mut self) {
@@ -188,20 +194,28 @@ impl Shard {
 
     /// Builds the sessions that have been collected, and reports the usage of `tenants`.
     fn assemble_sessions(&mut self, tenants: BTreeSet<TenantId>) -> Assembled {
-        let Restoring { sessions, watermarks } = core::mem::take(&mut self.restored);
+        let Restoring { mut sessions, watermarks } = core::mem::take(&mut self.restored);
+        sessions.sort();
         let mut orphans = Vec::new();
         let mut assembled = Assembled::default();
         let mut changes: BTreeMap<TenantId, Vec<InterestChange>> = BTreeMap::new();
-        for ((tenant, client_id), parts) in sessions {
+        for (tenant, client_id, records) in sessions.sessions() {
+            let Ok(client_id) = core::str::from_utf8(client_id).map(Box::from) else { continue };
+            let parts = self.decode_session(tenant, records);
             let owner = parts.record.as_ref().map(|(record, _)| record.owner);
             let watermark = owner.and_then(|owner| watermarks.get(&(tenant, owner)));
             let changes = changes.entry(tenant).or_default();
             let record = parts.record.as_ref().map(|(record, _)| record);
             let owed = record.filter(|record| record.flags.owes_disconnect).cloned();
             let id = self.assemble_session(tenant, client_id, parts, watermark, &mut orphans, changes);
-            assembled.sessions.extend(id);
-            assembled.owing.extend(id.zip(owed));
+            let Some(id) = id else { continue };
+            let is_owing = owed.is_some();
+            assembled.owing.extend(owed.map(|record| (id, record)));
+            if is_owing || !self.put_to_rest(id) {
+                assembled.sessions.push(id);
+            }
         }
+        drop(sessions);
         for changes in changes.into_values() {
             self.cx.announce(changes);
         }
@@ -214,6 +228,40 @@ impl Shard {
         self.delete_in_portions(orphans);
         self.quotas.answer_early_requests(&mut self.cx);
         assembled
+    }
+
+    fn decode_session<'a>(
+        &mut self,
+        tenant: TenantId,
+        records: impl Iterator<Item = RawRecord<'a>> + Clone,
+    ) -> SessionRecords {
+        let mut parts = SessionRecords::default();
+        for record in records.clone() {
+            if parts.add(record.space, record.tail, record.value, record.revision).is_none() {
+                self.cx.log(LogEvent::BadRecord { space: space_name(record.space) });
+            }
+        }
+        if parts.record.is_none() {
+            let key_of = |record: RawRecord<'_>| match record.tail {
+                [] => self.cx.tenants.key(tenant, record.space, &[record.client_id]),
+                tail => self.cx.tenants.key(tenant, record.space, &[record.client_id, tail]),
+            };
+            parts.keys.extend(records.map(key_of));
+        }
+        parts
+    }
+
+    /// Resumes and packs a restored session at once if that only schedules its expiry, and then returns true. A fleet would
+    /// otherwise take several times its memory during a restart.
+    fn put_to_rest(&mut self, id: SessionId) -> bool {
+        let is_waiting =
+            self.cx.clients.session(id).is_some_and(|s| s.is_at_rest() && s.outlives_connection());
+        if !is_waiting || offline::refuses_new(&self.cx.clients.settings) {
+            return false;
+        }
+        self.after_restart(id);
+        self.cx.clients.sessions.pack_resting();
+        true
     }
 
     fn resume_sessions(&mut self, assembled: Assembled) {
@@ -506,6 +554,7 @@ impl Shard {
         self.schedule_deadlines(id);
         self.schedule_remaining_expiry(id);
         offline::watch_backlog(&mut self.cx, id);
+        self.cx.clients.sessions.may_rest(id.idx);
     }
 }
 
