@@ -171,6 +171,10 @@ pub struct Mailbox {
     /// The task that last called [`Mailbox::take_and_listen`]. It is woken instead of `arrived`.
     listener: AtomicWaker,
     has_listener: AtomicBool,
+    /// Messages were added without a wakeup.
+    is_owed_wakeup: AtomicBool,
+    /// The shard runs on another shard's thread. That shard passes owed wakeups on, which saves a system call each.
+    is_guest: AtomicBool,
     /// Notified when a congested queue is emptied.
     emptied: Notify,
     lagging: AtomicBool,
@@ -210,19 +214,46 @@ impl Mailbox {
 
     #[doc(hidden)]
     pub fn push_entries(&self, entries: impl IntoIterator<Item = Entry>) {
-        let was_empty = {
-            let mut queue = self.queue.lock().unwrap_or_else(PoisonError::into_inner);
-            let was_empty = queue.is_empty();
-            let mut weight = if was_empty { 0 } else { self.len.load(Ordering::Relaxed) };
-            queue.extend(entries.into_iter().inspect(|m| weight += m.weight(self.unit)));
-            self.len.store(weight, Ordering::Relaxed);
-            was_empty
-        };
-        if was_empty && self.has_listener.load(Ordering::Relaxed) {
-            self.listener.wake();
-        } else if was_empty {
-            self.arrived.notify_one();
+        if self.append(entries) || self.take_owed_wakeup() {
+            self.wake();
         }
+    }
+
+    /// Returns true if the queue was empty.
+    fn append(&self, entries: impl IntoIterator<Item = Entry>) -> bool {
+        let mut queue = self.queue.lock().unwrap_or_else(PoisonError::into_inner);
+        let was_empty = queue.is_empty();
+        let mut weight = if was_empty { 0 } else { self.len.load(Ordering::Relaxed) };
+        queue.extend(entries.into_iter().inspect(|m| weight += m.weight(self.unit)));
+        self.len.store(weight, Ordering::Relaxed);
+        was_empty
+    }
+
+    fn wake(&self) {
+        if self.has_listener.load(Ordering::Relaxed) {
+            self.listener.wake()
+        } else {
+            self.arrived.notify_one()
+        }
+    }
+
+    fn take_owed_wakeup(&self) -> bool {
+        self.is_owed_wakeup.load(Ordering::Acquire) && self.is_owed_wakeup.swap(false, Ordering::AcqRel)
+    }
+
+    /// Wakes the shard if it has messages that it has not learned of. Every shard that is not a guest calls this
+    /// on the others' mailboxes, after [`Mailbox::take_and_listen`] on its own.
+    #[doc(hidden)]
+    pub fn pass_wakeup(&self) {
+        if self.take_owed_wakeup() {
+            self.wake();
+        }
+    }
+
+    /// Records whether the shard runs on another shard's thread.
+    #[doc(hidden)]
+    pub fn set_guest(&self, is_guest: bool) {
+        self.is_guest.store(is_guest, Ordering::Relaxed);
     }
 
     /// Whether the queue is empty. The result may be slightly out of date.
@@ -303,6 +334,20 @@ impl Sink for StoreSink {
         self.0.push_all(events.into_iter().map(ShardMessage::Store));
     }
 
+    fn enqueue(&mut self, events: Vec<Event>) {
+        if self.0.append(events.into_iter().map(|event| Entry::Message(ShardMessage::Store(event)))) {
+            self.0.is_owed_wakeup.store(true, Ordering::Release);
+        }
+    }
+
+    fn wake(&mut self) {
+        // Even if it has taken its messages already, because it may have missed a guest's.
+        if !self.0.is_guest.load(Ordering::Relaxed) {
+            self.0.is_owed_wakeup.store(false, Ordering::Relaxed);
+            self.0.wake();
+        }
+    }
+
     fn notify(&mut self, notices: Notices) {
         self.0.push_entries([Entry::Notices(notices)]);
     }
@@ -318,6 +363,40 @@ mod tests {
     use super::*;
     use std::pin::pin;
     use std::task::{Context, Waker};
+
+    #[derive(Default)]
+    struct Wakeups(AtomicUsize);
+
+    impl std::task::Wake for Wakeups {
+        fn wake(self: Arc<Self>) {
+            self.0.fetch_add(1, Ordering::Relaxed);
+        }
+    }
+
+    #[test]
+    fn the_store_wakes_one_shard_of_a_thread_and_that_one_wakes_its_guests() {
+        let mut sinks = [(); 2].map(|()| StoreSink(Arc::default()));
+        let wakeups = [(); 2].map(|()| Arc::new(Wakeups::default()));
+        let listen = |sink: &StoreSink, at: usize| {
+            sink.0.take_and_listen(&mut Vec::new(), &Arc::clone(&wakeups[at]).into())
+        };
+        let counts = || wakeups.each_ref().map(|count| count.0.load(Ordering::Relaxed));
+        sinks[1].0.set_guest(true);
+        for (at, sink) in sinks.iter_mut().enumerate() {
+            listen(sink, at);
+            sink.enqueue(vec![Event::CommitDone {
+                op: OpId { idx: 0, generation: 0 },
+                result: mast_core::store::port::CommitResult::Unknown,
+            }]);
+        }
+        // The host takes its messages for another reason, and must still be woken.
+        listen(&sinks[0], 0);
+        assert_eq!(counts(), [0, 0]);
+        sinks.iter_mut().for_each(Sink::wake);
+        assert_eq!(counts(), [1, 0]);
+        sinks[1].0.pass_wakeup();
+        assert_eq!(counts(), [1, 1]);
+    }
 
     #[test]
     fn a_sender_that_waits_for_room_resumes_once_the_backlog_is_taken() {

@@ -17,6 +17,7 @@ use super::state::{Changes, SeededMap};
 use super::stats::{add, set};
 use bytes::Bytes;
 use mast_base::model::records::kind_of;
+use mast_base::sync::lock;
 use mast_core::ids::{OpId, ShardIx};
 use mast_core::store::key::{Key, Space};
 use mast_core::store::port::{
@@ -82,7 +83,7 @@ impl Engine {
         keys: SeededMap<Bytes, u64>,
         changes: Changes,
     ) -> Engine {
-        let mut revisions = Revisions::with_capacity(keys.len(), shared.options.entropy);
+        let mut revisions = Revisions::new(shared.options.entropy);
         for (key, revision) in keys {
             revisions.insert(&key, revision);
         }
@@ -132,13 +133,8 @@ impl Engine {
 
     /// All keys of a tenant.
     fn keys_of(&self, tenant: &str) -> Vec<Key> {
-        let keys = self.keys.iter().map(|(raw, _)| raw).filter(|raw| {
-            // An encoded key starts with its key space, the length of the tenant's name, and that name.
-            let name = raw.get(2..).and_then(|tail| tail.get(..tenant.len()));
-            raw.get(1).is_some_and(|len| usize::from(*len) == tenant.len()) && name == Some(tenant.as_bytes())
-        });
-        let mut keys: Vec<Key> =
-            keys.filter_map(|raw| Key::from_bytes(Bytes::copy_from_slice(raw))).collect();
+        let keys = self.keys.keys_of(tenant).into_iter();
+        let mut keys = Vec::from_iter(keys.filter_map(|raw| Key::from_bytes(raw.into())));
         keys.sort_unstable();
         keys
     }
@@ -348,8 +344,9 @@ impl Engine {
             self.index_messages(&batch);
         }
         self.collect_changes(&mut batch);
-        self.notify_shards(batch);
-        self.batch.first = self.journal.next;
+        self.notify_shards(&mut batch);
+        // The next batch reuses the vectors, which are empty now.
+        self.batch = Batch { first: self.journal.next, sync: false, access_change: None, ..batch };
     }
 
     /// Rolls back a batch that could not be written. Its commits are refused only if the journal recovers into a new
@@ -442,7 +439,7 @@ impl Engine {
     }
 
     /// Announces the batch's messages to every shard, and sends each commit's result to the shard that requested it.
-    fn notify_shards(&mut self, batch: Batch) {
+    fn notify_shards(&mut self, batch: &mut Batch) {
         if batch.results.is_empty() {
             return;
         }
@@ -458,13 +455,13 @@ impl Engine {
         );
         let committed = (!batch.appends.is_empty()).then(|| {
             let entry = |s: StagedAppend| CommittedEntry { seq: Seq(s.seq), append: s.append };
-            let entries = batch.appends.into_iter().map(entry).collect();
+            let entries = batch.appends.drain(..).map(entry).collect();
             let records = Vec::new();
             Arc::new(Committed { partition: Partition(0), entries, records, upto: Seq(upto) })
         });
         let mut results_by_shard: Vec<Vec<Event>> = Vec::new();
         results_by_shard.resize_with(self.shared.sinks.len(), Vec::new);
-        for (shard, op, result) in batch.results {
+        for (shard, op, result) in batch.results.drain(..) {
             if let Some(list) = results_by_shard.get_mut(shard.0 as usize) {
                 list.push(Event::CommitDone { op, result });
             }
@@ -485,13 +482,19 @@ impl Engine {
         }
         if announcement.is_some() {
             self.shared.head.store(upto, Ordering::Release);
+            self.shared.sinks.iter().for_each(|state| lock(state).sink.wake());
         }
     }
 
-    /// Delivers events to a shard. If they include an announcement, `announced` is the last sequence that it covers.
+    /// Delivers events to a shard. If they include an announcement, `announced` is the last sequence that it covers,
+    /// and the caller has to wake all shards.
     fn deliver_to_shard(&self, shard: usize, events: Vec<Event>, announced: Option<u64>) {
         if let Some(mut state) = self.shared.sink(ShardIx(shard as u16)) {
-            state.sink.deliver(events);
+            if announced.is_some() {
+                state.sink.enqueue(events)
+            } else {
+                state.sink.deliver(events)
+            }
             state.announced = announced.unwrap_or(state.announced);
         }
     }

@@ -5,11 +5,13 @@
 //! read in full, and its records after `covers` are applied. An incomplete last write (a *torn* tail) is normal after a
 //! crash and is discarded. A missing segment or damage to synced data is an error.
 
+use super::current_keys::{CurrentKeys, KeyEntry};
 use super::error::StoreError;
 use super::files::{File, Files};
 use super::index::{Index, Segment};
 use super::journal::Link;
 use super::options::StoreOptions;
+use super::parallel::both;
 use super::record::{Group, Record, decode};
 use super::revisions::Revisions;
 use super::segment::{
@@ -17,7 +19,8 @@ use super::segment::{
     walk_file,
 };
 use super::sidecar::IndexFile;
-use super::state::{self, Changes, Loaded, SeededMap, State, StoredRetained};
+use super::startup_tables::{Keys, Retained, RetainedEntry};
+use super::state::{self, Changes, SeededMap, State, StoredRetained};
 use super::stats::Counters;
 use super::steady_clock::SteadyClock;
 use bytes::Bytes;
@@ -25,6 +28,7 @@ use foldhash::fast::FixedState;
 use mast_base::model::declared::StreamObject;
 use mast_base::model::records::{Object, parts_of};
 use mast_core::message::Message;
+use mast_core::retained_summary::Summary;
 use mast_core::store::key::{Key, Space};
 use mast_core::store::port::Restored;
 use mast_core::store::position::{Partition, Position, Seq};
@@ -32,6 +36,9 @@ use mast_core::tenant::registry::{OWN, Registry};
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::sync::Arc;
+
+/// More keys are worth a second thread.
+const MANY_KEYS: usize = 50_000;
 
 /// The state recovered from disk.
 pub struct Opened {
@@ -108,7 +115,7 @@ pub fn open(
     counters: &Arc<Counters>,
 ) -> Result<Opened, StoreError> {
     let (mut opened, revisions) = recover(files, options, tenants, shards, counters)?;
-    opened.keys.extend(revisions.iter().map(|(key, revision)| (Bytes::copy_from_slice(key), revision)));
+    opened.keys.extend(revisions.iter().map(|(key, revision)| (key.into(), revision)));
     Ok(opened)
 }
 
@@ -131,8 +138,18 @@ pub(super) fn recover(
         let reason = "missing, though there is a journal".to_owned();
         return Err(StoreError::State { place: files.describe(state::FILE), reason });
     }
-    let state = State::open(files.clone(), counters.clone(), options.state_cache_bytes, !has_state)?;
-    let loaded = state.load_keys()?;
+    let mut keys = Keys::default();
+    let mut retained = Retained::new(options.retained_bytes);
+    let state = State::open_and_read(
+        files.clone(),
+        counters.clone(),
+        options.state_cache_bytes,
+        !has_state,
+        [&mut |key, raw| keys.add(key, raw), &mut |key, raw| retained.add(key, raw)],
+    )?;
+    let damaged = |reason| StoreError::State { place: files.describe(state::FILE), reason };
+    keys.finish().and_then(|()| retained.finish()).map_err(damaged)?;
+    let loaded = state.load_marks()?;
     if let Some(lost) = loaded.segments.iter().find(|id| ids.binary_search(id).is_err()) {
         let reason = "the file is missing, though the checkpoint refers to it".to_owned();
         return Err(StoreError::Corrupt { place: files.describe(&name(*lost)), offset: 0, reason });
@@ -152,7 +169,7 @@ pub(super) fn recover(
         torn: false,
     };
     let link = opening.read_journal(&ids)?;
-    opening.finish(state, loaded, link, tenants)
+    opening.finish(state, &keys, retained, link, tenants)
 }
 
 /// Removes temporary files and returns the segment numbers, ascending. Freeing a segment removes its index file first,
@@ -200,11 +217,14 @@ fn open_segment(files: &dyn Files, id: u64) -> Result<(Arc<dyn File>, SegmentHea
 }
 
 /// Converts a key to an admin record if it is in the broker's own namespace (`OWN`) and not a tenant's.
-fn admin_record((raw, value, revision): &(Bytes, Bytes, u64)) -> Option<AdminRecord> {
-    let key = Key::from_bytes(raw.clone())?;
-    let (space, owner, _) = key.split()?;
-    let is_admin = space == Space::Admin && owner == OWN;
-    is_admin.then(|| AdminRecord { key, value: value.clone(), revision: Seq(*revision) })
+fn admin_record(entry: KeyEntry<'_>) -> Option<AdminRecord> {
+    let (raw, value, revision) = entry;
+    if raw.bytes().first() != Some(&(Space::Admin as u8)) {
+        return None;
+    }
+    let key = Key::from_bytes(Bytes::copy_from_slice(raw.bytes()))?;
+    let is_own = key.split()?.1 == OWN;
+    is_own.then(|| AdminRecord { key, value: Bytes::copy_from_slice(value.bytes()), revision: Seq(revision) })
 }
 
 impl Opening<'_> {
@@ -392,19 +412,25 @@ impl Opening<'_> {
     fn finish(
         mut self,
         state: State,
-        loaded: Loaded,
+        keys: &Keys,
+        retained: Retained,
         link: Link,
         tenants: TenantsOf<'_>,
     ) -> Result<(Opened, Revisions), StoreError> {
         self.index.settle();
-        let keys = self.keys(loaded.keys);
-        let admin: Vec<AdminRecord> = keys.iter().filter_map(admin_record).collect();
+        let keys = CurrentKeys::new(keys, &self.changes);
+        let mut admin = Vec::new();
+        keys.for_each(|entry| admin.extend(admin_record(entry)));
         self.registry = tenants(&admin).map_err(StoreError::Admin)?;
         self.index.tenants.register(&self.registry);
         let mut unknown: BTreeMap<String, u64> = BTreeMap::new();
-        let mut restored = Vec::new();
-        let revisions = self.restore_keys(keys, &mut restored, &mut unknown);
-        self.restore_retained(&state, &mut restored, &mut unknown)?;
+        let seed = self.options.entropy;
+        let (mut restored, revisions) = both(
+            keys.max_len() > MANY_KEYS,
+            || keys.restored(&self.registry, &mut unknown),
+            || keys.revisions(seed),
+        );
+        self.restore_retained(retained, &mut restored, &mut unknown);
         self.keep_unknown_logs(&admin, &mut unknown);
         let head = Position::at(Partition(0), Seq(self.next - 1));
         restored.push(Restored::End { head });
@@ -439,59 +465,14 @@ impl Opening<'_> {
         }
     }
 
-    /// All keys with value and revision, in order.
-    fn keys(&self, loaded: Vec<(Bytes, Bytes, u64)>) -> Vec<(Bytes, Bytes, u64)> {
-        let replayed = self.changes.keys.iter();
-        let replayed = replayed.filter_map(|(k, v)| v.as_ref().map(|(v, r)| (k.clone(), v.clone(), *r)));
-        let mut all: Vec<(Bytes, Bytes, u64)> = loaded
-            .into_iter()
-            .filter(|(k, _, _)| !self.changes.keys.contains_key(k))
-            .chain(replayed)
-            .collect();
-        all.sort_unstable_by(|a, b| a.0.cmp(&b.0));
-        all
-    }
-
-    /// Adds the keys of registered tenants to `restored`, and counts those of other tenants in `unknown`. Returns the
-    /// revisions of all valid keys.
-    fn restore_keys(
-        &mut self,
-        all: Vec<(Bytes, Bytes, u64)>,
-        restored: &mut Vec<Restored>,
-        unknown: &mut BTreeMap<String, u64>,
-    ) -> Revisions {
-        let mut table = Revisions::with_capacity(all.len(), self.options.entropy);
-        for (raw, value, revision) in all {
-            let key = Key::from_bytes(raw.clone());
-            let tenant = key.as_ref().and_then(|k| k.split()).map(|(_, tenant, _)| tenant);
-            match tenant {
-                Some(tenant) if self.registry.id(tenant).is_some() => {
-                    table.insert(&raw, revision);
-                    restored.extend(key.map(|key| Restored::Key { key, value, revision: Seq(revision) }));
-                }
-                // Admin records were already passed to the `tenants` callback.
-                Some(OWN) => {
-                    table.insert(&raw, revision);
-                }
-                // The key stays in the checkpoint until the tenant is configured again or deleted.
-                Some(tenant) => {
-                    table.insert(&raw, revision);
-                    *unknown.entry(tenant.to_owned()).or_default() += 1;
-                }
-                None => *unknown.entry("?".to_owned()).or_default() += 1,
-            }
-        }
-        table
-    }
-
     /// Adds the retained messages to `restored`, preferring the journal's version to the checkpoint's. Expired ones are
     /// deleted, and those of unregistered tenants are counted in `unknown`.
     fn restore_retained(
         &mut self,
-        state: &State,
+        stored: Retained,
         restored: &mut Vec<Restored>,
         unknown: &mut BTreeMap<String, u64>,
-    ) -> Result<(), StoreError> {
+    ) {
         let clock = &self.options.clock;
         let now = SteadyClock::resume(&**self.files, &self.index, clock()).convert(Arc::clone(clock))();
         let replayed = std::mem::take(&mut self.retained);
@@ -500,25 +481,26 @@ impl Opening<'_> {
             self.changes.retained.insert(name.clone(), kept);
         }
         let mut restoring = super::retained::Restoring::new(self.options.retained_bytes);
-        let mut add = |name, stored: &StoredRetained| match self.registry.id(&stored.tenant) {
-            _ if stored.expires.is_some_and(|at| at <= now) => drop(self.changes.retained.insert(name, None)),
-            Some(tenant) => restoring.add(tenant, stored),
-            None => *unknown.entry(stored.tenant.to_string()).or_default() += 1,
+        let mut add = |entry: RetainedEntry<'_>| match self.registry.id(entry.tenant) {
+            _ if entry.summary.expires.is_some_and(|at| at <= now) => {
+                self.changes.retained.insert((entry.tenant.into(), entry.summary.topic.into()), None);
+            }
+            Some(tenant) => restoring.add(tenant, &entry),
+            None => *unknown.entry(entry.tenant.to_owned()).or_default() += 1,
         };
-        state.each_retained(&mut |stored| {
-            let Some(Record::Append(view)) = decode(&stored.body) else { return };
-            let name = (stored.tenant.clone(), view.message.topic.into());
-            if !replayed.contains_key(&name) {
-                add(name, &stored);
-            }
-        })?;
-        for (name, stored) in replayed {
-            if let Some(stored) = stored {
-                add(name, &stored);
-            }
+        let changed = BTreeSet::from_iter(replayed.keys().map(|(tenant, topic)| (&**tenant, &**topic)));
+        stored
+            .iter()
+            .filter(|entry| !changed.contains(&(entry.tenant, entry.summary.topic)))
+            .for_each(&mut add);
+        drop(stored);
+        for StoredRetained { tenant, seq, body, expires } in replayed.values().flatten() {
+            let Some(Record::Append(view)) = decode(body) else { continue };
+            let summary =
+                Summary { topic: view.message.topic, seq: Seq(*seq), size: view.size(), expires: *expires };
+            add(RetainedEntry { tenant, summary, body: Some(body) });
         }
         restored.extend(restoring.finish());
-        Ok(())
     }
 
     /// Decodes a stored retained message. If its tenant is not configured, the tenant ID is a placeholder, which is

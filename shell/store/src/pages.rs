@@ -5,7 +5,7 @@
 //! in its parent, and that of a root in the commit slot.
 //!
 //! The file's header has two commit slots, of which a flag marks one as primary. A slot points to a B-tree that lists
-//! the tables, and each table is another B-tree of branch and leaf pages. Startup uses `verify` to check all of them. A
+//! the tables, and each table is another B-tree of branch and leaf pages. Startup uses `verify` to check and read them. A
 //! salvage uses `Pages::repairing`, which also repairs a page by flipping each bit in turn until the checksum matches.
 
 use super::files::File;
@@ -23,6 +23,8 @@ const LEAF: u8 = 1;
 const BRANCH: u8 = 2;
 /// Bytes that one salvage may hash in search of flipped bits.
 const REPAIR_BUDGET: u64 = 16 << 30;
+/// A file of more bytes is worth a second thread.
+const LARGE_FILE: u64 = 16 << 20;
 
 /// A page's number and the checksum that it must have.
 #[derive(Clone, Copy)]
@@ -209,28 +211,55 @@ fn correct_bit(raw: &mut [u8], len: usize, mut is_valid: impl FnMut(&[u8]) -> bo
     })
 }
 
-/// Verifies every page of the commit that redb will use.
-pub(super) fn verify(file: &dyn File) -> Result<(), PageError> {
+/// Receives the entries of the table with a name, in order.
+pub(super) struct TableReader<'a> {
+    pub name: &'a str,
+    pub each: &'a mut (dyn FnMut(&[u8], &[u8]) + Send),
+}
+
+/// Verifies every page of the commit that redb will use, and passes two of its tables to `readers` on the way. Returns false if
+/// it has read nothing, because only redb can tell which commit that is.
+pub(super) fn verify(file: &dyn File, readers: [TableReader<'_>; 2]) -> Result<bool, PageError> {
     let mut pages = Pages::new(file, 0);
     if pages.len == 0 {
         return Err(PageError::Empty);
     }
     // If the last commit was not two-phase, its slot may be partly written. redb verifies that case itself.
     if pages.header[FLAGS_AT] & TWO_PHASE == 0 {
-        return Ok(());
+        return Ok(false);
     }
     let slot = pages.slot(true).ok_or(PageError::Header)?;
     if slot.format != FORMAT {
-        return Ok(());
+        return Ok(false);
     }
     // This reader requires 4 KiB pages, and regions without header pages.
     if (u32_at(&pages.header, 12), u32_at(&pages.header, 16)) != (Some(PAGE as usize), Some(0)) {
         return Err(PageError::Header);
     }
-    match pages.first_damage(&slot) {
+    let mut tables = pages.tables(&slot.tables).unwrap_or_default();
+    let [first, second] = readers.map(|reader| {
+        let tree = tables.remove(reader.name.as_bytes()).unwrap_or_default();
+        move || {
+            let mut pages = Pages::new(file, 0);
+            pages.walk(&tree, Repair::All, &mut |leaf| {
+                if let Leaf::Intact(entries) = leaf {
+                    entries.into_iter().for_each(|(key, value)| (reader.each)(key, value));
+                }
+            });
+            pages.damaged
+        }
+    });
+    let (first, second) = super::parallel::both(pages.len > LARGE_FILE, first, second);
+    pages.damaged.extend(first.into_iter().chain(second));
+    for tree in
+        tables.into_values().chain(pages.tables(&slot.system_tables).unwrap_or_default().into_values())
+    {
+        pages.walk(&tree, Repair::All, &mut |_| {});
+    }
+    match pages.damaged.first().copied() {
         Some(offset) if offset >= pages.len => Err(PageError::Truncated(offset)),
         Some(offset) => Err(PageError::Damaged(offset)),
-        None => Ok(()),
+        None => Ok(true),
     }
 }
 

@@ -6,12 +6,13 @@
 
 use super::record::{Record, decode};
 use super::shared::Shared;
-use super::state::{Changes, StoredRetained};
+use super::startup_tables::RetainedEntry;
+use super::state::Changes;
 use super::stats::add;
 use mast_base::sync::lock;
 use mast_core::ids::TenantId;
 use mast_core::message::Message;
-use mast_core::retained_summary::{Summaries, Summary};
+use mast_core::retained_summary::Summaries;
 use mast_core::store::partitioned::Response;
 use mast_core::store::port::{LogEntry, ReadResult, Refusal, Restored};
 use mast_core::store::position::{Partition, Seq};
@@ -83,6 +84,11 @@ pub(super) fn read(
     Ok(Response::Retained { entries: entries.collect(), next: None }.into())
 }
 
+/// The memory that the message with this record body takes on its way to a shard.
+pub(super) const fn size_when_restored(body: &[u8]) -> usize {
+    body.len() + size_of::<Restored>() + size_of::<Message>()
+}
+
 /// Collects the retained messages to restore: whole up to a limit, and as summaries beyond it.
 pub(super) struct Restoring {
     /// The bytes that are left for whole messages.
@@ -104,23 +110,27 @@ impl Restoring {
         }
     }
 
-    pub fn add(&mut self, tenant: TenantId, stored: &StoredRetained) {
-        let Some(Record::Append(view)) = decode(&stored.body) else { return };
-        let topic = view.message.topic;
-        let seq = Seq(stored.seq);
-        if let Some(room) =
-            self.room.checked_sub(stored.body.len() + size_of::<Restored>() + size_of::<Message>())
+    pub fn add(&mut self, tenant: TenantId, entry: &RetainedEntry<'_>) {
+        let RetainedEntry { tenant: name, summary, body } = *entry;
+        if let Some(body) = body
+            && let Some(room) = self.room.checked_sub(size_when_restored(body))
+            && let Some(Record::Append(view)) = decode(body)
         {
             self.room = room;
-            let record =
-                Restored::Retained { partition: Partition(0), seq, message: view.to_message(tenant) };
-            self.whole.insert((stored.tenant.clone(), topic.into()), record);
+            let record = Restored::Retained {
+                partition: Partition(0),
+                seq: summary.seq,
+                message: view.to_message(tenant),
+            };
+            self.whole.insert((name.into(), summary.topic.into()), record);
             return;
         }
-        let summaries = self.summaries.entry(stored.tenant.clone()).or_default();
-        if summaries.push(&Summary { topic, seq, size: view.size(), expires: stored.expires }) > SUMMARY_BYTES
-        {
-            self.complete.push(std::mem::take(summaries).into_record(&stored.tenant));
+        let summaries = match self.summaries.get_mut(name) {
+            Some(summaries) => summaries,
+            None => self.summaries.entry(name.into()).or_default(),
+        };
+        if summaries.push(&summary) > SUMMARY_BYTES {
+            self.complete.push(std::mem::take(summaries).into_record(name));
         }
     }
 

@@ -7,6 +7,7 @@
 use super::checkpoint::Checkpoint;
 use super::error::StoreError;
 use super::files::{File, Files};
+use super::pages::TableReader;
 use super::record::{self, GROUP_HEADER, GroupWriter, Record};
 use super::stats::{Counters, add};
 use bytes::Bytes;
@@ -14,7 +15,9 @@ use foldhash::fast::FixedState;
 use hashbrown::HashMap;
 use mast_core::message::Message;
 use mast_core::time::Wall;
-use redb::{Builder, Database, ReadableDatabase, ReadableTable, ReadableTableMetadata, TableDefinition};
+use redb::{
+    Builder, Database, ReadableDatabase, ReadableTable, ReadableTableMetadata, TableDefinition, TableHandle,
+};
 use std::collections::BTreeSet;
 use std::fmt;
 use std::io;
@@ -201,6 +204,19 @@ impl State {
         cache: usize,
         fresh: bool,
     ) -> Result<State, StoreError> {
+        State::open_and_read(files, counters, cache, fresh, [&mut |_, _| {}, &mut |_, _| {}])
+    }
+
+    /// Like [`State::open`], and passes the stored entries of the keys and of the retained messages to `readers`.
+    pub(super) fn open_and_read(
+        files: Arc<dyn Files>,
+        counters: Arc<Counters>,
+        cache: usize,
+        fresh: bool,
+        readers: [&mut (dyn FnMut(&[u8], &[u8]) + Send); 2],
+    ) -> Result<State, StoreError> {
+        let [each_key, each_retained] = readers;
+        let mut is_read = fresh;
         let state = State { files, counters, cache, db: Checkpoint::default(), needs_replacement: false };
         if fresh {
             let db = state.open_file(NEW_FILE, true)?;
@@ -210,7 +226,11 @@ impl State {
             state.install_new_file()?;
         } else {
             let file = state.files.open(FILE).map_err(|e| io_error(&*state.files, FILE, "open", e))?;
-            super::pages::verify(&*file).map_err(|e| state.state_error(FILE, e))?;
+            let readers = [
+                TableReader { name: KEYS.name(), each: each_key },
+                TableReader { name: RETAINED.name(), each: each_retained },
+            ];
+            is_read = super::pages::verify(&*file, readers).map_err(|e| state.state_error(FILE, e))?;
         }
         let db =
             catch_redb_panic(|| state.open_file(FILE, false)).map_err(|e| state.state_error(FILE, e))??;
@@ -228,7 +248,29 @@ impl State {
             marked.map_err(|e| state.redb_error(FILE, "write", e))?;
         }
         state.db.set(Some(db));
+        if !is_read {
+            state.read_table(KEYS, each_key)?;
+            state.read_table(RETAINED, each_retained)?;
+        }
         Ok(state)
+    }
+
+    fn read_table(
+        &self,
+        table: TableDefinition<'_, &[u8], &[u8]>,
+        each: &mut dyn FnMut(&[u8], &[u8]),
+    ) -> Result<(), StoreError> {
+        let read = self.db.with(|db| {
+            let table = db.begin_read()?.open_table(table)?;
+            let mut count = 0;
+            for item in table.iter()? {
+                let (key, value) = item?;
+                each(key.value(), value.value());
+                count += 1;
+            }
+            Ok(if table.len()? == count { Ok(()) } else { Err("entries are missing".to_owned()) })
+        });
+        read.flatten().map_err(|e| self.state_error(FILE, e))
     }
 
     fn install_new_file(&self) -> Result<(), StoreError> {
@@ -242,22 +284,22 @@ impl State {
     /// # Errors
     /// A value is damaged, or the file cannot be read.
     pub fn load(&self) -> Result<Loaded, StoreError> {
-        let mut retained = Vec::new();
-        let loaded =
-            self.db.with(|db| read_keys(db, |_| true)).flatten().map_err(|e| self.state_error(FILE, e))?;
-        self.each_retained(&mut |message| retained.push(message))?;
-        Ok(Loaded { retained, ..loaded })
+        let mut loaded = self.load_marks()?;
+        let mut damage = None;
+        self.read_table(KEYS, &mut |key, raw| match decode_value(key, raw) {
+            Some((revision, value)) => loaded.keys.push((Bytes::copy_from_slice(key), value, revision)),
+            None => damage = damage.take().or_else(|| Some(damaged_value(key))),
+        })?;
+        self.read_table(RETAINED, &mut |key, raw| match decode_retained(key, raw) {
+            Some(message) => loaded.retained.push(message),
+            None => damage = damage.take().or_else(|| Some(damaged_message(key))),
+        })?;
+        damage.map_or(Ok(loaded), |damage| Err(self.state_error(FILE, damage)))
     }
 
-    /// Like [`State::load`], without the retained messages and the values of usage records.
-    pub(super) fn load_keys(&self) -> Result<Loaded, StoreError> {
-        let keeps_value = |key: &[u8]| !mast_base::model::usage::is_key(key);
-        self.db.with(|db| read_keys(db, keeps_value)).flatten().map_err(|e| self.state_error(FILE, e))
-    }
-
-    /// Passes the retained messages to `each`, one at a time.
-    pub(super) fn each_retained(&self, each: &mut dyn FnMut(StoredRetained)) -> Result<(), StoreError> {
-        self.db.with(|db| read_retained(db, each)).flatten().map_err(|e| self.state_error(FILE, e))
+    /// Like [`State::load`], without the keys and the retained messages.
+    pub(super) fn load_marks(&self) -> Result<Loaded, StoreError> {
+        self.db.with(read_marks).map_err(|e| self.state_error(FILE, e))
     }
 
     /// A handle for readers on other threads.
@@ -491,52 +533,23 @@ fn read_format(db: &Database) -> Result<u64, redb::Error> {
     Ok(meta.get("format")?.map_or(0, |v| v.value()))
 }
 
-/// The outer error comes from redb; the inner one describes the damage.
-fn read_keys(db: &Database, keeps_value: fn(&[u8]) -> bool) -> Result<Result<Loaded, String>, redb::Error> {
+fn read_marks(db: &Database) -> Result<Loaded, redb::Error> {
     let tx = db.begin_read()?;
     let covers = tx.open_table(META)?.get("covers")?.map_or(0, |v| v.value());
-    let mut loaded = Loaded { covers, ..Loaded::default() };
-    let keys = tx.open_table(KEYS)?;
-    for item in keys.iter()? {
-        let (key, value) = item?;
-        let Some((revision, value)) = decode_value(key.value(), value.value()) else {
-            return Ok(Err(format!(
-                "the value of key {:?} is damaged",
-                key.value().escape_ascii().to_string()
-            )));
-        };
-        let value = if keeps_value(key.value()) { value } else { Bytes::new() };
-        loaded.keys.push((Bytes::copy_from_slice(key.value()), value, revision));
-    }
-    if keys.len()? != loaded.keys.len() as u64 {
-        return Ok(Err("entries are missing".to_owned()));
-    }
-    loaded.segments = read_segments(&tx, covers)?;
+    let mut loaded = Loaded { covers, segments: read_segments(&tx, covers)?, ..Loaded::default() };
     for item in tx.open_table(TRIMMED)?.iter()? {
         let (tenant, seq) = item?;
         loaded.trimmed.push((tenant.value().into(), seq.value()));
     }
-    Ok(Ok(loaded))
+    Ok(loaded)
 }
 
-/// Passes each retained message to `each`. The outer error comes from redb; the inner one describes the damage.
-fn read_retained(
-    db: &Database,
-    each: &mut dyn FnMut(StoredRetained),
-) -> Result<Result<(), String>, redb::Error> {
-    let tx = db.begin_read()?;
-    let retained = tx.open_table(RETAINED)?;
-    let mut count = 0;
-    for item in retained.iter()? {
-        let (key, value) = item?;
-        let Some(message) = decode_retained(key.value(), value.value()) else {
-            let key = key.value().escape_ascii().to_string();
-            return Ok(Err(format!("the retained message {key:?} is damaged")));
-        };
-        each(message);
-        count += 1;
-    }
-    Ok(if retained.len()? == count { Ok(()) } else { Err("entries are missing".to_owned()) })
+pub(super) fn damaged_value(key: &[u8]) -> String {
+    format!("the value of key {:?} is damaged", key.escape_ascii().to_string())
+}
+
+pub(super) fn damaged_message(key: &[u8]) -> String {
+    format!("the retained message {:?} is damaged", key.escape_ascii().to_string())
 }
 
 fn checksum(key: &[u8], rest: &[u8]) -> u32 {

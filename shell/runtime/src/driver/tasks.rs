@@ -45,6 +45,10 @@ impl Tasks {
         Place { thread: self.shard as u32, moved: false }
     }
 
+    pub const fn is_home(&self, place: Place) -> bool {
+        place.thread as usize == self.shard
+    }
+
     /// Measures the load of the calling thread, which must be that of `place`.
     pub fn measure(&self, place: Place, now: Mono) {
         if let Some(threads) = &self.threads {

@@ -41,6 +41,8 @@ use tokio::sync::oneshot;
 
 /// Mailbox messages that the shard handles before its effects are executed. This bounds the memory of one turn.
 const MESSAGES_PER_TURN: usize = 256;
+/// The same for the stored records at startup.
+const RESTORED_PER_TURN: usize = 1024;
 
 /// Starts the re-authentication of a connected client.
 pub type Reauthenticate = Box<dyn Fn(OpId, AuthQuestion) + Send + Sync>;
@@ -254,10 +256,19 @@ async fn run_shard(
     if setup.logins.is_some() {
         driver.shard.activity().enable();
     }
-    for record in restored.iter() {
-        driver.feed(Input::Restore(record.clone()));
+    let (end, records) = restored.split_last().unzip();
+    for records in records.unwrap_or_default().chunks(RESTORED_PER_TURN) {
+        let now = driver.now();
+        driver.shard.restore_all(now, records);
+        driver.run(now);
     }
+    // The sessions are built at the end, and can then reuse the records' memory.
+    let end = end.cloned();
     drop(restored);
+    if let Some(end) = end {
+        driver.feed(Input::Restore(end));
+    }
+    release_free_memory();
     // Nobody is waiting if the start was cancelled.
     restored_tx.send(()).unwrap_or_default();
     let driver = Shared(Arc::new(Mutex::new(driver)));
@@ -416,11 +427,17 @@ fn spawn_mailbox_reader(tasks: &Arc<Tasks>, driver: Shared, mailbox: Arc<Mailbox
     let (own, mut mail) = (Arc::clone(tasks), Vec::new());
     tasks.spawn(tasks.home(), move |cx, place| {
         let mut locked = driver.lock();
-        if locked.leaves_mailbox() {
+        let is_busy = locked.leaves_mailbox();
+        if is_busy {
             cx.waker().wake_by_ref();
+        } else {
+            mailbox.take_and_listen(&mut mail, cx.waker());
+        }
+        mailbox.set_guest(!own.is_home(place));
+        locked.peers.iter().for_each(|peer| peer.pass_wakeup());
+        if is_busy {
             return Poll::Pending;
         }
-        mailbox.take_and_listen(&mut mail, cx.waker());
         spawn_connections(&own, place, &driver, handle_messages(&mut locked, &mut mail));
         if !locked.dirty.is_empty() {
             locked.wake_flusher();
@@ -448,11 +465,7 @@ fn handle_messages(driver: &mut Driver, mail: &mut Vec<Entry>) -> Vec<ConnId> {
             Entry::Notices(notices) => driver.shard.apply(now, ShardEvent::Notices(notices)),
             Entry::Lockout(token, request) => driver.shard.apply(now, ShardEvent::Lockout { token, request }),
             Entry::Decided(op, decision) => driver.shard.apply(now, ShardEvent::Decided(op, decision)),
-            Entry::Restored(records) => {
-                for record in records.iter() {
-                    driver.feed_batched(now, Input::Restore(record.clone()));
-                }
-            }
+            Entry::Restored(records) => driver.shard.restore_all(now, &records),
         }
         left -= 1;
         if left == 0 {
