@@ -197,7 +197,7 @@ pub struct ActivityLog {
 impl ActivityLog {
     /// Takes a share of a memory budget in bytes.
     pub fn for_budget(budget: u64) -> ActivityLog {
-        ActivityLog::new((budget / 64).clamp(512 << 10, 128 << 20) as usize)
+        ActivityLog::new((budget / 64).clamp(512 << 10, 64 << 20) as usize)
     }
 
     fn new(max_bytes: usize) -> ActivityLog {
