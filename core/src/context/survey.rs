@@ -58,11 +58,13 @@ pub(crate) struct Pass {
     /// The messages in the sessions' queues and windows.
     queued: BTreeMap<TenantId, u64>,
     renews_demand: bool,
+    /// It may list more than an erasure allows.
+    is_outdated: bool,
 }
 
 crate::field::fields! {
     Survey { pass, queued, rests_until }
-    Pass { head, next, floors, needs, queued, renews_demand }
+    Pass { head, next, floors, needs, queued, renews_demand, is_outdated }
 }
 
 /// The number of slots in one step.
@@ -100,6 +102,7 @@ impl Pass {
             floors,
             queued: BTreeMap::new(),
             renews_demand: cx.demand.is_due(cx.clients.now.mono),
+            is_outdated: false,
         }
     }
 
@@ -181,6 +184,14 @@ pub(crate) fn step(cx: &mut Context) -> Option<Findings> {
     Some(Findings { head, floors, has_renewed_demand })
 }
 
+/// Call this when a tenant's erasures change, or when one of its persistent sessions ends during an erasure. A pass that still
+/// lists that session, or has merged its filter, would leave the erased queue on the disk.
+pub(crate) fn note_erasure(cx: &mut Context) {
+    for pass in cx.survey.pass.iter_mut().chain(&mut cx.finished_survey) {
+        pass.is_outdated = true;
+    }
+}
+
 /// The needs of all sessions, with the head that they refer to. `None` during a restore.
 pub(crate) fn take_needs(cx: &mut Context) -> Option<(Position, LogNeeds)> {
     let mut finished = cx.finished_survey.take();
@@ -193,10 +204,8 @@ pub(crate) fn take_needs(cx: &mut Context) -> Option<(Position, LogNeeds)> {
     if is_restoring(cx) {
         return None;
     }
-    // A pass can still list a session that has ended. An erasure would then leave that session's queue on the disk.
     if let Some(pass) = finished
-        && let Pass { head, needs: Some(needs), .. } = *pass
-        && needs.tenants.keys().all(|tenant| cx.options.erasures(*tenant).is_none())
+        && let Pass { head, needs: Some(needs), is_outdated: false, .. } = *pass
     {
         return Some((head, needs));
     }
@@ -367,6 +376,21 @@ mod tests {
                 let (_, needs) = take_needs(&mut cx).expect("needs");
                 assert_eq!(needs.tenants[&TENANT].sessions[&*format!("d{moved}")].after, 7);
             }
+        }
+    }
+
+    #[test]
+    fn a_session_that_ends_during_a_pass_stays_listed_unless_an_erasure_is_noted() {
+        for is_erased in [false, true] {
+            let (mut cx, ids) = fleet();
+            move_back(&mut cx, ids[0], 7);
+            assert!(step(&mut cx).is_none());
+            cx.clients.sessions.remove(ids[0].idx, ids[0].generation);
+            if is_erased {
+                note_erasure(&mut cx);
+            }
+            (0..3).find_map(|_| step(&mut cx)).expect("a complete pass");
+            assert_eq!(take_needs(&mut cx).expect("needs").1.tenants.is_empty(), is_erased);
         }
     }
 

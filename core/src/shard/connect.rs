@@ -129,8 +129,7 @@ impl Shard {
                 return;
             }
         }
-        let found =
-            self.cx.tenants.state_mut(mount.tenant()).and_then(|t| t.clients.get(&**client_id).copied());
+        let found = self.cx.tenants.state_mut(mount.tenant()).and_then(|t| t.clients.get(client_id).copied());
         let mut present = false;
         let mut old_epoch = 0;
         let mut discarded = None;

@@ -12,6 +12,7 @@ pub(super) fn follow_options(shard: &mut Shard, former: &ShardOptions) {
     if changed.is_empty() {
         return;
     }
+    crate::context::survey::note_erasure(&mut shard.cx);
     let affected =
         shard.cx.clients.sessions.active().filter(|(_, session)| changed.contains_key(&session.tenant()));
     for id in Vec::from_iter(affected.map(|(id, _)| id)) {

@@ -50,6 +50,13 @@ impl<'a> CurrentKeys<'a> {
     pub fn revisions(&self, seed: u64) -> Revisions {
         let mut table = Revisions::new(seed);
         let mut tenants = TenantNames::default();
+        let mut counts = BTreeMap::<&str, usize>::new();
+        let mut names = self.stored.iter().filter_map(|(key, ..)| tenants.of(key.bytes())).peekable();
+        while let Some(name) = names.next() {
+            let same = std::iter::from_fn(|| names.next_if(|next| std::ptr::eq(*next, name)));
+            *counts.entry(name).or_default() += 1 + same.count();
+        }
+        counts.into_iter().for_each(|(tenant, count)| table.expect(tenant, count));
         self.for_each(|(key, _, revision)| {
             if tenants.of(key.bytes()).is_some() {
                 table.insert(key.bytes(), revision);

@@ -211,10 +211,13 @@ fn correct_bit(raw: &mut [u8], len: usize, mut is_valid: impl FnMut(&[u8]) -> bo
     })
 }
 
+/// Receives a key and its value.
+pub(super) type EachEntry<'a> = &'a mut (dyn FnMut(&[u8], &[u8]) + Send);
+
 /// Receives the entries of the table with a name, in order.
 pub(super) struct TableReader<'a> {
     pub name: &'a str,
-    pub each: &'a mut (dyn FnMut(&[u8], &[u8]) + Send),
+    pub each: EachEntry<'a>,
 }
 
 /// Verifies every page of the commit that redb will use, and passes two of its tables to `readers` on the way. Returns false if

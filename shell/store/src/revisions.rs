@@ -26,6 +26,10 @@ fn split(key: &[u8]) -> (&[u8], Local<'_>) {
     (tenant, (*space, rest))
 }
 
+fn with_length(tenant: &str) -> Vec<u8> {
+    [&[tenant.len() as u8], tenant.as_bytes()].concat()
+}
+
 fn join(tenant: &[u8], key: Local<'_>) -> Vec<u8> {
     [&[key.0], tenant, key.1].concat()
 }
@@ -173,6 +177,17 @@ impl Revisions {
         Revisions { tenants: SeededMap::with_hasher(hasher.clone()), hasher, len: 0 }
     }
 
+    /// Makes room for `count` keys of a tenant that has none yet.
+    pub fn expect(&mut self, tenant: &str, count: usize) {
+        if count > MAX_UNDIVIDED {
+            let part = |_| Part { places: HashTable::with_capacity(count / PARTS), ..Part::default() };
+            self.tenants.insert(
+                with_length(tenant).into(),
+                TenantKeys { parts: (0..PARTS).map(part).collect(), len: 0 },
+            );
+        }
+    }
+
     pub const fn len(&self) -> usize {
         self.len
     }
@@ -214,7 +229,7 @@ impl Revisions {
 
     /// A tenant's keys, in no particular order. The other tenants' keys cost nothing.
     pub fn keys_of(&self, tenant: &str) -> Vec<Vec<u8>> {
-        let tenant = [&[tenant.len() as u8], tenant.as_bytes()].concat();
+        let tenant = with_length(tenant);
         let own = self.tenants.get(&tenant[..]).into_iter().flat_map(TenantKeys::iter);
         own.map(|(key, _)| join(&tenant, key)).collect()
     }

@@ -7,7 +7,7 @@
 use super::checkpoint::Checkpoint;
 use super::error::StoreError;
 use super::files::{File, Files};
-use super::pages::TableReader;
+use super::pages::{EachEntry, TableReader};
 use super::record::{self, GROUP_HEADER, GroupWriter, Record};
 use super::stats::{Counters, add};
 use bytes::Bytes;
@@ -213,7 +213,7 @@ impl State {
         counters: Arc<Counters>,
         cache: usize,
         fresh: bool,
-        readers: [&mut (dyn FnMut(&[u8], &[u8]) + Send); 2],
+        readers: [EachEntry<'_>; 2],
     ) -> Result<State, StoreError> {
         let [each_key, each_retained] = readers;
         let mut is_read = fresh;

@@ -88,24 +88,34 @@ impl Session {
             scope.clear_filters();
         }
         self.put(scratch);
-        let (leading, rest) = scratch.bytes.split_at(leading);
-        let nonzero = rest.iter().filter(|byte| **byte != 0).count();
-        let mut packed = Vec::with_capacity(leading.len() + rest.len().div_ceil(8) + nonzero);
-        packed.extend_from_slice(leading);
-        omit_zeros(rest, &mut packed);
-        PackedSession(packed.into())
+        let end = scratch.bytes.len();
+        append_without_zeros(&mut scratch.bytes, leading);
+        PackedSession([&scratch.bytes[..leading], &scratch.bytes[end..]].concat().into())
     }
 }
 
-/// Writes each eight bytes as a mask of those that are not zero, followed by those bytes.
-fn omit_zeros(bytes: &[u8], out: &mut Vec<u8>) {
-    for group in bytes.chunks(8) {
-        out.push(group.iter().rev().fold(0, |mask, byte| mask << 1 | u8::from(*byte != 0)));
-        out.extend(group.iter().filter(|byte| **byte != 0));
+/// Appends a copy of the bytes from `start` on, in which each eight are a mask of those that are not zero, and then those.
+fn append_without_zeros(bytes: &mut Vec<u8>, start: usize) {
+    let end = bytes.len();
+    bytes.resize(end + (end - start).div_ceil(8) * 9, 0);
+    let (source, copy) = bytes.split_at_mut(end);
+    let mut len = 0;
+    for group in source[start..].chunks(8) {
+        let mask_at = len;
+        let mut mask = 0;
+        len += 1;
+        // Without a branch, which could not be predicted.
+        for (bit, byte) in group.iter().enumerate() {
+            copy[len] = *byte;
+            len += usize::from(*byte != 0);
+            mask |= u8::from(*byte != 0) << bit;
+        }
+        copy[mask_at] = mask;
     }
+    bytes.truncate(end + len);
 }
 
-/// The inverse of [`omit_zeros`], which can add zeros at the end.
+/// The inverse of [`append_without_zeros`], which can add zeros at the end.
 fn restore_zeros(bytes: &[u8]) -> Option<Vec<u8>> {
     let mut restored = Vec::with_capacity(4 * bytes.len());
     let mut bytes = bytes.iter().copied();

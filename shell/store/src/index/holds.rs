@@ -3,6 +3,7 @@
 use mast_core::ids::{SessionUid, TenantId};
 use mast_core::store::needs::{LogNeeds, Need};
 use mast_core::topic::matches;
+use std::cell::OnceCell;
 use std::collections::BTreeMap;
 
 /// A topic that visits more nodes than this counts as needed by its tenant's slowest reader.
@@ -38,7 +39,10 @@ pub(crate) struct TenantHolds<'a> {
     needs: BTreeMap<usize, Vec<FilterNeed<'a>>>,
     slowest: Option<Hold<'a>>,
     groups: BTreeMap<&'a str, u64>,
-    readers: Vec<(SessionUid, u64)>,
+    /// Each shard's list of readers.
+    reported_readers: Vec<&'a [(SessionUid, u64)]>,
+    /// All of them, sorted. A fleet has millions, and most rounds look up none.
+    readers: OnceCell<Vec<(SessionUid, u64)>>,
 }
 
 impl<'a> TenantHolds<'a> {
@@ -117,7 +121,12 @@ impl<'a> TenantHolds<'a> {
 
     /// The sequence after which a reader needs the messages that were stored for it alone.
     pub fn of_reader(&self, uid: SessionUid) -> Option<u64> {
-        let (found, after) = self.readers.get(self.readers.partition_point(|(other, _)| *other < uid))?;
+        let readers = self.readers.get_or_init(|| {
+            let mut all = self.reported_readers.concat();
+            all.sort_unstable();
+            all
+        });
+        let (found, after) = readers.get(readers.partition_point(|(other, _)| *other < uid))?;
         (*found == uid).then_some(*after)
     }
 
@@ -145,7 +154,7 @@ impl<'a> Holds<'a> {
         let mut tenants = BTreeMap::<_, TenantHolds<'a>>::new();
         for (id, needs) in round.iter().flat_map(|report| &report.tenants) {
             let holds = tenants.entry(*id).or_default();
-            holds.readers.extend(&needs.readers);
+            holds.reported_readers.push(&needs.readers);
             for (filter, need) in &needs.sessions {
                 holds.add("session", filter, need);
             }
@@ -155,7 +164,6 @@ impl<'a> Holds<'a> {
                 *after = need.after.min(*after);
             }
         }
-        tenants.values_mut().for_each(|holds| holds.readers.sort_unstable());
         let mut inflight = Vec::from_iter(round.iter().flat_map(|report| report.inflight.iter().copied()));
         inflight.sort_unstable();
         inflight.dedup();
