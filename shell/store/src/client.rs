@@ -4,6 +4,7 @@ use super::index::tenants::{Floor, Loading};
 use super::release::Holder;
 use super::retained_check::NoNewerRetained;
 use super::shared::{CommitRequest, ReadRequest, Request, Shared, StoreHealth};
+use super::shared_engine;
 use super::stats::StoreStats;
 use mast_base::clock::Clock;
 use mast_base::model::declared::{HistoryUse, StreamObject};
@@ -92,10 +93,35 @@ impl StoreClient {
         shard: ShardIx,
         commits: impl Iterator<Item = (OpId, Vec<Write>, Durability)>,
     ) -> Vec<(OpId, Refusal)> {
-        self.shared.queue.push_all(commits.map(|(op, writes, class)| {
+        let requests = commits.map(|(op, writes, class)| {
             let bytes = bytes_of(&writes);
             CommitRequest { shard, op, writes, condition: None, class, bytes }
-        }))
+        });
+        shared_engine::commit_all(&self.shared, requests)
+    }
+
+    /// Lets [`StoreClient::commit_all`] start small writes on the calling thread, if the system supports that. The thread must
+    /// then call [`StoreClient::poll_direct_write`] each time that the returned descriptor becomes readable.
+    #[doc(hidden)]
+    pub fn allow_direct_writes(&self) -> Option<std::os::fd::OwnedFd> {
+        shared_engine::borrow(&self.shared)
+    }
+
+    /// Undoes [`StoreClient::allow_direct_writes`], before any commit of the calling thread.
+    #[doc(hidden)]
+    pub fn forbid_direct_writes(&self) {
+        shared_engine::give_back(&self.shared);
+    }
+
+    #[doc(hidden)]
+    pub fn poll_direct_write(&self) {
+        shared_engine::poll(&self.shared);
+    }
+
+    /// The number of journal writes that were direct.
+    #[doc(hidden)]
+    pub fn direct_writes(&self) -> u64 {
+        self.shared.direct_writes.load(Ordering::Relaxed)
     }
 
     /// Like [`StoreClient::commit`], for a retained update that conflicts if its topic has got another after `since`.

@@ -6,6 +6,9 @@
 //! changes for the next checkpoint. It then announces the messages to all shards and sends the results. Key revisions
 //! change during staging, so that later commits in the batch see them, and are rolled back if the write fails.
 
+pub(crate) mod direct;
+
+use self::direct::DirectBatch;
 use super::admission::RecentWrites;
 use super::files::is_full;
 use super::index::NewMessage;
@@ -49,6 +52,8 @@ pub struct Engine {
     recent: RecentWrites,
     /// The wall time, read once per [`Engine::turn`].
     wall: Wall,
+    direct: DirectBatch,
+    pace: direct::Pace,
 }
 
 /// Commits that are written together.
@@ -105,11 +110,23 @@ impl Engine {
             batch: Batch::default(),
             recent: RecentWrites::default(),
             wall,
+            direct: DirectBatch::None,
+            pace: direct::Pace::default(),
         }
     }
 
     /// Handles all of `requests`.
     pub fn turn(&mut self, requests: &mut VecDeque<Request>) {
+        self.end_direct();
+        self.pace.note_turn(requests.len());
+        self.handle(requests);
+        self.flush();
+        self.journal.prepare_direct();
+        set(&self.shared.counters.keys, self.keys.len() as u64);
+    }
+
+    /// Handles `requests`, and leaves the last batch staged.
+    fn handle(&mut self, requests: &mut VecDeque<Request>) {
         self.batch.first = self.journal.next;
         self.wall = (self.shared.options.clock)();
         // A tenant is registered before its first commit is queued, so one load serves all requests.
@@ -127,8 +144,6 @@ impl Engine {
                 Request::KeysOf { tenant, reply } => drop(reply.send(self.keys_of(&tenant))),
             }
         }
-        self.flush();
-        set(&self.shared.counters.keys, self.keys.len() as u64);
     }
 
     /// All keys of a tenant.
@@ -327,8 +342,17 @@ impl Engine {
 
     /// Writes the batch and notifies the shards.
     fn flush(&mut self) {
+        if self.continue_directly() {
+            return self.end_direct();
+        }
+        let written = self.journal.write(self.batch.sync);
+        self.conclude(written);
+    }
+
+    /// Notifies the shards of the batch, once it is `written`.
+    fn conclude(&mut self, written: io::Result<()>) {
         let mut batch = std::mem::take(&mut self.batch);
-        if let Err(error) = self.journal.write(batch.sync) {
+        if let Err(error) = written {
             self.roll_back_batch(&mut batch, &error);
         } else {
             if batch.sync {

@@ -2,6 +2,7 @@
 
 use super::damage::DamageTracker;
 use super::engine::Engine;
+use super::engine::direct::Handover;
 use super::error::StoreError;
 use super::files::{Files, Lock};
 use super::journal::Journal;
@@ -93,6 +94,8 @@ pub(super) fn open_parts(
         clock: Mutex::new(clock),
         needs: Default::default(),
         erasing: Default::default(),
+        engine: Default::default(),
+        direct_writes: AtomicU64::new(0),
         options,
         files: files.clone(),
         registry: ArcSwap::from_pointee(registry),
@@ -177,8 +180,9 @@ impl InlineStore {
         tenants: TenantsOf<'_>,
         sinks: Vec<Box<dyn Sink>>,
     ) -> Result<(InlineStore, Vec<Restored>), StoreError> {
-        let Parts { shared, engine, maintenance, lock, restored } =
+        let Parts { shared, mut engine, maintenance, lock, restored } =
             open_parts(options, files, tenants, sinks)?;
+        engine.enable_direct();
         Ok((InlineStore { shared, engine, maintenance, _lock: lock }, restored))
     }
 
@@ -192,6 +196,12 @@ impl InlineStore {
     pub fn pump(&mut self) {
         let mut requests = VecDeque::new();
         self.shared.queue.take(&mut requests);
+        if self.engine.takes_directly(&requests)
+            && self.engine.start_direct(&mut requests) == Handover::NotNeeded
+        {
+            // The turn does what remains, as the writer thread would.
+            let (Handover::Needed | Handover::NotNeeded) = self.engine.poll_direct();
+        }
         self.engine.turn(&mut requests);
         while let Some(read) = self.shared.reads.take() {
             reader::serve(&self.shared, read);

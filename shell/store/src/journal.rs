@@ -8,6 +8,8 @@
 //! spare gets a header, is synced, and is then renamed to the segment's name. Groups are *staged* in a buffer until the
 //! next write.
 
+mod direct;
+
 use super::files::{File, Files};
 use super::index::{Index, Segment};
 use super::record::{GroupWriter, read_group};
@@ -50,6 +52,7 @@ pub struct Journal {
     pub failed: bool,
     salt_state: u64,
     spare_counter: u64,
+    direct: Option<direct::Direct>,
 }
 
 /// Generates the next salt with SplitMix64. The state is seeded from the operating system's entropy.
@@ -159,6 +162,7 @@ impl Journal {
             failed: false,
             salt_state,
             spare_counter: 0,
+            direct: None,
             shared,
         };
         journal.add_active_to_index(&mut journal.shared.index(), link.base, 0);
@@ -202,8 +206,7 @@ impl Journal {
     /// The write or sync failed. Nothing more may be written until [`Journal::recover`] has started a new segment.
     pub fn write(&mut self, sync: bool) -> io::Result<()> {
         if !self.buf.is_empty() {
-            let written = self.active.file.write_at(&self.buf, self.active.end);
-            if let Err(error) = written {
+            if let Err(error) = self.write_staged() {
                 self.failed = true;
                 return Err(error);
             }

@@ -7,6 +7,7 @@
 //!
 //! There are three threads. The writer combines all queued commits into one write and one sync, the reader serves
 //! reads, and the maintenance thread writes checkpoints, trims the log and prepares spare segments.
+//! At a low rate, a shard starts a synced write itself while the writer sleeps (`engine/direct.rs`).
 //! [`inline::InlineStore`] does the same work without threads.
 //!
 //! A `Synced` commit waits for its batch to be synced. A `Stored` commit waits for the write, and also for the sync if
@@ -62,6 +63,7 @@ mod revisions;
 pub mod salvage;
 pub mod segment;
 pub mod shared;
+mod shared_engine;
 pub mod sidecar;
 mod startup_tables;
 pub mod state;
@@ -84,7 +86,6 @@ use mast_core::store::port::Restored;
 use mast_core::tenant::registry::Registry;
 use shared::{MovedRecord, Shared};
 use state::Changes;
-use std::collections::VecDeque;
 use std::sync::Arc;
 use std::thread::JoinHandle;
 
@@ -97,7 +98,7 @@ pub struct Store {
 }
 
 struct Threads {
-    writer: JoinHandle<Engine>,
+    writer: JoinHandle<Option<Engine>>,
     reader: JoinHandle<()>,
     maintenance: JoinHandle<Maintenance>,
 }
@@ -117,15 +118,6 @@ impl WriterRequests for DirectWriter<'_> {
     fn recover(&mut self) {
         self.0.recover();
     }
-}
-
-fn run_writer(shared: &Shared, mut engine: Engine) -> Engine {
-    let _guard = shared::PanicGuard(shared);
-    let mut requests = VecDeque::new();
-    while shared.queue.wait(&mut requests) {
-        engine.turn(&mut requests);
-    }
-    engine
 }
 
 impl Store {
@@ -160,8 +152,9 @@ impl Store {
         let for_writer = shared.clone();
         let for_reader = shared.clone();
         let spawn = |name: &str| std::thread::Builder::new().name(name.to_owned());
-        let writer = spawn("mast-store").spawn(move || run_writer(&for_writer, engine));
-        let writer = writer.map_err(StoreError::Thread)?;
+        shared_engine::install(&shared, engine);
+        let writer = spawn("mast-store").spawn(move || shared_engine::run_writer(&for_writer));
+        let writer = writer.inspect_err(|_| shared.engine.clear()).map_err(StoreError::Thread)?;
         let reader = spawn("mast-store-read").spawn(move || reader::run(&for_reader));
         let reader = reader.map_err(StoreError::Thread)?;
         let maintenance =
@@ -190,10 +183,10 @@ impl Store {
         self.shared.maintenance_signal.close();
         let maintenance = threads.maintenance.join();
         match (engine, maintenance, read) {
-            (Ok(engine), Ok(maintenance), Ok(())) => inline::finish(engine, maintenance),
+            (Ok(Some(engine)), Ok(maintenance), Ok(())) => inline::finish(engine, maintenance),
             // A thread panicked, so its state may be inconsistent. Skip the checkpoint: the journal has everything that
             // was acknowledged.
-            (Err(_), _, _) | (_, Err(_), _) | (_, _, Err(_)) => {}
+            (Ok(None) | Err(_), _, _) | (_, Err(_), _) | (_, _, Err(_)) => {}
         }
     }
 }

@@ -220,12 +220,29 @@ impl Queue {
 
     /// Like [`Queue::push`] for each commit, with one lock and at most one wakeup. Returns those that were refused.
     pub(super) fn push_all(&self, commits: impl Iterator<Item = CommitRequest>) -> Vec<(OpId, Refusal)> {
+        self.push_or_divert(commits, |_| {})
+    }
+
+    /// Like [`Queue::push_all`]. If the writer has nothing else to do, `divert` can take all of the commits instead.
+    pub(super) fn push_or_divert(
+        &self,
+        commits: impl Iterator<Item = CommitRequest>,
+        divert: impl FnOnce(&mut VecDeque<Request>),
+    ) -> Vec<(OpId, Refusal)> {
         let mut refused = Vec::new();
         let mut state = lock(&self.state);
         for commit in commits {
             let op = commit.op;
             if let Err(refusal) = self.enqueue(&mut state, commit) {
                 refused.push((op, refusal));
+            }
+        }
+        if state.sleeping && !state.closed {
+            divert(&mut state.requests);
+            if state.requests.is_empty() {
+                state.commits = 0;
+                state.bytes = 0;
+                return refused;
             }
         }
         self.update_pressure(&state);
@@ -389,6 +406,9 @@ pub struct Shared {
     pub(super) clock: Mutex<SteadyClock>,
     pub(super) needs: super::release::Reports,
     pub(super) erasing: super::erasing::Requests,
+    pub(super) engine: super::shared_engine::SharedEngine,
+    /// The number of journal writes that were direct.
+    pub(super) direct_writes: AtomicU64,
 }
 
 impl Shared {

@@ -89,11 +89,15 @@ pub fn crash_options(clock: &TestClock) -> StoreOptions {
 }
 
 impl History {
-    /// Starts on an empty disk that records its operations.
+    /// Starts on an empty disk that records its operations. With every third seed, it offers no direct writes.
     #[must_use]
     pub fn start(seed: u64, trims: bool) -> History {
         let clock = TestClock::at(1000);
-        let under = Inline::on(FaultFiles::new(64 << 20), crash_options(&clock), clock, true);
+        let files = FaultFiles::new(64 << 20);
+        if seed.is_multiple_of(3) {
+            files.forbid_direct_writes();
+        }
+        let under = Inline::on(files, crash_options(&clock), clock, true);
         History { under, images: vec![Image::default()], floor: 0, trims, rng: Rng::new(seed), next_op: 0 }
     }
 

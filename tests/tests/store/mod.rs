@@ -4,6 +4,7 @@ mod clock_steps;
 mod contract;
 mod contract_model;
 mod crash;
+mod direct_writes;
 mod encoding;
 mod faults;
 mod kill;

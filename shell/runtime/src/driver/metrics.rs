@@ -255,6 +255,10 @@ fn store_samples(client: &StoreHandle, out: &mut Samples) {
         let help = "Messages refused because their tenant had used its share of the store.";
         out.counter("mast_storage_share_refusals_total", help, &[], refusals.total());
     }
+    if let StoreHandle::Own(store) = client {
+        let help = "Journal writes that went through io_uring instead of the writer thread.";
+        out.counter("mast_store_direct_writes_total", help, &[], store.direct_writes());
+    }
     let Some(stats) = client.stats() else { return };
     for (name, help, value) in [
         ("mast_store_commits_total", "Commits applied.", stats.commits),

@@ -9,6 +9,7 @@ pub mod metrics;
 
 mod bus_batch;
 mod conn;
+mod direct_writes;
 mod drop_reports;
 mod effects;
 mod flush;

@@ -271,6 +271,9 @@ async fn run_shard(
     release_free_memory();
     // Nobody is waiting if the start was cancelled.
     restored_tx.send(()).unwrap_or_default();
+    if let (StoreHandle::Own(store), ShardIx(0)) = (&driver.store, setup.shard) {
+        tokio::task::spawn_local(super::direct_writes::collect(store.clone()));
+    }
     let driver = Shared(Arc::new(Mutex::new(driver)));
     let tasks = Tasks::new(usize::from(setup.shard.0), threads);
     spawn_flusher(&tasks, driver.clone());

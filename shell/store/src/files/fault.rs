@@ -5,7 +5,9 @@
 //! directory that a power failure after operation `n` could leave. Markers in the record ([`FaultFiles::note`]) show
 //! which acknowledgements had been sent by then.
 
-use super::{File, Files, Lock};
+mod direct;
+
+use super::{DirectWriter, File, Files, Lock};
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -62,6 +64,7 @@ struct Disk {
     fail_writes: u32,
     fail_reads: u32,
     locked: bool,
+    forbids_direct_writes: bool,
 }
 
 impl Disk {
@@ -134,6 +137,12 @@ impl FaultFiles {
     /// Stops or resumes recording (a long run would keep every byte it writes).
     pub fn set_recording(&self, on: bool) {
         self.disk().record = on;
+    }
+
+    /// Makes stores that are opened from now on do without direct writes, as where the system forbids them.
+    #[doc(hidden)]
+    pub fn forbid_direct_writes(&self) {
+        self.disk().forbids_direct_writes = true;
     }
 
     /// Changes the size of the disk.
@@ -445,6 +454,14 @@ impl Drop for FaultLock {
 }
 
 impl Files for FaultFiles {
+    fn direct_writer(&self) -> Option<Box<dyn DirectWriter>> {
+        if self.disk().forbids_direct_writes {
+            None
+        } else {
+            Some(Box::new(direct::FaultWriter::new(self.clone())))
+        }
+    }
+
     fn open(&self, name: &str) -> io::Result<Arc<dyn File>> {
         let file = *self.disk().names.get(name).ok_or(io::ErrorKind::NotFound)?;
         Ok(Arc::new(FaultFile { disk: self.disk.clone(), file }))

@@ -6,8 +6,11 @@
 pub mod fault;
 pub mod os;
 pub mod overlay;
+#[cfg(target_os = "linux")]
+mod uring;
 
 use std::io;
+use std::os::fd::OwnedFd;
 use std::sync::Arc;
 
 /// One open file. All methods may be called from several threads.
@@ -57,6 +60,31 @@ pub trait File: Send + Sync {
     /// After an error, everything written since the last successful sync is in doubt, even if a later sync succeeds.
     /// The caller must stop using the file.
     fn sync_data(&self) -> io::Result<()>;
+}
+
+/// The unit of a [`DirectWriter`], in bytes.
+pub(crate) const BLOCK: usize = 4096;
+/// The most that it writes at once.
+pub(crate) const MAX_DIRECT_BYTES: usize = 4 * BLOCK;
+
+/// Writes whole blocks to stable storage without the page cache, and without waiting. One write runs at a time.
+#[doc(hidden)]
+pub trait DirectWriter: Send + Sync {
+    /// Chooses the file for the following writes. This may block.
+    fn open(&mut self, name: &str) -> io::Result<()>;
+
+    /// Starts a write. After an error, nothing was written.
+    fn start(&mut self, blocks: &[u8], offset: u64) -> io::Result<()>;
+
+    /// The result of the running write, or `None` if it has not ended. `Unsupported` means that nothing was written. Any other
+    /// error is like that of [`File::sync_data`].
+    fn poll(&mut self) -> Option<io::Result<()>>;
+
+    /// Like [`DirectWriter::poll`], but blocks.
+    fn wait(&mut self) -> io::Result<()>;
+
+    /// A descriptor that becomes readable when a write ends.
+    fn completions(&self) -> Option<OwnedFd>;
 }
 
 /// Held while a store uses its directory.
@@ -114,6 +142,12 @@ pub trait Files: Send + Sync {
 
     /// The file's path, for error messages and logs.
     fn describe(&self, name: &str) -> String;
+
+    /// `None` if the system offers no such writes.
+    #[doc(hidden)]
+    fn direct_writer(&self) -> Option<Box<dyn DirectWriter>> {
+        None
+    }
 }
 
 /// Whether the error means that the disk is full, which may be temporary.

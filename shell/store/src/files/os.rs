@@ -143,4 +143,11 @@ impl Files for OsFiles {
     fn describe(&self, name: &str) -> String {
         self.path(name).display().to_string()
     }
+
+    #[cfg(target_os = "linux")]
+    fn direct_writer(&self) -> Option<Box<dyn super::DirectWriter>> {
+        // Containers often forbid io_uring.
+        let writer = super::uring::UringWriter::new(self.dir.clone()).ok()?;
+        Some(Box::new(writer))
+    }
 }
