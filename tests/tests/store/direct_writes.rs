@@ -1,11 +1,11 @@
 //! Journal writes that a shard starts itself. The crash tests cover them too, with two of three seeds.
 
 use mast_core::ids::{OpId, ShardIx};
-use mast_core::store::port::{CommitResult, Durability, LogRead, Refusal};
+use mast_core::store::port::{CommitResult, Durability, Expect, LogRead, Refusal};
 use mast_store::files::fault::FaultFiles;
 use mast_store::files::os::OsFiles;
 use mast_store::{Store, StoreClient};
-use mast_tests::contract::{ACME, StoreDriver, StoreEvent, StoreUnderTest, log_read, logged, message};
+use mast_tests::contract::{ACME, StoreDriver, StoreEvent, StoreUnderTest, log_read, logged, message, put};
 use mast_tests::store::dir::TempDir;
 use mast_tests::store::history::{History, crash_options, read_image};
 use mast_tests::store::{EventCollector, Inline, TestClock, options, registry};
@@ -64,6 +64,21 @@ fn a_commit_after_an_unsynced_one_is_not_written_directly() {
     driver.store.take_events(ShardIx(0));
     driver.done(vec![logged(message(ACME, "t", b"x"))]);
     assert_eq!(driver.store.client.direct_writes(), 0);
+}
+
+#[test]
+fn unsynced_records_between_direct_writes_add_few_syncs() {
+    const MESSAGES: u64 = 100;
+    let mut driver = StoreDriver::new(Inline::start(false));
+    for _ in 0..MESSAGES / 2 {
+        driver.done(vec![logged(message(ACME, "t", b"x"))]);
+        driver.done(vec![logged(message(ACME, "t", b"x"))]);
+        let op = driver.op();
+        driver.store.commit(ShardIx(0), op, vec![put("watermark", "x", Expect::Any)], Durability::Stored);
+        driver.store.take_events(ShardIx(0));
+    }
+    let syncs = driver.store.client.stats().syncs;
+    assert!((MESSAGES..MESSAGES + 4).contains(&syncs), "{syncs}");
 }
 
 /// Checks that the messages after a sequence hold their own sequences, and returns the last one.

@@ -16,8 +16,10 @@ use std::os::fd::OwnedFd;
 const MAX_COMMITS: usize = 4;
 /// A turn with more commits suspends direct writes for this many turns, because each change between the two ways is slow.
 const CALM_TURNS: u32 = 32;
-/// At most this many batches in a row are synced only to avoid such a change.
-const MAX_EXTRA_SYNCS: u32 = 16;
+/// To avoid such a change, one batch that needs no sync gets one for this many that do. More would wear a flash card.
+const WRITES_PER_EXTRA_SYNC: u32 = 32;
+/// Enough for the watermarks of 16 shards in a row.
+const MAX_CREDIT: u32 = 16 * WRITES_PER_EXTRA_SYNC;
 /// The most that the journal adds to each write of a commit, including the tenant's name.
 const BYTES_PER_WRITE: usize = 160;
 
@@ -35,7 +37,8 @@ pub(super) enum DirectBatch {
 #[derive(Default)]
 pub(super) struct Pace {
     turns_until_calm: u32,
-    extra_syncs: u32,
+    /// The direct writes that no extra sync has used yet.
+    credit: u32,
 }
 
 impl Pace {
@@ -91,7 +94,7 @@ impl Engine {
     pub(crate) fn start_direct(&mut self, requests: &mut VecDeque<Request>) -> Handover {
         self.handle(requests);
         self.direct = DirectBatch::Staged;
-        self.pace.extra_syncs = 0;
+        self.pace.credit = MAX_CREDIT.min(self.pace.credit + 1);
         if self.journal.buf.is_empty() {
             // All were refused, or only checked conditions.
             return self.poll_direct();
@@ -103,14 +106,14 @@ impl Engine {
     /// cache would delay the next direct one by milliseconds. That includes the unsynced watermarks between synced messages.
     pub(super) fn continue_directly(&mut self) -> bool {
         let may_sync =
-            self.batch.sync || self.batch.appends.is_empty() && self.pace.extra_syncs < MAX_EXTRA_SYNCS;
+            self.batch.sync || self.batch.appends.is_empty() && self.pace.credit >= WRITES_PER_EXTRA_SYNC;
         let is_started = may_sync
             && self.pace.turns_until_calm == 0
             && !self.journal.buf.is_empty()
             && self.journal.was_last_write_direct()
             && self.journal.start_direct();
         if is_started {
-            self.pace.extra_syncs += u32::from(!self.batch.sync);
+            self.pace.credit -= if self.batch.sync { 0 } else { WRITES_PER_EXTRA_SYNC };
             self.batch.sync = true;
             self.direct = DirectBatch::Staged;
         }
