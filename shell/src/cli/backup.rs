@@ -13,6 +13,7 @@ use mast_base::clock::Clock;
 use mast_config::{Config, EXIT_CONFIG, LogFormat, LogLevel, Role};
 use mast_core::ids::TenantId;
 use mast_runtime::backup::file::{FileError, Reader, Totals};
+use mast_runtime::backup::pace::Pace;
 use std::fs::{DirBuilder, File};
 use std::io::{self, BufReader, BufWriter, Read, Write};
 use std::os::unix::fs::DirBuilderExt;
@@ -171,8 +172,16 @@ pub fn restore(args: RestoreArgs, before: ConfigArgs) -> Result<(), Failure> {
     // Warnings show what a connection to S3 or the cluster is waiting for.
     let _log = mast_obs::log::start(LogLevel::Warn, LogFormat::Text);
     let (file, name) = open(&args.file, args.check)?;
-    let backup = Backup::check(file, &mut progress("checking"))
-        .map_err(|error| Failure::new(format!("{name}: {error}; nothing was written")))?;
+    let mut report = progress("checking");
+    // The command often runs on the broker's machine.
+    let mut pace = args.online.is_given().then(Pace::default);
+    let backup = Backup::check(file, &mut |totals| {
+        report(totals);
+        if let Some(pace) = &mut pace {
+            pace.step();
+        }
+    });
+    let backup = backup.map_err(|error| Failure::new(format!("{name}: {error}; nothing was written")))?;
     if args.online.is_given() {
         return args.online.restore(&backup, config_file, args.force);
     }

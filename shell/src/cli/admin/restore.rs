@@ -13,6 +13,10 @@ use std::time::Duration;
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// How long the broker may fail to report the status.
 const SILENCE_TIMEOUT: Duration = Duration::from_secs(10);
+/// Decoding a part of this size keeps one of the broker's CPUs from its clients for well under a millisecond.
+const MIN_PART_BYTES: u64 = 48 << 10;
+/// A request that takes longer has mostly waited for the network, which larger parts make up for.
+const SLOW_REQUEST: Duration = Duration::from_millis(5);
 
 #[derive(Debug, Args)]
 pub struct OnlineArgs {
@@ -72,15 +76,25 @@ impl Running {
 
     fn upload(&mut self, backup: &CheckedBackup) -> Result<(), Failure> {
         let mut offset = 0;
+        let mut part_bytes = MIN_PART_BYTES;
         while offset < backup.totals.bytes {
             self.report("nothing was changed")?;
-            let mut part = vec![0; self.status.part_bytes.max(1).min(backup.totals.bytes - offset) as usize];
+            let started = self.progress.elapsed();
+            part_bytes = part_bytes.min(self.status.part_bytes.max(1));
+            let mut part = vec![0; part_bytes.min(backup.totals.bytes - offset) as usize];
             let read = backup.read_at(&mut part, offset);
             read.map_err(|error| {
                 Failure::new(format!("cannot read the backup: {error}; nothing was changed"))
             })?;
             self.status = parse(&self.client.send("PUT", &self.path, &RestorePart::new(offset, &part))?)?;
             offset += part.len() as u64;
+            let duration = self.progress.elapsed() - started;
+            if duration > SLOW_REQUEST {
+                part_bytes *= 2;
+            } else {
+                part_bytes = MIN_PART_BYTES.max(part_bytes / 2);
+                std::thread::sleep(duration);
+            }
         }
         Ok(())
     }
