@@ -482,6 +482,7 @@ impl Shard {
             let Some(tenant) = self.cx.tenants.get_mut(change.tenant.0 as usize) else { continue };
             if from.0 < self.cx.shards && tenant.remote.len() <= usize::from(from.0) {
                 let none = || Interest::new(self.cx.interest_seed);
+                tenant.remote.reserve_exact(usize::from(from.0) + 1 - tenant.remote.len());
                 tenant.remote.resize_with(usize::from(from.0) + 1, || RemoteInterest {
                     live: none(),
                     durable: none(),

@@ -8,6 +8,7 @@ use mast_core::ids::TenantId;
 use mast_core::message::QoS;
 use mast_runtime::accept::local::{self, LocalClient};
 use std::io;
+use std::sync::LazyLock;
 use std::time::Duration;
 use tokio::time::timeout;
 
@@ -28,8 +29,15 @@ pub enum ClientError {
 
 /// A superuser of its tenant, so only the node rules apply.
 pub(crate) fn identity(tenant: TenantId, client_type: ClientType) -> Identity {
-    let claims = Claims { superuser: true, ..Claims::default() }.with_client_type(Some(client_type));
+    // The sessions of a shared connector's tenants share these attributes.
+    static OF_APPLICATION: LazyLock<Claims> = LazyLock::new(|| claims_of(ClientType::Application));
+    let claims =
+        if client_type == ClientType::Application { OF_APPLICATION.clone() } else { claims_of(client_type) };
     Identity { claims, ..Identity::new(tenant, Some(CONNECTOR_USER.into())) }
+}
+
+fn claims_of(client_type: ClientType) -> Claims {
+    Claims { superuser: true, ..Claims::default() }.with_client_type(Some(client_type))
 }
 
 /// The identity of any of a connector's sessions.
