@@ -153,3 +153,13 @@ fn a_server_that_uses_a_ca_certificate_is_refused_with_the_remedy() {
     assert_contains(&output, &["CA:FALSE"]);
     broker.until("the remedy", || broker.log().contains("CA:FALSE"));
 }
+
+#[test]
+fn a_token_with_too_many_groups_is_refused_with_the_limit() {
+    let broker = with_secret("groups_claim = 'groups'");
+    let groups =
+        |count| json!({ "groups": Vec::from_iter((0..count).map(|number| format!("role{number}"))) });
+    assert_eq!(reason(&broker, &groups(256)), 0);
+    assert_eq!(reason(&broker, &groups(300)), 0x86);
+    broker.until("the limit", || broker.log().contains("more than 256 groups"));
+}

@@ -31,9 +31,14 @@ impl Provider {
         let server = Server::start(move |request| {
             let host = request.head.lines().find_map(|line| line.strip_prefix("host: ")).expect("a host");
             let url = |path| format!("http://{host}{path}");
-            Response::ok(match request.line.split(' ').nth(1) {
+            let path = request.line.split(' ').nth(1);
+            let tokens = response.lock().expect("the response").clone();
+            if let (Some("/userinfo"), Some(status)) = (path, tokens["user_info"][0].as_u64()) {
+                return Response::with(status as u16, tokens["user_info"][1].as_str().expect("a body"));
+            }
+            Response::ok(match path {
                 Some("/keys") => json!({ "keys": [{ "kty": "EC", "crv": "P-256", "x": x, "y": y }] }),
-                Some("/token") => response.lock().expect("the response").clone(),
+                Some("/token") => tokens,
                 Some("/userinfo") => json!({ "sub": "1", "name": "Ann" }),
                 _ => json!({
                     "issuer": url(""), "authorization_endpoint": url("/authorize"), "token_endpoint": url("/token"),
@@ -160,6 +165,30 @@ fn an_entra_id_group_overage_gets_its_own_login_error() {
         assert_contains(&provider.log_in(&broker, &claims, &json!({})), &[&format!("login_error={error}")]);
     }
     assert_contains(&broker.log(), &["group overage", "ann@example.com", "oidc.groups_claim"]);
+}
+
+#[test]
+fn user_info_can_be_signed_or_withheld() {
+    let provider = Provider::start();
+    let broker = provider.broker();
+    let signed = |key, more: Value| {
+        let claims = merged(json!({ "iss": provider.server.url(""), "aud": "mast", "sub": "1" }), &more);
+        jsonwebtoken::encode(&Header::new(Algorithm::ES256), &claims, key).expect("a token")
+    };
+    let staff = json!({ "groups": ["staff"] });
+    let other_key = Provider::start().key;
+    for (status, body, outcome) in [
+        (200, signed(&provider.key, staff.clone()), "mast_login="),
+        (200, signed(&provider.key, json!({})), "login_error=no_role"),
+        (200, signed(&other_key, staff.clone()), "login_error=provider"),
+        (200, signed(&provider.key, merged(staff, &json!({ "aud": "other" }))), "login_error=provider"),
+        (401, String::new(), "login_error=no_role"),
+        (503, String::new(), "login_error=provider"),
+    ] {
+        // The mock takes its response from this field.
+        let fields = json!({ "user_info": [status, body] });
+        assert_contains(&provider.log_in(&broker, &json!({}), &fields), &[outcome]);
+    }
 }
 
 #[test]

@@ -2,6 +2,8 @@
 //! complete a login.
 
 use super::tokens::digest_of;
+use bytes::Bytes;
+use hyper::StatusCode;
 use jsonwebtoken::{Algorithm, DecodingKey, Validation};
 use mast_base::model::operators::LoginSource;
 use mast_config::Config;
@@ -125,7 +127,7 @@ impl Provider<'_> {
         let [issuer, base] = [&settings.issuer, &config.admin.public_url]
             .map(|url| url.as_deref().unwrap_or_default().trim_end_matches('/'));
         let http = Arc::new(http_client(settings).map_err(failed)?);
-        let metadata = get(&http, &format!("{issuer}/.well-known/openid-configuration"), None).await?;
+        let metadata = get(&http, &format!("{issuer}/.well-known/openid-configuration")).await?;
         if metadata["issuer"].as_str().map(|url| url.trim_end_matches('/')) != Some(issuer) {
             return Err(failed(format!(
                 "its issuer is {}, which differs from oidc.issuer",
@@ -170,7 +172,8 @@ impl Provider<'_> {
         Ok(url.into())
     }
 
-    async fn claims(&self, token: &str, attempt: &Attempt) -> Result<Value, OidcError> {
+    /// The claims of a token that the provider has signed for this client.
+    async fn verify(&self, token: &str, required: &[&str]) -> Result<Value, OidcError> {
         let invalid = |why: &dyn std::fmt::Display| OidcError::Token(why.to_string());
         let header = jsonwebtoken::decode_header(token).map_err(|error| invalid(&error))?;
         if [Algorithm::HS256, Algorithm::HS384, Algorithm::HS512].contains(&header.alg) {
@@ -179,8 +182,8 @@ impl Provider<'_> {
         let mut validation = Validation::new(header.alg);
         validation.set_audience(&[&self.settings.client_id]);
         validation.set_issuer(&[self.endpoint("issuer")?]);
-        validation.set_required_spec_claims(&["exp", "aud", "iss", "sub"]);
-        let set = get(&self.http, &self.endpoint("jwks_uri")?, None).await?;
+        validation.set_required_spec_claims(required);
+        let set = get(&self.http, &self.endpoint("jwks_uri")?).await?;
         let keys = set["keys"]
             .as_array()
             .into_iter()
@@ -189,15 +192,30 @@ impl Provider<'_> {
         let results = keys
             .filter_map(|key| DecodingKey::from_jwk(&Deserialize::deserialize(key).ok()?).ok())
             .map(|key| jsonwebtoken::decode::<Value>(token, &key, &validation));
-        let claims = results
-            .reduce(Result::or)
-            .ok_or_else(|| invalid(&"its key is unknown"))?
-            .map_err(|error| invalid(&error))?
-            .claims;
+        let result = results.reduce(Result::or).ok_or_else(|| invalid(&"its key is unknown"))?;
+        result.map(|token| token.claims).map_err(|error| invalid(&error))
+    }
+
+    /// `None` if the access token does not give access to it, as with Keycloak's lightweight tokens.
+    async fn user_info(&self, url: &str, access_token: &str) -> Result<Option<Value>, OidcError> {
+        let (status, body) = request(&self.http, url, Some(access_token)).await?;
+        if matches!(status, StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN) {
+            return Ok(None);
+        }
+        match std::str::from_utf8(&body).map(str::trim) {
+            Ok(token) if status.is_success() && jsonwebtoken::decode_header(token).is_ok() => {
+                self.verify(token, &["sub"]).await.map(Some)
+            }
+            _ => json_of(url, status, &body).map(Some),
+        }
+    }
+
+    async fn claims(&self, token: &str, attempt: &Attempt) -> Result<Value, OidcError> {
+        let claims = self.verify(token, &["exp", "aud", "iss", "sub"]).await?;
         if claims["nonce"] != attempt.derive("nonce")
             || claims.get("azp").is_some_and(|party| *party != self.settings.client_id)
         {
-            return Err(invalid(&"it belongs to another login"));
+            return Err(OidcError::Token("it belongs to another login".to_owned()));
         }
         Ok(claims)
     }
@@ -251,15 +269,17 @@ impl Provider<'_> {
         if groups_in(&claims).is_null()
             && let Ok(url) = self.endpoint("userinfo_endpoint")
         {
-            let info = match get(&self.http, &url, Some(tokens.access_token().secret())).await {
-                Ok(info) => info,
+            match self.user_info(&url, tokens.access_token().secret()).await {
+                Ok(Some(info)) if info["sub"] != claims["sub"] => {
+                    return Err(failed("its user info is about another subject"));
+                }
+                Ok(Some(info)) => {
+                    is_unverified |= has_unverified_email(&info);
+                    claims = info;
+                }
+                Ok(None) => {}
                 Err(error) => return Err(overage.unwrap_or(error)),
-            };
-            if info["sub"] != claims["sub"] {
-                return Err(failed("its user info is about another subject"));
             }
-            is_unverified |= has_unverified_email(&info);
-            claims = info;
         }
         let (name, groups) = (name_in(&claims), groups_in(&claims));
         if claim == "email" && is_unverified {
@@ -307,16 +327,27 @@ fn tokens_only(body: &[u8]) -> Option<Vec<u8>> {
     )
 }
 
-async fn get(http: &HttpClient, url: &str, bearer: Option<&str>) -> Result<Value, OidcError> {
+async fn request(
+    http: &HttpClient,
+    url: &str,
+    bearer: Option<&str>,
+) -> Result<(StatusCode, Bytes), OidcError> {
     let request = bearer.iter().fold(hyper::Request::get(url), |request, token| {
         request.header("authorization", format!("Bearer {token}"))
     });
-    let (status, body) = http
-        .send(request.body(Default::default()).map_err(failed)?)
+    http.send(request.body(Default::default()).map_err(failed)?)
         .await
-        .map_err(|error| failed(format!("{url}: {error}")))?;
-    serde_json::from_slice(&body)
-        .ok()
-        .filter(|_| status.is_success())
-        .ok_or_else(|| failed(format!("{url}: status {status}, or not JSON")))
+        .map_err(|error| failed(format!("{url}: {error}")))
+}
+
+fn json_of(url: &str, status: StatusCode, body: &[u8]) -> Result<Value, OidcError> {
+    if !status.is_success() {
+        return Err(failed(format!("{url}: status {status}")));
+    }
+    serde_json::from_slice(body).map_err(|_| failed(format!("{url}: the response is not JSON")))
+}
+
+async fn get(http: &HttpClient, url: &str) -> Result<Value, OidcError> {
+    let (status, body) = request(http, url, None).await?;
+    json_of(url, status, &body)
 }

@@ -368,7 +368,7 @@ impl JwtVerifier {
         let attributes = wire::attributes(claim(&settings.attributes_claim));
         let rules =
             super::credential_acl::parse(claim(&settings.acl_claim)).map_err(|_| "its ACL is malformed")?;
-        let groups = wire::groups(claim(&settings.groups_claim));
+        let groups = wire::group_list(claim(&settings.groups_claim))?;
         Ok(User {
             name: name.to_owned(),
             tenant: tenant.map(str::to_owned),
@@ -376,8 +376,9 @@ impl JwtVerifier {
             expires: expires.map(Wall),
             claims: handshake::Claims {
                 superuser,
-                attributes: attributes.map_err(|_| "its attributes are malformed")?,
-                groups: groups.map_err(|_| "its groups are malformed")?,
+                attributes: attributes
+                    .map_err(|_| "its attributes are not an object of at most 64 short values")?,
+                groups,
                 source: None,
             }
             .with_client_type(wire::client_type(claims.get(ClientType::ATTRIBUTE)))

@@ -273,17 +273,24 @@ pub fn attributes(
 
 /// Parses groups from a JSON array of strings.
 pub fn groups(value: Option<&Value>) -> Result<Option<std::sync::Arc<[Box<str>]>>, String> {
+    group_list(value).map_err(str::to_owned)
+}
+
+pub(in crate::auth) fn group_list(
+    value: Option<&Value>,
+) -> Result<Option<std::sync::Arc<[Box<str>]>>, &'static str> {
     let list = match value {
         None | Some(Value::Null) => return Ok(None),
         Some(Value::Array(list)) if list.len() <= MAX_GROUPS => list,
-        Some(_) => return Err("its groups are not a list, or there are too many".to_owned()),
+        Some(Value::Array(_)) => return Err("it has more than 256 groups; send only those that rules name"),
+        Some(_) => return Err("its groups are not a list"),
     };
     let group = |value: &Value| match value {
         Value::String(text) if !text.is_empty() && text.len() <= MAX_NAME_BYTES => Some(text.as_str().into()),
         _ => None,
     };
     let groups: Option<Vec<Box<str>>> = list.iter().map(group).collect();
-    let groups = groups.ok_or("a group is not a string")?;
+    let groups = groups.ok_or("a group is not a string of 1 to 256 bytes")?;
     Ok((!groups.is_empty()).then(|| groups.into()))
 }
 
