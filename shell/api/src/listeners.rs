@@ -52,8 +52,8 @@ pub(super) struct ListenerDetails {
     tls: Option<TlsView>,
     /// When its certificate expires, in milliseconds since the epoch. Null without TLS.
     certificate_expires: Option<u64>,
-    /// Settings that accept more clients than they seem to, and a failure to open.
-    warnings: Vec<&'static str>,
+    /// Settings that accept more clients than they seem to, a failure to open, and changes that need a restart.
+    warnings: Vec<String>,
 }
 
 impl ListenerDetails {
@@ -75,6 +75,33 @@ impl PartialSchema for ListenerUpdate {
 
 impl ToSchema for ListenerUpdate {}
 
+fn addresses_of(listener: &Listener) -> Vec<String> {
+    match &listener.endpoint {
+        Endpoint::Tcp { addresses, .. } => addresses.iter().map(ToString::to_string).collect(),
+        Endpoint::Unix { path, .. } => vec![path.display().to_string()],
+    }
+}
+
+/// Shows the sockets in use, if a reload has changed those of a listener of the configuration file.
+fn show_pending_change(details: &mut ListenerDetails, opened: Option<&Listener>, wanted: Option<&Listener>) {
+    let warning = match wanted {
+        Some(wanted) if opened.is_some_and(|opened| opened.has_same_sockets(wanted)) => return,
+        Some(wanted) => {
+            format!(
+                "after a restart, it listens on {} for {}",
+                addresses_of(wanted).join(", "),
+                wanted.scheme()
+            )
+        }
+        None => "it is no longer in the configuration, and closes at the next restart".to_owned(),
+    };
+    details.warnings.push(warning);
+    details.summary.addresses = opened.map(addresses_of).unwrap_or_default();
+    if let Some(opened) = opened {
+        details.summary.kind = opened.scheme();
+    }
+}
+
 /// Describes a listener. `chain` is the authenticator chain that was set through the API.
 fn view(
     admin: &Admin,
@@ -88,10 +115,7 @@ fn view(
         chain_locked,
         name: listener.name.clone(),
         kind: listener.scheme(),
-        addresses: match &listener.endpoint {
-            Endpoint::Tcp { addresses, .. } => addresses.iter().map(ToString::to_string).collect(),
-            Endpoint::Unix { path, .. } => vec![path.display().to_string()],
-        },
+        addresses: addresses_of(listener),
         tenant: listener.tenant.clone(),
         allow_anonymous: listener.allow_anonymous,
         authenticators: admin.control.auth.chain(listener).iter().map(|a| a.as_str()).collect(),
@@ -119,8 +143,18 @@ fn view(
         },
         tls: listener.tls.as_ref().map(TlsView::new),
         certificate_expires: None,
-        warnings: checked.and_then(warning).into_iter().chain(closed).chain(relative).collect(),
+        warnings: checked
+            .and_then(warning)
+            .into_iter()
+            .chain(closed)
+            .chain(relative)
+            .map(str::to_owned)
+            .collect(),
     }
+}
+
+fn named<'a>(listeners: &'a [Listener], name: &str) -> Option<&'a Listener> {
+    listeners.iter().find(|listener| listener.name == name)
 }
 
 fn all_details(admin: &Admin) -> BTreeMap<String, ListenerDetails> {
@@ -131,12 +165,20 @@ fn all_details(admin: &Admin) -> BTreeMap<String, ListenerDetails> {
             all.insert(listener.name.clone(), view(admin, &listener, "store", stored.revision, chain));
         }
     }
-    for listener in &config.listeners {
+    let opened = admin.control.opened_listeners();
+    let is_removed = |listener: &&Listener| named(&config.listeners, &listener.name).is_none();
+    for listener in config.listeners.iter().chain(opened.iter().filter(is_removed)) {
         // For a configured listener, the API can change only the chain, so the chain's revision is the listener's.
         let stored = state.chains.get(std::slice::from_ref(&listener.name));
         let (revision, chain) =
             stored.map(|chain| (chain.revision, chain.value.authenticators.clone())).unwrap_or_default();
-        all.insert(listener.name.clone(), view(admin, listener, "file", revision, chain));
+        let mut details = view(admin, listener, "file", revision, chain);
+        show_pending_change(
+            &mut details,
+            named(opened, &listener.name),
+            named(&config.listeners, &listener.name),
+        );
+        all.insert(listener.name.clone(), details);
     }
     for (name, expires_secs) in admin.certificates() {
         all.get_mut(&name)

@@ -101,6 +101,15 @@ pub struct Listener {
 }
 
 impl Listener {
+    /// Whether a reload can turn it into `other`. A new name, address or transport needs a restart.
+    #[doc(hidden)]
+    pub fn has_same_sockets(&self, other: &Listener) -> bool {
+        self.name == other.name
+            && self.endpoint == other.endpoint
+            && self.tls.is_some() == other.tls.is_some()
+            && self.ws.is_some() == other.ws.is_some()
+    }
+
     /// `mqtt`, `mqtts`, `ws`, `wss` or `unix`.
     pub fn scheme(&self) -> &'static str {
         match (&self.endpoint, &self.ws, &self.tls) {

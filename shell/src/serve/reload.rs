@@ -4,7 +4,7 @@ use super::lifecycle::{Host, Prepared, log_warnings};
 use super::{Engine, ServeError, TlsByName};
 use mast_admin::process::ADMIN_LISTENER;
 use mast_cluster::credentials::{Credentials, User};
-use mast_config::{Config, Listener, Role, limit_ceilings};
+use mast_config::{Config, Role, limit_ceilings};
 use mast_net::auth::{AuthState, Checked};
 use mast_net::listen::member_tls::MemberTls;
 use mast_net::listen::tls::{PreparedTls, TlsListener};
@@ -110,12 +110,12 @@ fn cluster_passwords(config: &Config) -> Result<Vec<String>, String> {
 
 /// A warning for each changed setting that needs a restart.
 fn needs_restart(old: &Config, new: &Config) -> Vec<String> {
-    let place = |l: &Listener| (l.name.clone(), l.endpoint.clone(), l.tls.is_some(), l.ws.is_some());
-    let places = |c: &Config| c.listeners.iter().map(place).collect::<Vec<_>>();
+    let keeps_sockets = old.listeners.len() == new.listeners.len()
+        && old.listeners.iter().zip(&new.listeners).all(|(old, new)| old.has_same_sockets(new));
     let mut fixed = new.cluster.clone();
     (fixed.telemetry, fixed.trim_interval) = (old.cluster.telemetry.clone(), old.cluster.trim_interval);
     let changed = [
-        ("listener.*", places(old) != places(new)),
+        ("listener.*", !keeps_sockets),
         ("node.shards", old.node.shards != new.node.shards),
         ("node.share_threads", old.node.share_threads != new.node.share_threads),
         ("node.data_dir", old.data_dir != new.data_dir),

@@ -247,3 +247,28 @@ fn a_listener_in_the_config_file_can_verify_clients_while_using_the_global_serve
     assert_eq!(api.get(LISTENER).ok()["tls"]["crl"], json!(broker.dir().join("crl.pem")));
     api.patch(LISTENER, &json!({ "tls": { "crl": null } })).is(409, "owned_by_file");
 }
+
+#[test]
+fn the_list_shows_the_ports_in_use_and_those_that_wait_for_a_restart() {
+    let mut broker = Broker::prepared();
+    let ip = broker.address().ip();
+    let listener = |name: &str, port: u16| format!("[listener.{name}]\nbind = ['{ip}']\nport = {port}\n");
+    broker.configure(&(listener("moved", 25201) + &listener("removed", 25202)));
+    broker.launch();
+    broker.configure(&(listener("moved", 25203) + &listener("added", 25204)));
+    assert!(broker.reload());
+    let table = sh(&broker, "mast listener list 2> warnings");
+    assert_contains(&table, &[":25201", ":25202", "added"]);
+    assert!(!table.contains(":25203") && !table.contains(":25204"), "{table}");
+    assert_contains(
+        &sh(&broker, "cat warnings"),
+        &[
+            &format!("moved: after a restart, it listens on {ip}:25203"),
+            &format!("added: after a restart, it listens on {ip}:25204"),
+            "removed: it is no longer in the configuration",
+        ],
+    );
+    broker.restart();
+    let table = sh(&broker, "mast listener list 2>&1");
+    assert!(table.contains(":25203") && !table.contains("restart") && !table.contains("removed"), "{table}");
+}

@@ -9,8 +9,8 @@ use arc_swap::ArcSwap;
 use mast_base::model::problem::Problem;
 use mast_base::model::records::{LimitObject, UserObject};
 use mast_base::sync::lock;
-use mast_config::Config;
 use mast_config::limit_table::LimitId;
+use mast_config::{Config, Listener};
 use mast_core::authz::Principal;
 use mast_core::authz::{Request, RuleList, Verdict, Who};
 use mast_core::conn::handshake::Identity;
@@ -71,6 +71,8 @@ impl Tenants {
 /// The admin layer's handle on the rest of the node, with the active configuration and tenants.
 pub struct Control {
     config: ArcSwap<Config>,
+    /// The configuration's listeners at startup. A reload does not open, move or close any.
+    opened_listeners: Vec<Listener>,
     tenants: Mutex<Tenants>,
     /// Users, authenticators, bans.
     pub auth: Arc<AuthState>,
@@ -120,9 +122,9 @@ impl Control {
         policies.reset(config, &auth.rights());
         policies.update(tenants.served(), config, &auth.rights());
         let of_file = ArcSwap::from_pointee(config.tenants.iter().cloned().collect());
-        let config = ArcSwap::new(Arc::clone(config));
         Control {
-            config,
+            config: ArcSwap::new(Arc::clone(config)),
+            opened_listeners: config.listeners.clone(),
             tenants: Mutex::new(tenants),
             auth,
             policies: Mutex::new(policies),
@@ -139,6 +141,11 @@ impl Control {
     /// The active configuration.
     pub fn config(&self) -> Arc<Config> {
         self.config.load_full()
+    }
+
+    #[doc(hidden)]
+    pub fn opened_listeners(&self) -> &[Listener] {
+        &self.opened_listeners
     }
 
     /// A warning if the configuration names tenants that are not served.

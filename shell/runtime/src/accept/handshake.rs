@@ -10,7 +10,7 @@ use crate::accept::handover::Handover;
 use crate::accept::socket::NewSocket;
 use crate::accept::{Accepted, Acceptor, ActiveConfig};
 use futures_util::future::poll_immediate;
-use mast_config::{Config, Endpoint, Listener};
+use mast_config::{Config, Listener};
 use mast_core::codec::{Reason, Violation};
 use mast_core::conn::handshake::{Admission, AuthAnswer, AuthQuestion, Handshake, Progress, shard_of};
 use mast_core::rng::Rng;
@@ -76,11 +76,7 @@ struct PendingConnection {
 impl Handshaker {
     /// The listener's settings in `config`, or those it was opened with if the change needs a restart.
     pub(super) fn listener(&self, config: &Config) -> Arc<Listener> {
-        fn place(l: &Listener) -> (&str, &Endpoint, bool, bool) {
-            (&l.name, &l.endpoint, l.tls.is_some(), l.ws.is_some())
-        }
-        let opened = place(&self.opened);
-        match config.listeners.iter().find(|l| place(l) == opened) {
+        match config.listeners.iter().find(|listener| listener.has_same_sockets(&self.opened)) {
             Some(listener) if *listener != *self.opened => Arc::new(listener.clone()),
             Some(_) => Arc::clone(&self.opened),
             None => self.until_restart(config),

@@ -208,7 +208,17 @@ pub fn run(args: ListenerArgs) -> Result<(), Failure> {
         ListenerCommand::List => {
             let columns =
                 ["name", "kind", "addresses", "tenant", "allow_anonymous", "authenticators", "owner"];
-            job.list(LISTENERS, &columns, u64::MAX)
+            let listeners: Vec<Value> = job.all(LISTENERS, u64::MAX)?;
+            for listener in &listeners {
+                for warning in listener["warnings"].as_array().into_iter().flatten() {
+                    eprintln!(
+                        "mast: warning: listener {}: {}",
+                        show::cell(&listener["name"]),
+                        show::cell(warning)
+                    );
+                }
+            }
+            job.table(listeners, &columns)
         }
         ListenerCommand::Show { name } => show_listener(&job, job.client.get(&at(&name))?),
         ListenerCommand::Create { name, bind, port, ws, tenant, allow_anonymous, tls } => {
