@@ -22,6 +22,7 @@ const FUNCTIONS: &[&str] = &[
     "duration",
     "dyn",
     "int",
+    "lossy",
     "math.abs",
     "math.bitAnd",
     "math.bitNot",

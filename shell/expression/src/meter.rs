@@ -33,7 +33,7 @@ thread_local! {
 
 pub(super) static ENV: LazyLock<Arc<Env>> = LazyLock::new(|| {
     let mut env = Env::stdlib();
-    let own: [(&str, usize, Function); 16] = [
+    let own: [(&str, usize, Function); 17] = [
         (USE, 1, use_whole),
         (EACH, 2, each),
         (WHOLE, 1, whole),
@@ -42,6 +42,7 @@ pub(super) static ENV: LazyLock<Arc<Env>> = LazyLock::new(|| {
         ("@indexOf", 2, text::index_of),
         ("@lastIndexOf", 2, text::last_index_of),
         ("@join", 2, text::join),
+        ("lossy", 1, text::lossy),
         (time::TIMESTAMP, 1, time::timestamp),
         (time::LOCAL_TIME, 2, time::local_time),
         (time::DURATION, 1, time::duration),

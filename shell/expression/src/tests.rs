@@ -28,6 +28,7 @@ fn expressions_compute_with_the_message() {
         ("payload.value / 10", "21.5"),
         ("payload.value * 1.8 + 32", "419"),
         ("7 / 2", "3"),
+        (r"lossy(b'a\xff')", "\"a\u{fffd}\""),
         ("timestamp(time / 1000.0) + duration('1h30m')", r#""1970-01-01T01:30:01.500Z""#),
         ("timestamp(1800000000.123)", r#""2027-01-15T08:00:00.123Z""#),
         ("timestamp('2027-07-01 12:00:00', 'Europe/Berlin')", r#""2027-07-01T10:00:00Z""#),

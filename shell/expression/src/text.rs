@@ -1,7 +1,7 @@
 //! The text functions whose work in the engine would not be in proportion to their arguments.
 
 use super::meter::{BYTES_PER_UNIT, Outcome, arguments, charge, failure, texts, wrong_types};
-use cel::common::types::{CelBool, CelInt, CelList, CelString};
+use cel::common::types::{CelBool, CelBytes, CelInt, CelList, CelString};
 use cel::common::value::CowVal;
 use regex_lite::{Regex, RegexBuilder};
 
@@ -38,6 +38,13 @@ pub(super) fn replace<'b, 'v>(args: Vec<CowVal<'b, 'v>>) -> Outcome<'b, 'v> {
     let [text, old, new] = texts("replace", &args)?;
     charge(text.matches(old).count().saturating_mul(new.len()) / BYTES_PER_UNIT)?;
     Ok(CowVal::owned(CelString::from(text.replace(old, new))))
+}
+
+/// Bytes as text, with U+FFFD in place of invalid UTF-8.
+pub(super) fn lossy<'b, 'v>(args: Vec<CowVal<'b, 'v>>) -> Outcome<'b, 'v> {
+    let [value] = arguments(args)?;
+    let bytes = value.downcast_ref::<CelBytes>().ok_or_else(|| wrong_types("lossy", &[&value]))?;
+    Ok(CowVal::owned(CelString::from(String::from_utf8_lossy(bytes.inner()).into_owned())))
 }
 
 /// Converts an offset in bytes to one in characters, or to -1.

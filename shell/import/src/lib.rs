@@ -2,6 +2,7 @@
 //!
 //! This crate reads the other broker's files and writes a new directory. It never touches a running broker.
 
+mod chain;
 mod document;
 pub mod emqx;
 pub mod mosquitto;

@@ -327,7 +327,7 @@ fn simple_rules_become_connectors() {
         &[
             "kafka_topic = \"readings\"",
             "scram-sha-256",
-            r#"["device=client_id", "value=payload.v", "at=time"]"#,
+            r#"["device=client_id", "value=payload.?v", "at=time"]"#,
         ],
     );
     open(&broker, user("root", "plc")).publish("tele/1", "21", 1);

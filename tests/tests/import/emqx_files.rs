@@ -80,7 +80,7 @@ fn the_report_names_the_cause() {
         ("authorization.sources = [{type = file, path = etc/../acl.conf}]", "is outside EMQX's etc"),
         ("authorization.sources = [{type = redis}, {type = file}]", "follows a source that is not converted"),
         (
-            r#"rule_engine.rules.a {sql = "SELECT * FROM '$events/client_connected'", actions = ["http:a"]}"#,
+            r#"rule_engine.rules.a {sql = "SELECT * FROM '$events/message_dropped'", actions = ["http:a"]}"#,
             "it reads events",
         ),
     ] {

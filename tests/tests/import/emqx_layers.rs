@@ -119,7 +119,7 @@ fn an_etc_directory_that_cannot_be_read_fails_the_import() {
     for (script, cause) in [
         ("true", "copy: cannot be read"),
         ("mkdir copy; ln -s absent copy/base.hocon", "base.hocon: cannot be read"),
-        (r#"rm copy/base.hocon; echo 'include "login.conf"' > copy/base.hocon"#, "includes are not followed"),
+        (r#"rm copy/base.hocon; echo 'include "login.conf"' > copy/base.hocon"#, "login.conf: No such file"),
     ] {
         sh(&broker, script);
         assert_contains(&import(&broker, "emqx.conf --acl acl.conf --etc copy", 1), &[cause]);
@@ -198,5 +198,16 @@ fn disputed_authentication_closes_the_listeners() {
         export(&broker, "5.8.9", &format!("{BUILT_IN}{exported}"));
         assert_contains(&import_and_start(&mut broker, "own.tar.gz --etc .", 3), &["--prefer export"]);
         assert!(!accepts(&broker, Connect::v5("c")) && !accepts(&broker, user("ann", "d")), "{in_file}");
+    }
+}
+
+#[test]
+fn included_files_are_read_in_place() {
+    for line in [r#"include "login.conf""#, r#"include required("/etc/emqx/login.conf")"#] {
+        let mut broker = with_user(&format!("authentication = []\n{line}\n"));
+        sh(&broker, r#"mkdir more; echo 'include "more/chain.conf"' > login.conf"#);
+        broker.write("more/chain.conf", BUILT_IN);
+        import_and_start(&mut broker, "--etc . --emqx-version 5.8.9", 0);
+        assert_needs_password(&broker);
     }
 }

@@ -66,6 +66,40 @@ impl Pem {
         self.items("certificate")
     }
 
+    /// If it has a single certificate: the intermediates among `authorities` that lead from it to a root.
+    pub fn missing_intermediates(&self, authorities: &Pem) -> Vec<CertificateDer<'static>> {
+        let names = |der: &CertificateDer<'_>| {
+            let (_, certificate) = x509_parser::parse_x509_certificate(der).ok()?;
+            Some([certificate.subject(), certificate.issuer()].map(|name| name.as_raw().to_vec()))
+        };
+        let mut chain: Vec<CertificateDer<'static>> = self.items("certificate").unwrap_or_default();
+        if chain.len() != 1 {
+            return Vec::new();
+        }
+        let mut candidates: Vec<CertificateDer<'static>> =
+            authorities.items("certificate").unwrap_or_default();
+        candidates.retain(|der| names(der).is_some_and(|[subject, issuer]| subject != issuer));
+        while let Some([_, issuer]) = chain.last().and_then(names)
+            && let Some(at) =
+                candidates.iter().position(|der| names(der).is_some_and(|[subject, _]| subject == issuer))
+        {
+            chain.push(candidates.remove(at));
+        }
+        chain.split_off(1)
+    }
+
+    /// The PEM text of these certificates.
+    pub fn encode(certificates: &[CertificateDer<'_>]) -> String {
+        let mut text = String::new();
+        for der in certificates {
+            text += "-----BEGIN CERTIFICATE-----\n";
+            // 48 bytes give a line of 64 characters.
+            text.extend(der.chunks(48).map(|bytes| STANDARD.encode(bytes) + "\n"));
+            text += "-----END CERTIFICATE-----\n";
+        }
+        text
+    }
+
     /// Only the certificate sections of the text.
     pub fn certificate_sections(&self) -> String {
         let mut inside = false;

@@ -69,6 +69,10 @@ pub(super) fn convert(plan: &mut Plan<'_>, emqx: &mut Installation) -> Chain {
         };
         match converted {
             Ok(name) => {
+                if names.last() == Some(&"http") {
+                    let note = "it gets a client only if the HTTP service returns `ignore` or 404, and not during an outage";
+                    plan.report.add(Outcome::Changed, node.place(), subject, note);
+                }
                 names.push(name);
                 plan.report.add(Outcome::CarriedOver, node.place(), subject, "");
             }

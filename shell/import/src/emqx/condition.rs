@@ -32,7 +32,7 @@ pub(super) fn convert(clause: &str, field: impl Fn(&str) -> Option<String>) -> O
 }
 
 /// The text as a string literal, unless it needs escapes.
-pub(super) fn quote(text: &str) -> Option<String> {
+fn quote(text: &str) -> Option<String> {
     (!text.contains(|c: char| c.is_control() || "\"\\".contains(c))).then(|| format!("\"{text}\""))
 }
 

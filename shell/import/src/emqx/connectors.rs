@@ -2,8 +2,9 @@
 
 use super::format::node::Node;
 use super::plan::Plan;
+use super::query::{MISSING_FIELDS, Query};
 use super::republish::Republishers;
-use super::{TENANT, condition, http};
+use super::{TENANT, http, template};
 use crate::document::{Document, Section};
 use crate::report::Outcome;
 use std::collections::BTreeSet;
@@ -12,32 +13,64 @@ const MAX_CONNECTORS: usize = 256;
 const OTHER_TYPE: &str = "only HTTP, Kafka and PostgreSQL actions are converted";
 const SENDS_METADATA: &str = "disabled, because it would also send the topic, client ID, user name and properties \
     as headers; enable it if the target may have them";
-/// The fields of EMQX's messages, each with mast's expression.
-const FIELDS: [(&str, &str); 8] = [
-    ("id", "id"),
-    ("clientid", "client_id"),
-    ("username", "username"),
-    ("topic", "topic"),
-    ("qos", "qos"),
-    ("payload", "text"),
-    ("timestamp", "time"),
-    ("publish_received_at", "time"),
-];
-
-/// `SELECT fields FROM topics WHERE condition`.
-pub(super) struct Query<'a> {
-    /// Names and expressions.
-    fields: Vec<(&'a str, String)>,
-    /// Whether it has `*`, which also selects a message's properties.
-    selects_all: bool,
-    topics: Vec<&'a str>,
-    condition: Option<String>,
-}
+const OTHER_TEMPLATE: &str =
+    "its template is neither ${payload} nor a JSON object of selected fields; see docs/expressions.md";
+const OTHER_EVENTS: &str = "it reads events, of which only connects, disconnects and subscriptions are converted, without WHERE and \
+    for a webhook or Kafka; see docs/connectors.md#client-events and docs/devices.md#presence";
+const SENDS_EVENTS: &str = "its target gets mast's client events, with type, client_id, time and address in place of \
+    event, clientid, timestamp and peername; see docs/connectors.md#client-events";
 
 /// The parts of an action's settings. In a bridge of EMQX 5.0 to 5.3, they are one object.
 struct Target<'a> {
     connector: &'a Node,
     parameters: &'a Node,
+}
+
+/// What a webhook or Kafka action sends.
+enum Body {
+    Payload,
+    Fields { fields: Vec<String>, is_whole_message: bool },
+    Event { is_whole_event: bool },
+}
+
+impl Body {
+    fn of(query: &Query<'_>, template: Option<&str>) -> Result<Body, &'static str> {
+        let is_whole = query.selects_all() && template::is_selection(template);
+        if query.reads_events() {
+            Ok(Body::Event { is_whole_event: is_whole })
+        } else if template::is_payload(query, template) {
+            Ok(Body::Payload)
+        } else {
+            let fields = template::fields(query, template).ok_or(OTHER_TEMPLATE)?;
+            Ok(Body::Fields { fields, is_whole_message: is_whole })
+        }
+    }
+
+    /// Returns the outcome and note for the report. `format` and `note` apply to a JSON object.
+    fn set(self, table: &mut Section, format: &str, note: &str) -> (Outcome, String) {
+        table.set("format", if matches!(self, Body::Payload) { "raw" } else { format });
+        match self {
+            Body::Payload => {
+                table.set("enabled", false);
+                (Outcome::Decision, SENDS_METADATA.to_owned())
+            }
+            Body::Fields { fields, is_whole_message } => {
+                table.set("fields", fields);
+                (
+                    Outcome::Changed,
+                    if is_whole_message { format!("{MISSING_FIELDS}; {note}") } else { note.to_owned() },
+                )
+            }
+            Body::Event { is_whole_event: true } => (Outcome::Decision, SENDS_EVENTS.to_owned()),
+            Body::Event { is_whole_event: false } => {
+                table.set("enabled", false);
+                (
+                    Outcome::Decision,
+                    format!("disabled, because it cannot select or reshape fields: {SENDS_EVENTS}"),
+                )
+            }
+        }
+    }
 }
 
 pub(super) fn convert(plan: &mut Plan<'_>, config: &Node) {
@@ -70,10 +103,13 @@ pub(super) fn convert(plan: &mut Plan<'_>, config: &Node) {
                 }
                 _ if count == MAX_CONNECTORS => Err(format!("only {MAX_CONNECTORS} actions are converted")),
                 None => Err(why_not_converted(sql).into()),
+                Some(query) if query.reads_events() && label == "republish" => Err(OTHER_EVENTS.into()),
                 Some(query) => {
                     count += 1;
                     if label == "republish" {
-                        republishers.add(plan, query, action, &name)
+                        republishers
+                            .add(plan, query, action, &name)
+                            .map(|(outcome, note)| (outcome, note.to_owned()))
                     } else {
                         connector(plan, config, query, label, &name)
                     }
@@ -106,7 +142,7 @@ pub(super) fn convert(plan: &mut Plan<'_>, config: &Node) {
 fn why_not_converted(sql: &str) -> &'static str {
     let has_source = |prefix: &str| sql.split(['"', '\'']).any(|part| part.starts_with(prefix));
     if has_source("$events/") {
-        "it reads events instead of messages; see docs/connectors.md#client-events"
+        OTHER_EVENTS
     } else if has_source("$bridges/") || has_source("$sources/") {
         "it reads from a bridge or a source; see docs/bridges.md"
     } else if has_source("$") {
@@ -130,7 +166,7 @@ fn connector(
     query: &Query<'_>,
     label: &str,
     name: &str,
-) -> Result<(Outcome, &'static str), String> {
+) -> Result<(Outcome, String), String> {
     let (written_type, id) = label.split_once(':').unwrap_or_default();
     let kind = current_type(written_type);
     let action = config
@@ -150,7 +186,8 @@ fn connector(
     let note = match kind {
         "http" => target.webhook(query, table)?,
         "kafka_producer" => target.kafka(query, table)?,
-        "pgsql" | "timescale" => (Outcome::Decision, target.postgres(query, table)?),
+        "pgsql" | "timescale" if query.reads_events() => return Err(OTHER_EVENTS.into()),
+        "pgsql" | "timescale" => (Outcome::Decision, target.postgres(query, table)?.to_owned()),
         _ => return Err(OTHER_TYPE.into()),
     };
     if let Some(ssl) = connector.get("ssl")
@@ -171,7 +208,7 @@ impl Target<'_> {
         self.connector.flag("ssl.enable") == Some(true)
     }
 
-    fn webhook(&self, query: &Query<'_>, table: &mut Section) -> Result<(Outcome, &'static str), String> {
+    fn webhook(&self, query: &Query<'_>, table: &mut Section) -> Result<(Outcome, String), String> {
         if self.parameters.text("method").is_some_and(|method| method != "post") {
             return Err("mast's webhooks use only POST".into());
         }
@@ -182,7 +219,8 @@ impl Target<'_> {
         let mut headers = http::headers(self.connector);
         headers.extend(http::headers(self.parameters));
         let template = self.parameters.text("body");
-        if is_object(template) {
+        let body = Body::of(query, template)?;
+        if !matches!(body, Body::Payload) {
             headers.entry("content-type".to_owned()).or_insert("application/json");
         }
         let headers = http::header_lines(&headers);
@@ -190,17 +228,14 @@ impl Target<'_> {
             return Err("its URL or a header has a placeholder".into());
         }
         table.set("url", [url]).set("headers", headers);
-        query.set_payload(template, table)?;
-        if !is_object(template) {
-            table.set("format", "raw").set("enabled", false);
-            return Ok((Outcome::Decision, SENDS_METADATA));
+        if !matches!(body, Body::Payload) {
+            table.set("batch", 1_u8);
         }
         // Each request is then one bare object. `raw` would add headers, and `json` an array around it.
-        table.set("format", "jsoneachrow").set("batch", 1_u8);
-        Ok((Outcome::Changed, "check its requests with `mast connector preview`"))
+        Ok(body.set(table, "jsoneachrow", "check its requests with `mast connector preview`"))
     }
 
-    fn kafka(&self, query: &Query<'_>, table: &mut Section) -> Result<(Outcome, &'static str), String> {
+    fn kafka(&self, query: &Query<'_>, table: &mut Section) -> Result<(Outcome, String), String> {
         let scheme = if self.has_tls() { "kafkas" } else { "kafka" };
         let hosts = self.connector.text("bootstrap_hosts").unwrap_or_default().split(',');
         table.set("url", Vec::from_iter(hosts.map(|host| format!("{scheme}://{}", host.trim()))));
@@ -213,20 +248,17 @@ impl Target<'_> {
             table.set("sasl", mechanism.ok_or("mast lacks its SASL mechanism")?.replace('_', "-"));
             set_login(login, table)?;
         }
-        let template = self.parameters.text("message.value");
-        query.set_payload(template, table)?;
-        if !is_object(template) {
-            table.set("format", "raw").set("enabled", false);
-            return Ok((Outcome::Decision, SENDS_METADATA));
-        }
-        table.set("format", "json");
-        if query.fields.iter().all(|(_, value)| value != "topic") {
+        let body = Body::of(query, self.parameters.text("message.value"))?;
+        let has_topic = query.fields().iter().any(|(_, value)| value == "topic");
+        let reveals_topic = matches!(body, Body::Fields { .. }) && !has_topic;
+        let outcome = body.set(table, "json", "a record's key is now the MQTT topic");
+        if reveals_topic {
             table.set("enabled", false);
             let note =
                 "disabled, because a record's key would be the MQTT topic, which the rule does not select";
-            return Ok((Outcome::Decision, note));
+            return Ok((Outcome::Decision, note.to_owned()));
         }
-        Ok((Outcome::Changed, "a record's key is now the MQTT topic"))
+        Ok(outcome)
     }
 
     fn postgres(&self, query: &Query<'_>, table: &mut Section) -> Result<&'static str, String> {
@@ -235,8 +267,7 @@ impl Target<'_> {
         let options = if self.has_tls() { "?sslmode=verify-full" } else { "" };
         table.set("url", [format!("postgres://{server}/{database}{options}")]).set("enabled", false);
         set_login(self.connector, table)?;
-        query
-            .set_columns(self.parameters.text("sql").unwrap_or_default(), table)
+        template::set_columns(query, self.parameters.text("sql").unwrap_or_default(), table)
             .ok_or("its SQL is not a plain INSERT of selected fields")?;
         Ok("disabled, because its table needs mast's column id; see docs/postgresql.md")
     }
@@ -253,133 +284,4 @@ fn set_login(login: &Node, table: &mut Section) -> Result<(), &'static str> {
         }
     }
     Ok(())
-}
-
-/// Whether a template stands for all selected fields, as a JSON object.
-fn is_object(template: Option<&str>) -> bool {
-    template.is_none_or(|text| text.trim() == "${.}")
-}
-
-fn is_identifier(text: &str) -> bool {
-    text.starts_with(|c: char| !c.is_ascii_digit())
-        && text.chars().all(|c| c.is_ascii_alphanumeric() || c == '_')
-}
-
-/// The text after a leading keyword.
-fn after<'a>(text: &'a str, keyword: &str) -> Option<&'a str> {
-    let (start, rest) = text.trim_start().split_at_checked(keyword.len())?;
-    start.eq_ignore_ascii_case(keyword).then_some(rest.trim_start())
-}
-
-fn expression(field: &str) -> Option<String> {
-    match field.strip_prefix("payload.") {
-        Some(path) => path.split('.').all(is_identifier).then(|| field.to_owned()),
-        None => FIELDS.iter().find(|(name, _)| *name == field).map(|(_, value)| (*value).to_owned()),
-    }
-}
-
-impl<'a> Query<'a> {
-    fn parse(sql: &'a str) -> Option<Query<'a>> {
-        let rest = after(sql, "select").filter(|rest| rest.len() <= 8192)?;
-        let (head, sources) = rest.split_at(rest.find(['"', '\''])?);
-        let (selected, from) = head.trim_end().rsplit_once(char::is_whitespace)?;
-        if !from.eq_ignore_ascii_case("from") {
-            return None;
-        }
-        let mut fields = Vec::new();
-        for item in selected.split(',') {
-            match Vec::from_iter(item.split_whitespace())[..] {
-                ["*"] => fields.extend(FIELDS.map(|(name, value)| (name, value.to_owned()))),
-                [name] if is_identifier(name) => fields.push((name, expression(name)?)),
-                [field, "as" | "AS", name] if is_identifier(name) => fields.push((name, expression(field)?)),
-                _ => return None,
-            }
-        }
-        let topic = |source: &'a str| {
-            let topic = source.trim().strip_prefix(['"', '\''])?.strip_suffix(['"', '\''])?;
-            let is_plain =
-                !topic.starts_with('$') && !topic.contains(|c: char| c.is_whitespace() || "\"'".contains(c));
-            is_plain.then_some(topic)
-        };
-        let mut closing_quotes = sources.match_indices(['"', '\'']).skip(1).step_by(2);
-        let clause =
-            closing_quotes.find_map(|(at, _)| Some((&sources[..=at], after(&sources[at + 1..], "where")?)));
-        let sources = clause.map_or(sources, |(before, _)| before);
-        let topics = sources.split(',').map(topic).collect::<Option<_>>()?;
-        let selects_all = selected.split(',').any(|item| item.trim() == "*");
-        let mut query = Query { fields, selects_all, topics, condition: None };
-        if let Some((_, text)) = clause {
-            query.condition = Some(condition::convert(text, |name| query.operand(name))?);
-        }
-        Some(query)
-    }
-
-    /// The expression for a name in `WHERE`, in which a selected field hides the message's own.
-    fn operand(&self, path: &str) -> Option<String> {
-        let root = path.split('.').next()?;
-        if self.fields.iter().any(|(name, _)| *name == root) {
-            self.resolve(&format!("${{{path}}}"))
-        } else {
-            expression(path)
-        }
-    }
-
-    pub fn topics(&self) -> &[&'a str] {
-        &self.topics
-    }
-
-    pub fn selects_all(&self) -> bool {
-        self.selects_all
-    }
-
-    pub fn set_selection(&self, table: &mut Section) {
-        table.set("topics", &self.topics).set("keep_qos0", true);
-        if let Some(condition) = &self.condition {
-            table.set("where", condition);
-        }
-    }
-
-    /// The expression for a template that is a single placeholder.
-    pub fn resolve(&self, template: &str) -> Option<String> {
-        let path = template.trim().strip_prefix("${")?.strip_suffix('}')?.trim_start_matches('.');
-        let selected =
-            |wanted: &str| self.fields.iter().rfind(|(name, _)| *name == wanted).map(|(_, value)| value);
-        if path.starts_with("payload.") && selected("payload")? == "text" {
-            expression(path)
-        } else {
-            selected(path).cloned()
-        }
-    }
-
-    pub fn set_payload(&self, template: Option<&str>, table: &mut Section) -> Result<(), &'static str> {
-        if is_object(template) {
-            table.set(
-                "fields",
-                Vec::from_iter(self.fields.iter().map(|(name, value)| format!("{name}={value}"))),
-            );
-        } else if template.and_then(|text| self.resolve(text)).as_deref() != Some("text") {
-            return Err("its template is neither ${payload} nor ${.}; see docs/expressions.md");
-        }
-        Ok(())
-    }
-
-    fn set_columns(&self, sql: &str, table: &mut Section) -> Option<()> {
-        let (name, rest) = after(after(sql, "insert")?, "into")?.split_once('(')?;
-        let (names, rest) = rest.split_once(')')?;
-        let values =
-            after(rest, "values")?.trim_end().trim_end_matches(';').strip_prefix('(')?.strip_suffix(')')?;
-        if sql.contains('"') || names.split(',').count() != values.split(',').count() {
-            return None;
-        }
-        let mut columns = Vec::new();
-        for (name, value) in names.split(',').zip(values.split(',')) {
-            let compact =
-                value.to_ascii_lowercase().replace(|c: char| c.is_whitespace() || "()".contains(c), "");
-            let is_time = compact == "to_timestamp${timestamp}::bigint/1000";
-            let value = self.resolve(if is_time { "${timestamp}" } else { value })?;
-            columns.push(format!("{}={value}", name.trim().to_ascii_lowercase()));
-        }
-        table.set("table", name.trim().to_ascii_lowercase()).set("columns", columns);
-        Some(())
-    }
 }

@@ -7,12 +7,13 @@ use crate::report::Outcome;
 /// The largest packet that mast's store takes by default.
 pub(super) const MAX_PACKET_SIZE: u64 = 30 << 20;
 /// Sections about running EMQX itself.
-const NOT_NEEDED: [&str; 12] = [
+const NOT_NEEDED: [&str; 13] = [
     "alarm",
     "api_key",
     "cluster",
     "dashboard",
     "force_gc",
+    "force_shutdown",
     "license",
     "log",
     "node",
@@ -63,6 +64,7 @@ pub(super) fn convert(plan: &mut Plan<'_>, config: &Node) {
         }
     }
     convert_qos0_queueing(plan, config);
+    report_differences(plan, config);
     for (name, successor) in OBSOLETE {
         if let Some(node) = config.get(name) {
             node.mark_reported();
@@ -83,6 +85,19 @@ pub(super) fn convert(plan: &mut Plan<'_>, config: &Node) {
             if key != section && (is_longer || strsim::levenshtein(&key.to_lowercase(), section) <= 2) {
                 plan.close_listeners(config.place(), key, &format!("did you mean `{section}`?"));
             }
+        }
+        // Every section of EMQX is an object or a list. Such a key is often a variable for another program.
+        if let Some(node) = config.peek(key).filter(|node| node.scalar().is_some())
+            && !node.is_reported()
+            && !plan.is_closed()
+        {
+            node.mark_reported();
+            plan.report.add(
+                Outcome::NotNeeded,
+                node.place(),
+                &format!("{key:.64}"),
+                "EMQX has no such setting",
+            );
         }
     }
     for path in ["exhook.servers", "plugins.states"] {
@@ -112,6 +127,28 @@ pub(super) fn convert(plan: &mut Plan<'_>, config: &Node) {
     }
     if config.flag("retainer.enable") == Some(false) {
         plan.report.add(Outcome::Changed, config.place(), "retainer.enable", "mast stores retained messages");
+    }
+}
+
+/// Behaviour that differs even if the files do not mention it.
+fn report_differences(plan: &mut Plan<'_>, config: &Node) {
+    let mut note =
+        |subject: &str, text: &str| plan.report.add(Outcome::Changed, config.place(), subject, text);
+    if let Some(node) = config.get("sys_topics") {
+        node.mark_reported();
+    }
+    note(
+        "$SYS/brokers",
+        "mast publishes nothing there; for clients that connect and disconnect, see docs/devices.md#presence",
+    );
+    if config.get("mqtt.max_packet_size").is_none() {
+        note("mqtt.max_packet_size", "the default is 4 MiB instead of 1 MiB");
+    }
+    if config.get("mqtt").is_none_or(|mqtt| mqtt.peek("session_expiry_interval").is_none()) {
+        note("mqtt.session_expiry_interval", "sessions of MQTT 3.x last 7 days instead of 2 hours");
+    }
+    if config.text("authorization.deny_action") == Some("disconnect") {
+        note("authorization.deny_action", "a client stays connected after a denied operation");
     }
 }
 

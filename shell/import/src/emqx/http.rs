@@ -5,6 +5,7 @@ use super::format::node::Node;
 use super::plan::Plan;
 use super::rule::Unknown;
 use crate::document::Document;
+use crate::report::Outcome;
 use mast_admin::objects::tenant_identity::IdentityObject;
 use mast_config::authorization::AuthorizationSettings;
 use mast_config::given::Settings;
@@ -31,6 +32,25 @@ impl Request<'_> {
         settings.extend(self.lists.clone().map(|(key, list)| (key.into(), list.into())));
         unfilled::check_change(part, &settings, &Settings::new()).map_err(|problem| problem.what)?;
         Ok(settings)
+    }
+
+    fn report_default_body(&self, plan: &mut Plan<'_>, node: &Node) {
+        let [(_, body), _] = &self.lists;
+        if body.is_empty() {
+            let note =
+                "it is empty, so mast sends its standard fields, which for a login include the password";
+            plan.report.add(Outcome::Changed, node.place(), "body", note);
+        }
+    }
+
+    /// Neither broker knows the password after the login. Returns whether the body has asked for it.
+    fn remove_password(&mut self) -> bool {
+        let [(_, body), _] = &mut self.lists;
+        let has_password = body.iter().any(|field| field.contains("${password}"));
+        for field in body {
+            *field = field.replace("${password}", "");
+        }
+        has_password
     }
 
     fn has_placeholder(&self, name: &str) -> bool {
@@ -89,6 +109,7 @@ fn request(node: &Node) -> Result<Request<'_>, &'static str> {
 pub(super) fn authenticator(plan: &mut Plan<'_>, node: &Node) -> Result<(), String> {
     let request = request(node)?;
     request.settings(Part::Http)?;
+    request.report_default_body(plan, node);
     let mut document = Document::default();
     // EMQX asks at every login, so a service may accept a password only once.
     let table = document.table("http_auth", node.place()).set("cache_ttl", "0s");
@@ -112,7 +133,12 @@ pub(super) fn authorizer(
     allows_ignored: bool,
     unknown: Unknown,
 ) -> Result<(), String> {
-    let request = request(node)?;
+    let mut request = request(node)?;
+    request.report_default_body(plan, node);
+    if request.remove_password() {
+        let note = "a field with ${password} is now empty; EMQX sent the placeholder itself";
+        plan.report.add(Outcome::Changed, node.place(), "body", note);
+    }
     if (unknown.user_names || unknown.token_user_names) && request.has_placeholder("username") {
         return Err("it decides by user names that no authenticator verifies".into());
     }

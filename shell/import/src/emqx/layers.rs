@@ -4,6 +4,7 @@ use super::Preference;
 use super::format::node::Node;
 use super::format::variables::{self, Variable};
 use super::format::{MAX_TEXT_BYTES, SyntaxError, TOO_LONG, hocon};
+use super::includes::Includes;
 use super::plan::Plan;
 use super::version::Version;
 use crate::report::{Outcome, Place};
@@ -44,6 +45,7 @@ pub(super) struct Layers {
     files: Vec<(Layer, Node)>,
     /// By name, which is the order in which EMQX applies them.
     variables: BTreeMap<String, Variable>,
+    includes: Includes,
 }
 
 impl Layers {
@@ -87,7 +89,11 @@ impl Layers {
             }
             return;
         }
-        let Some(node) = parse_text(plan, &place, &text) else {
+        if is_for_emqx_4(&text) {
+            let note = "it is for EMQX 4; convert it to EMQX 5 first";
+            return plan.report.add(Outcome::Error, &place, "configuration", note);
+        }
+        let Some(node) = self.includes.parse(plan, path, &text) else {
             if [".csv", ".json"].iter().any(|end| name.to_ascii_lowercase().ends_with(end)) {
                 let note = "if this file lists users, pass it with --users, beside emqx.conf or an export";
                 plan.report.add(Outcome::Error, &place, "file", note);
@@ -200,27 +206,24 @@ fn apply(plan: &mut Plan<'_>, config: &mut Node, variable: Variable) {
 
 pub(super) fn parse(plan: &mut Plan<'_>, place: &Place, bytes: &[u8]) -> Option<Node> {
     let text = decode(plan, place, bytes)?;
-    parse_text(plan, place, &text)
+    checked_syntax(plan, place, "configuration", hocon::parse(&text, place, None))
 }
 
-fn decode(plan: &mut Plan<'_>, place: &Place, bytes: &[u8]) -> Option<String> {
+pub(super) fn decode(plan: &mut Plan<'_>, place: &Place, bytes: &[u8]) -> Option<String> {
     if bytes.len() > MAX_TEXT_BYTES {
         return plan.checked(place, "configuration", Err(TOO_LONG));
     }
     plan.checked(place, "configuration", user_file::decode(bytes))
 }
 
-fn parse_text(plan: &mut Plan<'_>, place: &Place, text: &str) -> Option<Node> {
+/// An upgraded file often keeps old keys, for which EMQX 5 only warns.
+fn is_for_emqx_4(text: &str) -> bool {
     let has_any = |keys: &[&str]| text.lines().any(|line| keys.iter().any(|key| line.starts_with(key)));
-    // An upgraded file often keeps old keys, for which EMQX 5 only warns.
-    let is_upgraded = has_any(&["listeners", "authentication", "authorization"]);
-    if !is_upgraded && has_any(&["listener.tcp.", "allow_anonymous"]) {
-        return plan.checked(place, "configuration", Err("it is for EMQX 4; convert it to EMQX 5 first"));
-    }
-    checked_syntax(plan, place, "configuration", hocon::parse(text, place))
+    !has_any(&["listeners", "authentication", "authorization"])
+        && has_any(&["listener.tcp.", "allow_anonymous"])
 }
 
-fn checked_syntax<T>(
+pub(super) fn checked_syntax<T>(
     plan: &mut Plan<'_>,
     file: &Place,
     subject: &str,

@@ -267,7 +267,10 @@ impl Listener<'_> {
         };
         if self.is_secure() {
             let tls = document.table(&format!("{}.tls", self.table), node.place());
-            tls.set_path("cert", &self.pem_file(plan, "certfile", DEFAULT_CERTIFICATE)?);
+            let whole_chain = node.get("ssl_options").and_then(|options| plan.whole_chain(options));
+            let chain =
+                whole_chain.map_or_else(|| self.pem_file(plan, "certfile", DEFAULT_CERTIFICATE), Ok)?;
+            tls.set_path("cert", &chain);
             tls.set_path("key", &self.pem_file(plan, "keyfile", DEFAULT_KEY)?);
             if self.verifies_clients() {
                 tls.set_path("client_ca", &self.pem_file(plan, "cacertfile", DEFAULT_CA)?);

@@ -2,6 +2,7 @@
 
 use super::format::node::Node;
 use super::{Import, Inputs};
+use crate::chain::{self, WholeChain};
 use crate::document::Document;
 use crate::report::{Outcome, Place, Report};
 use crate::source::Source;
@@ -13,7 +14,8 @@ use mast_core::store::port::{Expect, Write};
 use std::path::{Component, Path, PathBuf};
 
 /// The ways in which a configuration names EMQX's `etc` directory.
-const ETC_PREFIXES: [&str; 5] = ["${EMQX_ETC_DIR}/", "etc/", "./etc/", "/etc/emqx/", "/opt/emqx/etc/"];
+pub(super) const ETC_PREFIXES: [&str; 5] =
+    ["${EMQX_ETC_DIR}/", "etc/", "./etc/", "/etc/emqx/", "/opt/emqx/etc/"];
 
 pub(super) struct PemSetting {
     pub text: String,
@@ -126,6 +128,19 @@ impl<'a> Plan<'a> {
     pub fn pem_file_of(&mut self, key: &'static str, value: Option<&str>) -> Result<PathBuf, String> {
         let PemSetting { text, path } = self.pem_of(key, value)?;
         Ok(path.unwrap_or_else(|| self.add_file(key, text.as_bytes())))
+    }
+
+    /// A file with a listener's certificate and its intermediates, if those are in `cacertfile`.
+    pub fn whole_chain(&mut self, options: &Node) -> Option<PathBuf> {
+        let PemSetting { text, path } = self.pem(options, "certfile").ok()?;
+        let authorities = self.pem_of("cacertfile", options.peek("cacertfile")?.scalar()).ok()?.text;
+        let (path, note) =
+            match chain::complete(self.source, path.as_deref(), text.as_bytes(), authorities.as_bytes())? {
+                WholeChain::File(path) => (path, chain::USES_FULL_CHAIN),
+                WholeChain::Copy(text) => (self.add_file("certfile", text.as_bytes()), chain::USES_COPY),
+            };
+        self.report.add(Outcome::Changed, options.get("cacertfile")?.place(), "certfile", note);
+        Some(path)
     }
 
     pub fn pem(&self, options: &Node, key: &'static str) -> Result<PemSetting, String> {

@@ -1,10 +1,9 @@
 //! Converts republish actions to local connectors.
 
-use super::TENANT;
-use super::condition::quote;
-use super::connectors::Query;
 use super::format::node::Node;
 use super::plan::Plan;
+use super::query::Query;
+use super::{TENANT, template};
 use crate::document::Document;
 use crate::report::Outcome;
 use mast_core::topic::overlap;
@@ -25,20 +24,24 @@ impl Republishers {
         action: &Node,
         name: &str,
     ) -> Result<(Outcome, &'static str), String> {
-        let template = action.text("args.topic").ok_or("it has no topic")?;
-        let topic = topic_expression(query, template)
-            .ok_or("its topic needs more than the selected topic, clientid and username")?;
-        let mut levels = Vec::from_iter(template.split('/').take_while(|level| !level.contains("${")));
-        if template.contains("${") {
+        let pattern = action.text("args.topic").filter(|topic| !topic.contains(['+', '#']));
+        let pattern = pattern.ok_or("it has no valid topic")?;
+        let topic = template::text(query, pattern)
+            .ok_or("its topic needs a field that is not selected or not converted")?;
+        let mut levels = Vec::from_iter(pattern.split('/').take_while(|level| !level.contains("${")));
+        if pattern.contains("${") {
             levels.push("#");
         }
         let target = levels.join("/");
         let retain = match action.text("args.retain") {
-            Some("true") => true,
-            Some("false") => false,
+            Some("true") => Some(true),
+            Some("false") => Some(false),
+            // A copy keeps the flag by default.
+            Some(flag) if query.resolve(flag).as_deref() == Some("retain") => None,
+            None if query.field("retain").as_deref() == Some("retain") => None,
             // EMQX's messages have no field of this name.
-            None | Some("${retain}") if query.resolve("${retain}").is_none() => false,
-            _ => return Err("its retain flag is not a constant".into()),
+            None | Some("${retain}") if query.field("retain").is_none() => Some(false),
+            _ => return Err("its retain flag is neither a constant nor the message's".into()),
         };
         if !action.entries("args.mqtt_properties").is_empty()
             || action.text("args.direct_dispatch").is_some_and(|value| value != "false")
@@ -48,9 +51,20 @@ impl Republishers {
         let mut document = Document::default();
         let table = document.table(&format!("tenant.{TENANT}.connector.{name}"), action.place());
         query.set_selection(table);
-        table.set("url", ["local:"]).set("to", [target.as_str()]).set("topic", topic).set("retain", retain);
+        table.set("url", ["local:"]).set("to", [target.as_str()]).set("topic", topic);
+        if let Some(retain) = retain {
+            table.set("retain", retain);
+        }
         let payload = action.get("args.payload").and_then(Node::scalar).unwrap_or("${payload}");
-        query.set_payload((!payload.is_empty()).then_some(payload), table)?;
+        if let Some(fields) = template::fields(query, Some(payload)) {
+            table.set("fields", fields);
+        } else if !template::is_payload(query, Some(payload)) {
+            let text = template::text(query, payload);
+            table.set(
+                "payload",
+                text.ok_or("its payload needs a field that is not selected or not converted")?,
+            );
+        }
         table.set("enabled", query.selects_all());
         let document = document.validated()?;
         if self.may_loop(query.topics(), &target) {
@@ -72,24 +86,4 @@ impl Republishers {
         let feeds_others = self.sources.iter().any(|source| overlap(source, target));
         reads(target) || (feeds_others && self.targets.iter().any(|other| reads(other)))
     }
-}
-
-fn topic_expression(query: &Query<'_>, template: &str) -> Option<String> {
-    if template.contains(['+', '#']) {
-        return None;
-    }
-    let mut pieces = template.split("${");
-    let mut terms = vec![quote(pieces.next()?)?];
-    for piece in pieces {
-        let (name, text) = piece.split_once('}')?;
-        let value = query.resolve(&format!("${{{name}}}"))?;
-        if !matches!(value.as_str(), "topic" | "client_id" | "username") {
-            return None;
-        }
-        terms.push(value);
-        if !text.is_empty() {
-            terms.push(quote(text)?);
-        }
-    }
-    Some(terms.join(" + "))
 }

@@ -225,9 +225,9 @@ fn tls(plan: &mut Plan<'_>, options: &mut Options, listener: &mut Converted) {
     let table = format!("{}.tls", listener.table);
     match (&cert, &key) {
         (Some(cert), Some(key)) => {
-            for (name, line, pem_kind) in [("cert", cert, PemKind::Certificates), ("key", key, PemKind::Key)]
-            {
-                if let Some(path) = plan.pem_file(line, pem_kind) {
+            let chain = plan.server_chain(cert, ca_file.as_ref(), ca_dir.as_ref());
+            for (name, path) in [("cert", chain), ("key", plan.pem_file(key, PemKind::Key))] {
+                if let Some(path) = path {
                     plan.document.table(&table, &listener.place).set_path(name, &path);
                 }
             }

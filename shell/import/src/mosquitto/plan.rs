@@ -2,6 +2,7 @@
 
 use super::CONFIG_FILE;
 use super::line::Line;
+use crate::chain::{self, WholeChain};
 use crate::document::{Document, Section};
 use crate::report::{Outcome, Place, Report};
 use crate::source::Source;
@@ -14,6 +15,11 @@ pub(super) enum PemKind {
     Certificates,
     Key,
     RevocationLists,
+}
+
+/// OpenSSL trusts only the files that `openssl rehash` has named, such as 9d66eef0.0.
+fn is_hashed(path: &Path) -> bool {
+    path.extension().is_some_and(|end| end.as_encoded_bytes().iter().all(u8::is_ascii_digit))
 }
 
 pub(super) struct Plan<'a> {
@@ -81,6 +87,34 @@ impl<'a> Plan<'a> {
         Some(path)
     }
 
+    /// Like [`Plan::pem_file`], for a server's certificate whose intermediates may be among the listener's CAs.
+    pub fn server_chain(
+        &mut self,
+        cert: &Line,
+        ca_file: Option<&Line>,
+        ca_dir: Option<&Line>,
+    ) -> Option<PathBuf> {
+        let listed = ca_dir.and_then(|line| self.source.list(&line.path().ok()?).ok()).unwrap_or_default();
+        let files = ca_file.and_then(|line| line.path().ok()).into_iter();
+        let files = files.chain(listed.into_iter().filter(|path| is_hashed(path)));
+        let authorities = Vec::from_iter(files.filter_map(|path| self.source.text(&path).ok())).join("\n");
+        let whole = cert.path().ok().and_then(|path| {
+            chain::complete(
+                self.source,
+                Some(&path),
+                &self.source.read_small(&path).ok()?,
+                authorities.as_bytes(),
+            )
+        });
+        let (path, note) = match whole {
+            Some(WholeChain::File(path)) => (path, chain::USES_FULL_CHAIN),
+            Some(WholeChain::Copy(text)) => (self.add_file("server-chain", "pem", text), chain::USES_COPY),
+            None => return self.pem_file(cert, PemKind::Certificates),
+        };
+        self.note(cert, Outcome::Changed, note);
+        Some(path)
+    }
+
     /// Returns one file with the CA certificates from a file option and a directory option, merging them if necessary.
     pub fn ca_file(&mut self, file: Option<&Line>, dir: Option<&Line>) -> Option<PathBuf> {
         let file = file.and_then(|line| self.pem_file(line, PemKind::Certificates));
@@ -88,10 +122,7 @@ impl<'a> Plan<'a> {
         let dir = self.checked(line, line.path())?;
         let listed = self.source.list(&dir).map_err(|error| format!("{}: {error}", dir.display()));
         let mut paths = self.checked(line, listed)?;
-        // OpenSSL trusts only the files that `openssl rehash` has named, such as 9d66eef0.0.
-        paths.retain(|path| {
-            path.extension().is_some_and(|end| end.as_encoded_bytes().iter().all(u8::is_ascii_digit))
-        });
+        paths.retain(|path| is_hashed(path));
         paths.sort();
         let texts: Vec<String> =
             paths.iter().chain(&file).filter_map(|path| self.source.text(path).ok()).collect();

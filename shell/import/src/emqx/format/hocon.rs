@@ -1,4 +1,4 @@
-//! EMQX's dialect of HOCON. Includes and substitutions are refused, so a file cannot refer to anything outside itself.
+//! EMQX's dialect of HOCON. Substitutions are refused, and the caller decides which files can be included.
 
 use super::node::{Node, Value};
 use super::scanner::{Scanner, SyntaxError};
@@ -9,8 +9,11 @@ const MAX_VALUES: usize = 250_000;
 const COMMENT_MARKS: &[&str] = &["#", "//"];
 const TRIPLE_QUOTE: &str = "\"\"\"";
 
-pub fn parse(text: &str, file: &Place) -> Result<Node, SyntaxError> {
-    let mut parser = Parser { input: Scanner::new(text, COMMENT_MARKS), file, values: 0 };
+/// Returns the contents of the file with this name, which is included at this place.
+pub type Include<'a> = &'a mut dyn FnMut(&Place, &str) -> Node;
+
+pub fn parse(text: &str, file: &Place, include: Option<Include<'_>>) -> Result<Node, SyntaxError> {
+    let mut parser = Parser { input: Scanner::new(text, COMMENT_MARKS), file, values: 0, include };
     parser.input.skip_blanks();
     let has_braces = parser.input.eat("{");
     let root = parser.object(has_braces, 0)?;
@@ -25,7 +28,7 @@ pub fn parse(text: &str, file: &Place) -> Result<Node, SyntaxError> {
 /// Parses a single value that stands at `place`.
 pub(super) fn parse_value(text: &str, place: &Place) -> Result<Node, SyntaxError> {
     let input = Scanner::new(text, COMMENT_MARKS).starting_at(place.line);
-    let mut parser = Parser { input, file: place, values: 0 };
+    let mut parser = Parser { input, file: place, values: 0, include: None };
     let value = parser.value(0)?;
     if parser.input.rest().is_empty() {
         Ok(value)
@@ -34,13 +37,14 @@ pub(super) fn parse_value(text: &str, place: &Place) -> Result<Node, SyntaxError
     }
 }
 
-struct Parser<'a> {
+struct Parser<'a, 'i> {
     input: Scanner<'a>,
     file: &'a Place,
     values: usize,
+    include: Option<Include<'i>>,
 }
 
-impl Parser<'_> {
+impl Parser<'_, '_> {
     /// Checks the limits before a further value, and returns its place.
     fn enter(&mut self, depth: usize) -> Result<Place, SyntaxError> {
         self.values += 1;
@@ -91,13 +95,28 @@ impl Parser<'_> {
         } else if self.input.eat("=") || self.input.eat(":") || self.input.rest().starts_with(['{', '[']) {
             self.value(depth)?
         } else if key == "include" {
-            return Err(self
-                .input
-                .error("includes are not followed; replace this line with the file's contents"));
+            return self.included(&place);
         } else {
             return Err(SyntaxError { line: place.line, problem: "expected =, : or { after the key" });
         };
         Ok(Node::new(place, Value::Map([(key, value)].into())))
+    }
+
+    /// Reads the rest of `include "name"` or `include required("name")`.
+    fn included(&mut self, place: &Place) -> Result<Node, SyntaxError> {
+        let is_wrapped = self.input.eat("required(");
+        self.input.skip_blanks();
+        if !self.input.rest().starts_with('"') {
+            return Err(self.input.error("expected a file name in quotes"));
+        }
+        let name = self.string()?;
+        self.input.skip_blanks();
+        if is_wrapped && !self.input.eat(")") {
+            return Err(self.input.error("expected a closing parenthesis"));
+        }
+        let problem = "only a configuration file can include another one";
+        let include = self.include.as_mut().ok_or(SyntaxError { line: place.line, problem })?;
+        Ok(include(place, &name))
     }
 
     fn value(&mut self, depth: usize) -> Result<Node, SyntaxError> {

@@ -1,6 +1,6 @@
 //! Readers of EMQX's file formats. Each works on bytes in memory, limits nesting, and allocates only for what it has read.
 //!
-//! The crate `eetf` allocates whatever length a term claims, and recurses without a limit. `hocon-rs` follows includes,
+//! The crate `eetf` allocates whatever length a term claims, and recurses without a limit. `hocon-rs` includes any file,
 //! and gives no line numbers for the report.
 
 pub mod archive;

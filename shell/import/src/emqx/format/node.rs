@@ -153,6 +153,10 @@ impl Node {
         }
     }
 
+    pub fn is_reported(&self) -> bool {
+        matches!(self.usage.get(), Usage::Reported | Usage::Expected(_))
+    }
+
     fn map(&self) -> Option<&BTreeMap<String, Node>> {
         match &self.value {
             Value::Map(entries) => Some(entries),
