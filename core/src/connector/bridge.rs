@@ -3,6 +3,8 @@
 //! Messages travel at QoS 1 at most, so a connection has no state that outlives it. The session knows which messages the
 //! next one must send.
 
+mod echoes;
+mod loops;
 mod outbound;
 mod subscriptions;
 
@@ -114,6 +116,8 @@ pub struct Bridge {
     has_started: bool,
     output: Vec<u8>,
     outbound: outbound::Outbound,
+    echoes: echoes::Echoes,
+    loops: loops::Loops,
     /// The number of acknowledgements in `output`.
     unwritten_responses: usize,
     last_id: u16,
@@ -159,6 +163,8 @@ impl Bridge {
         let mut output = Vec::new();
         Packet::Connect(connect).encode(options.version, &mut output).unwrap_or_default();
         Bridge {
+            echoes: echoes::Echoes::new(!options.version.is_v5() && !options.bridge_flag, options.timeout_ms),
+            loops: loops::Loops::new(&options.client_id, now),
             options,
             limits: None,
             has_started: false,
@@ -317,6 +323,9 @@ impl Bridge {
             return Err(BridgeError::Protocol("it leaves more than 131072 acknowledgements unread"));
         }
         self.check_outbound(now, session)?;
+        if session.can_publish() {
+            self.echoes.expire(now);
+        }
         let silent_at = self.last_received.after_millis(limits.keep_alive_ms + self.options.timeout_ms);
         if now > silent_at && session.dispatcher().transfer_ends().is_none_or(|at| now > at) {
             return Err(BridgeError::TimedOut);
@@ -359,7 +368,7 @@ impl Bridge {
             match any_puback(&frame) {
                 Some(ack) => self.acknowledged(now, ack, session)?,
                 None => {
-                    self.handle(codec::decode(&frame, self.options.version).map_err(invalid)?, session)?
+                    self.handle(now, codec::decode(&frame, self.options.version).map_err(invalid)?, session)?
                 }
             }
             input.advance(total);
@@ -390,11 +399,15 @@ impl Bridge {
         Ok(true)
     }
 
-    fn handle(&mut self, packet: Packet<'_>, session: &mut Session) -> Result<(), BridgeError> {
+    fn handle(&mut self, now: Mono, packet: Packet<'_>, session: &mut Session) -> Result<(), BridgeError> {
         match packet {
             Packet::Publish(publish) => {
                 let tag = tag(publish.qos, publish.packet_id);
                 match self.options.routes.to_local(publish.topic) {
+                    // A broker sets RETAIN only for a new subscription.
+                    Some(_) if !publish.retain && self.echoes.take(now, publish.topic, publish.payload) => {
+                        session.filter_inbound(publish.qos, tag);
+                    }
                     Some(topic) => session.publish(Publish { topic: &topic, ..publish }, tag),
                     None => {
                         let why = format!(

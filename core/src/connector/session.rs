@@ -516,6 +516,16 @@ impl Session {
     /// Counts a message from the target that cannot be published. Its outcome is reported like any other.
     pub fn drop_inbound(&mut self, qos: QoS, tag: u32, why: &str) {
         self.count_drop(why.into());
+        self.skip_inbound(qos, tag);
+    }
+
+    /// Like [`Session::drop_inbound`], for a message that this broker already has.
+    pub(super) fn filter_inbound(&mut self, qos: QoS, tag: u32) {
+        self.filtered += 1;
+        self.skip_inbound(qos, tag);
+    }
+
+    fn skip_inbound(&mut self, qos: QoS, tag: u32) {
         if qos > QoS::AtMostOnce {
             self.awaited.push_back(Awaited::Dropped(tag));
             self.release_dropped();

@@ -217,3 +217,64 @@ fn a_remote_broker_cannot_forge_dead_letters_or_alarms() {
     site.until("all three messages", || site.metric(RECEIVED) + site.metric(&dropped) >= 3.0);
     assert_eq!(site.metric(RECEIVED), 1.0);
 }
+
+#[test]
+fn a_two_way_bridge_without_the_bridge_flag_delivers_each_message_once() {
+    let hub = Mosquitto::with("allow_anonymous true");
+    let keys =
+        "protocol = '3.1.1'\nbridge_flag = false\ntopics = ['a/# both 1']\nremote_state_topic = 'state'";
+    let mut state = hub.open(&Connect::v5(""));
+    state.subscribe("state", 1);
+    let site = site(&[format!("mqtt://{}", hub.ip())], keys);
+    assert_eq!(state.message().text(), "1");
+    let mut remote = hub.open(&Connect::v5(""));
+    let mut local = site.client("");
+    for client in [&mut remote, &mut local] {
+        client.subscribe("a/#", 1);
+    }
+    let mut plug = site.client("");
+    for _ in 0..3 {
+        plug.publish("a/lamp", "on", 1);
+    }
+    remote.messages(3);
+    for payload in ["on", "last"] {
+        remote.publish("a/lamp", payload, 1);
+    }
+    let received = Vec::from_iter(local.messages(5).iter().map(|message| message.text().to_owned()));
+    assert_eq!(received, ["on", "on", "on", "on", "last"]);
+}
+
+#[test]
+fn a_message_stops_circling_between_two_sites_that_bridge_to_each_other() {
+    let mut sites = [Broker::prepared(), Broker::prepared()];
+    let addresses = [sites[1].address(), sites[0].address()];
+    for (site, other) in sites.iter_mut().zip(addresses) {
+        site.configure(&format!(
+            "[tenant.default.connector.link]\nurl = ['mqtt://{other}']\ntopics = ['a/#']\nretry_min = '20ms'\nretry_max = '200ms'"
+        ));
+        site.launch();
+    }
+    let stopped = || {
+        let name =
+            r#"mast_connector_messages_total{tenant="default",connector="link",outcome="dead_lettered"}"#;
+        sites.iter().map(|site| site.metric(name)).sum::<f64>()
+    };
+    sites[0].client("").publish("a/first", "x", 1);
+    sites[0].until("the end of the loop", || stopped() == 1.0);
+    let mut reader = sites[1].client("");
+    reader.subscribe("a/#", 1);
+    sites[0].client("").publish("a/second", "x", 1);
+    sites[0].until("the end of the second loop", || stopped() == 2.0);
+    assert_eq!(reader.message().topic, "a/second");
+    reader.assert_quiet();
+}
+
+#[test]
+fn a_repeated_message_is_not_taken_for_a_loop() {
+    let hub = Broker::start();
+    let site = site(&[format!("mqtt://{}", hub.address())], "topics = ['a/#']");
+    let mut reader = hub.client("");
+    reader.subscribe("a/#", 1);
+    publish_many(&mut site.client(""), 100, |_, id| publish("a/lamp", id, "on"));
+    assert!(reader.messages(100).iter().all(|message| message.text() == "on"));
+}

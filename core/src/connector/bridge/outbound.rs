@@ -1,8 +1,8 @@
 //! The messages that a bridge sends: it turns the dispatcher's requests into PUBLISH packets, and the remote broker's
 //! responses into replies.
 
-use super::{Bridge, BridgeError, Limits, MAX_OUTPUT_BYTES};
-use crate::codec::{Packet, PropsBuf, Publish, Reason};
+use super::{Bridge, BridgeError, Limits, MAX_OUTPUT_BYTES, loops};
+use crate::codec::{Packet, Property, PropsBuf, Publish, Reason};
 use crate::connector::dispatch::{DeliveryBug, Message, Outcome, Reply, RequestId};
 use crate::connector::next_id;
 use crate::connector::session::{Delivery, Prepared, Session, forwarded};
@@ -214,7 +214,7 @@ impl Bridge {
         }
     }
 
-    fn describe(&self, delivery: &Delivery, limits: Limits) -> (Message, Option<Outcome>) {
+    fn describe(&mut self, delivery: &Delivery, limits: Limits) -> (Message, Option<Outcome>) {
         let publish = delivery.publish();
         let (topic, qos) = (publish.topic, self.options.routes.outbound_qos(publish.topic));
         let key = foldhash::fast::FixedState::with_seed(0).hash_one(topic) as u32;
@@ -227,6 +227,9 @@ impl Bridge {
         };
         match delivery.prepared() {
             _ if qos.is_none() => (message, Some(Outcome::Skipped)),
+            _ if self.loops.has_returned(publish.props) => {
+                (message, Some(Outcome::Rejected(loops::RETURNED.into())))
+            }
             Some(Prepared::Ended(outcome)) => (message, Some(outcome.clone())),
             Some(Prepared::Unchanged | Prepared::Payload(_)) | None => (message, None),
         }
@@ -236,11 +239,19 @@ impl Bridge {
         let original = delivery.publish();
         let (topic, qos) = self.options.routes.to_remote(original.topic).ok_or("it has no route")?;
         let is_v5 = self.options.version.is_v5();
-        let props = if is_v5 { forwarded(original.props, delivery.expiry(now)) } else { PropsBuf::new() };
+        let mut props = if is_v5 { forwarded(original.props, delivery.expiry(now)) } else { PropsBuf::new() };
+        if is_v5 && let Some(mark) = self.loops.mark_for(now, &original) {
+            // The mark has a fixed, short length.
+            props.push(&Property::UserProperty(loops::PROPERTY, mark)).unwrap_or_default();
+        }
         let retain = original.retain && limits.retain;
         let payload = delivery.new_payload().unwrap_or(original.payload);
         let publish = Publish { topic: &topic, retain, props: props.as_props(), payload, ..original };
-        self.send(publish, original.qos.min(qos).min(limits.max_qos), limits)
+        let packet_id = self.send(publish, original.qos.min(qos).min(limits.max_qos), limits)?;
+        if self.echoes.are_possible() && self.options.routes.to_local(&topic).is_some() {
+            self.echoes.expect(now, &topic, payload);
+        }
+        Ok(packet_id)
     }
 
     /// A packet ID that is not in use.

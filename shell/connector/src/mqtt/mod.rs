@@ -274,10 +274,6 @@ pub(super) async fn run(
             connected = true;
             link.target_connected();
             link.set_state(State::Connected);
-            if *plain {
-                let warning = "the remote broker refuses the bridge flag, so routes in both directions can echo messages";
-                link.update(|session| session.warn(warning.to_owned()));
-            }
         }
         if socket.output.is_empty() {
             socket.queue(bridge.take_output())?;
