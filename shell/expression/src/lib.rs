@@ -57,6 +57,19 @@ impl EvaluationError {
     }
 }
 
+fn metered<T>(
+    input: &Input<'_>,
+    work: &mut usize,
+    evaluate: impl FnOnce(&mut Scope<'_>) -> Result<T, EvaluationError>,
+) -> Result<T, EvaluationError> {
+    meter::reset();
+    let mut scope = Scope::new(input);
+    // A message that makes the engine panic would otherwise stop its connector at every attempt.
+    let result = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| evaluate(&mut scope)));
+    *work += meter::used() + scope.work();
+    result.unwrap_or_else(|_| Err(EvaluationError("the expression engine panicked".to_owned())))
+}
+
 impl Mapping {
     pub const fn new(condition: Option<Expression>, fields: Vec<Field>) -> Mapping {
         Mapping { each: None, condition, fields, decimals_from: None }
@@ -84,14 +97,26 @@ impl Mapping {
         if self.is_empty() {
             return Ok(Some(Vec::new()));
         }
-        meter::reset();
-        let mut scope = Scope::new(input);
-        let evaluate = || self.evaluate(&mut scope, MAX_RESULT_BYTES + MAX_GROWTH * input.size());
-        // A message that makes the engine panic would otherwise stop its connector at every attempt.
-        let row = std::panic::catch_unwind(std::panic::AssertUnwindSafe(evaluate));
-        let row = row.unwrap_or_else(|_| Err(EvaluationError("the expression engine panicked".to_owned())));
-        *work += meter::used() + scope.work();
-        row
+        metered(input, work, |scope| self.evaluate(scope, MAX_RESULT_BYTES + MAX_GROWTH * input.size()))
+    }
+
+    /// For a message that deletes a retained one, and has no payload to test or reshape: the values of the first `count`
+    /// fields, or `None` if the condition is false.
+    pub fn apply_to_deletion(
+        &self,
+        count: usize,
+        input: &Input<'_>,
+        work: &mut usize,
+    ) -> Result<Option<Vec<Value>>, EvaluationError> {
+        metered(input, work, |scope| {
+            if self.is_selected(scope) == Ok(false) {
+                return Ok(None);
+            }
+            let value = |Field { name, expression }: &Field| {
+                scope.evaluate(expression).map_err(|cause| EvaluationError::new(name, cause))
+            };
+            self.fields.iter().take(count).map(value).collect::<Result<_, _>>().map(Some)
+        })
     }
 
     fn evaluate(

@@ -67,6 +67,26 @@ fn the_state_recipe_retains_a_copy_until_its_device_is_erased() {
 }
 
 #[test]
+fn retained_copies_follow_their_originals() {
+    for broker in node_and_cluster("") {
+        let mut device = broker.client("device");
+        let cases = [
+            ("state", "tele/a/SENSOR", r#"{"ENERGY": {"Power": 12}}"#, "state/a"),
+            ("check", "raw/a", r#"{"value": 1}"#, "valid/a"),
+            ("rename", "old/a", "1", "devices/a"),
+        ];
+        for (recipe, topic, payload, copy) in cases {
+            let is_retained = || try_sh(&broker, &format!("mast retained get {copy}")).0;
+            device.retain(topic, payload, 1);
+            run_recipe(&broker, recipe);
+            broker.until("the copy of an earlier message", is_retained);
+            device.retain(topic, "", 1);
+            broker.until("the deletion of the copy", || !is_retained());
+        }
+    }
+}
+
+#[test]
 fn the_check_recipe_diverts_invalid_payloads() {
     let broker = Broker::start();
     run_recipe(&broker, "check");

@@ -184,9 +184,14 @@ fn select<'a>(
     work: &mut usize,
 ) -> Result<Vec<MessageCopy<'a>>, Outcome> {
     let (routed, _) = connector.routes.to_remote(input.publish.topic).ok_or(Outcome::Skipped)?;
-    let values =
-        connector.mapping.apply(input, work).map_err(|error| Outcome::Rejected(error.to_string()))?;
-    let values = values.ok_or(Outcome::Filtered)?;
+    let is_deletion = input.publish.retain && input.publish.payload.is_empty() && connector.retains_copies();
+    let values = if is_deletion {
+        // Without the values of `payload` and `fields`, the copy is empty too.
+        connector.mapping.apply_to_deletion(usize::from(connector.keys.topic.is_some()), input, work)
+    } else {
+        connector.mapping.apply(input, work)
+    };
+    let values = values.map_err(|error| Outcome::Rejected(error.to_string()))?.ok_or(Outcome::Filtered)?;
     if input.size() > connector.keys.max_message_size as usize {
         return Err(Outcome::Rejected("it exceeds max_message_size".into()));
     }

@@ -211,7 +211,9 @@ async fn subscribe(
     }
     let wanted = Vec::from_iter(routes.local_filters().chain((*events != 0).then_some(EVENT_TOPIC)));
     let known = if existing.is_empty() { &[] } else { &wanted[..] };
-    link.update(|session| session.subscribe(&wanted, known, kind.definition().is_bridge));
+    // A delayed copy is often a command, which an old message must not repeat.
+    let copies_retained = target.connector.retains_copies() && target.connector.keys.delay.is_zero();
+    link.update(|session| session.subscribe(&wanted, known, kind.definition().is_bridge || copies_retained));
     Ok(existing.into_iter().filter(|filter| !wanted.contains(filter)).map(str::to_owned).collect())
 }
 

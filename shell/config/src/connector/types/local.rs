@@ -97,6 +97,12 @@ impl Connector {
         self.shown.iter().any(|(name, _)| *name == key)
     }
 
+    /// Whether it is a local connector whose copy of a retained message is retained.
+    #[doc(hidden)]
+    pub fn retains_copies(&self) -> bool {
+        self.kind == ConnectorType::Local && (self.keys.retain || !self.is_set("retain"))
+    }
+
     fn republishes(&self) -> bool {
         self.kind == ConnectorType::Local && self.keys.enabled
     }
