@@ -34,6 +34,8 @@ const MATCH_ONE_BY_ONE: usize = 16;
 /// stores QoS 0.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ShardOptions {
+    /// The tenants whose QoS 0 backlogs may use more than `qos0_backlog_bytes`.
+    spared_backlog_bytes: Added<BTreeMap<TenantId, usize>, 42>,
     /// See [`ShardOptions::add_loader`]. The values are unused.
     loaders: Added<BTreeMap<NodeId, bool>, 41>,
     /// The tenants with receipts. The values are unused.
@@ -66,7 +68,7 @@ pub struct ShardOptions {
     presence: BTreeMap<TenantId, bool>,
 }
 
-crate::field::fields! { ShardOptions { loaders, receipts, cursor_fields, emqx_prefixes, erasure_numbers, history_qos0, history_gaps, history_starts, checks_owners, qos0_backlog_bytes, erasures, services, sparkplug, cursor_pages, timeline, identities, adds_origin, hides_usernames, stored_qos0, declared, presence } }
+crate::field::fields! { ShardOptions { spared_backlog_bytes, loaders, receipts, cursor_fields, emqx_prefixes, erasure_numbers, history_qos0, history_gaps, history_starts, checks_owners, qos0_backlog_bytes, erasures, services, sparkplug, cursor_pages, timeline, identities, adds_origin, hides_usernames, stored_qos0, declared, presence } }
 
 impl ShardOptions {
     /// Makes ages follow steady time. Set it before the first record is restored.
@@ -109,8 +111,14 @@ impl ShardOptions {
         *self.qos0_backlog_bytes = bytes;
     }
 
-    pub(crate) fn qos0_backlog_bytes(&self) -> usize {
-        *self.qos0_backlog_bytes
+    /// Sets exceptions to [`ShardOptions::set_qos0_backlog_bytes`].
+    #[doc(hidden)]
+    pub fn set_spared_backlog_bytes(&mut self, bytes: BTreeMap<TenantId, usize>) {
+        *self.spared_backlog_bytes = bytes;
+    }
+
+    pub(crate) fn qos0_backlog_bytes(&self, tenant: TenantId) -> usize {
+        self.spared_backlog_bytes.get(&tenant).copied().unwrap_or(*self.qos0_backlog_bytes)
     }
 
     /// Whether `$queue/` is a shared subscription, and `$delayed/` and `$exclusive/` are refused.

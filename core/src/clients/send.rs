@@ -279,7 +279,7 @@ impl Clients {
         let is_restricted = || restrictions.of(tenant).is_some_and(|restriction| restriction.output);
         let has_backlog_room = || {
             !is_restricted()
-                && session.feed().qos0_backlog().has_room(&self.settings, options.qos0_backlog_bytes())
+                && session.feed().qos0_backlog().has_room(&self.settings, options.qos0_backlog_bytes(tenant))
         };
         let is_blocked = conn.is_slow(self.settings.out_high_water);
         let slow = is_blocked && !has_backlog_room() || conn.is_slow(SHED_MIN_BYTES) && is_restricted();

@@ -21,6 +21,7 @@ use super::tenant_memory::{Measurement, TenantMemory};
 use super::{Metrics, process};
 use mast_config::Limits;
 use mast_core::ids::TenantId;
+use std::collections::BTreeMap;
 
 /// The usual time between two measurements.
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(500);
@@ -30,6 +31,8 @@ const FAST_HEADROOM_BYTES: u64 = 128 << 20;
 const FAST_SAMPLES: u32 = 25;
 /// Threads are asked to release their free memory once per this many fast measurements.
 const SAMPLES_PER_RELEASE: u32 = 5;
+/// The QoS 0 backlog of one slow receiver may use one in this many bytes of the budget.
+const BACKLOG_BUDGET_PARTS: u64 = 32;
 /// The time between two calls of [`release_code`] while no threshold is reached.
 const RELEASE_INTERVAL: Duration = Duration::from_secs(1);
 /// It is called earlier once mapped files take one of this many parts of the budget.
@@ -116,16 +119,30 @@ impl Pressure {
     /// a tenant whose output is restricted gets none.
     #[doc(hidden)]
     pub fn qos0_backlog_bytes(&self) -> usize {
-        const BUDGET_PARTS: u64 = 32;
         const TIGHT_BUDGET_PARTS: u64 = 512;
+        if self.is_tight.load(Ordering::Relaxed) {
+            self.backlog_bytes(TIGHT_BUDGET_PARTS)
+        } else {
+            self.backlog_bytes(BACKLOG_BUDGET_PARTS)
+        }
+    }
+
+    /// The small tenants keep their QoS 0 backlogs while larger ones fill the budget.
+    #[doc(hidden)]
+    pub fn spared_backlog_bytes(&self) -> BTreeMap<TenantId, usize> {
+        if !self.is_tight.load(Ordering::Relaxed) || self.level.load(Ordering::Relaxed) > 1 {
+            return BTreeMap::new();
+        }
+        let bytes = self.backlog_bytes(BACKLOG_BUDGET_PARTS);
+        self.tenants.small_tenants().into_iter().map(|tenant| (tenant, bytes)).collect()
+    }
+
+    fn backlog_bytes(&self, budget_parts: u64) -> usize {
         const MAX_BYTES: u64 = 128 << 20;
         match self.budget.load(Ordering::Relaxed) {
-            budget if self.is_tight.load(Ordering::Relaxed) => {
-                (budget / TIGHT_BUDGET_PARTS).min(MAX_BYTES) as usize
-            }
             // The budget is unknown, or not measured yet.
             0 => 16 << 20,
-            budget => (budget / BUDGET_PARTS).min(MAX_BYTES) as usize,
+            budget => (budget / budget_parts).min(MAX_BYTES) as usize,
         }
     }
 

@@ -51,6 +51,13 @@ impl Tenancy {
         self.entitlements.get(&tenant).copied().unwrap_or_default()
     }
 
+    /// `totals` is the result of [`Tenancy::totals`].
+    fn is_small(&self, tenant: TenantId, held: u64, totals: (u64, u64)) -> bool {
+        let (total, weights) = totals;
+        let entitlement = self.entitlement_of(tenant);
+        held < entitlement.reserved_memory.max(total / weights * u64::from(entitlement.weight) / 2)
+    }
+
     /// The sum of these tenants' memory, and of their weights.
     fn totals(&self, footprints: &BTreeMap<TenantId, Footprint>) -> (u64, u64) {
         let weights = footprints.keys().map(|tenant| u64::from(self.entitlement_of(*tenant).weight));
@@ -126,8 +133,18 @@ impl TenantMemory {
     pub fn is_small(&self, tenant: TenantId) -> bool {
         let (tenancy, footprints) = (self.tenancy.load(), self.footprints());
         let Some(held) = footprints.get(&tenant).map(Footprint::total) else { return false };
-        let (entitlement, (total, weights)) = (tenancy.entitlement_of(tenant), tenancy.totals(&footprints));
-        held < entitlement.reserved_memory.max(total / weights * u64::from(entitlement.weight) / 2)
+        tenancy.is_small(tenant, held, tenancy.totals(&footprints))
+    }
+
+    /// The tenants for which [`TenantMemory::is_small`] holds.
+    pub(super) fn small_tenants(&self) -> Vec<TenantId> {
+        let tenancy = self.tenancy.load();
+        let footprints = self.footprints();
+        let totals = tenancy.totals(&footprints);
+        let small = footprints
+            .iter()
+            .filter(|(tenant, footprint)| tenancy.is_small(**tenant, footprint.total(), totals));
+        small.map(|(tenant, _)| *tenant).collect()
     }
 
     /// The reserved memory that its tenants do not use. Others must leave it free, up to half of the budget.

@@ -194,3 +194,34 @@ fn weights_and_reservations_are_validated_and_shown_with_their_source() {
     api.run(&["limit", "remove", "weight", "-t", "a"]);
     assert_eq!(shown("a")[0], json!(null));
 }
+
+#[test]
+fn stalled_readers_of_one_tenant_cost_another_tenant_no_qos_0_message() {
+    const READERS: usize = 32;
+    let (broker, _) = start("[limits]\nmemory_budget = '256MiB'\nstall_timeout = '10m'\n");
+    let mut pausing = of_tenant("b", "reader").open(&broker);
+    pausing.subscribe("burst/#", 0);
+    let _stalled = Vec::from_iter((0..READERS).map(|number| {
+        let mut reader = of_tenant("a", &format!("reader{number}")).open(&broker);
+        reader.subscribe(&format!("to/{number}"), 0);
+        reader
+    }));
+    let mut flooder = of_tenant("a", "flooder").open(&broker);
+    // Once a whole round is dropped, the backlogs hold as much as the budget lets them.
+    broker.until("full backlogs", || {
+        let before = broker.dropped("slow_consumer_qos0");
+        for number in 0..4 * READERS {
+            flooder.publish(&format!("to/{}", number % READERS), vec![0; 100_000], 0);
+        }
+        flooder.ping();
+        broker.dropped("slow_consumer_qos0") >= before + (4 * READERS) as f64
+    });
+    let mut writer = of_tenant("b", "writer").open(&broker);
+    for number in 0..600 {
+        writer.publish(&format!("burst/{number}"), vec![0; 11_000], 0);
+    }
+    writer.ping();
+    for number in 0..600 {
+        assert_eq!(pausing.message().topic, format!("burst/{number}"));
+    }
+}

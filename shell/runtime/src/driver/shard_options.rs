@@ -1,9 +1,11 @@
 //! Tells a shard whether to add origins, and which QoS 0 messages to store.
 
 use crate::driver::Driver;
+use mast_core::ids::TenantId;
 use mast_core::options::ShardOptions;
 use mast_core::shard::event::Event;
 use mast_core::timeline::Timeline;
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 /// What the shard was last told.
@@ -14,6 +16,7 @@ pub(super) struct Applied {
     cursor_pages: bool,
     cursor_fields: bool,
     qos0_backlog_bytes: usize,
+    spared_backlog_bytes: BTreeMap<TenantId, usize>,
     timeline: Arc<Timeline>,
 }
 
@@ -33,7 +36,9 @@ impl Driver {
         let cursor_fields = self.shard_options.cursor_fields || self.store.reads_cursor_fields();
         let timeline = self.store.timeline();
         let qos0_backlog_bytes = self.setup.pressure.qos0_backlog_bytes();
+        let spared_backlog_bytes = self.setup.pressure.spared_backlog_bytes();
         if qos0_backlog_bytes == self.shard_options.qos0_backlog_bytes
+            && spared_backlog_bytes == self.shard_options.spared_backlog_bytes
             && timeline == self.shard_options.timeline
             && Arc::ptr_eq(&settings, &self.shard_options.settings)
             && adds_origin == self.shard_options.adds_origin
@@ -46,12 +51,20 @@ impl Driver {
         let mut options = ShardOptions::clone(&settings);
         options.check_owners();
         options.set_qos0_backlog_bytes(qos0_backlog_bytes);
+        options.set_spared_backlog_bytes(spared_backlog_bytes.clone());
         options.set_origin(adds_origin);
         options.set_cursor_pages(cursor_pages);
         options.set_cursor_fields(cursor_fields);
         options.set_timeline(Timeline::clone(&timeline));
         self.shard.apply(now, Event::Options(options));
-        self.shard_options =
-            Applied { settings, adds_origin, cursor_pages, cursor_fields, qos0_backlog_bytes, timeline };
+        self.shard_options = Applied {
+            settings,
+            adds_origin,
+            cursor_pages,
+            cursor_fields,
+            qos0_backlog_bytes,
+            spared_backlog_bytes,
+            timeline,
+        };
     }
 }
