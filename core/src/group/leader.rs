@@ -183,8 +183,12 @@ impl Groups {
         let (has, stored) = (group.members.len(), join.start.is_some());
         // A member from before a restart is readmitted regardless of the limits.
         let is_exempt = is_member || is_service_group(&join.group);
+        let abandoned =
+            if has >= max && !stored && !is_exempt { group.member_to_replace(&member) } else { None };
+        let count = has as u64 + u64::from(abandoned.is_none());
         let room = stored
-            || has < max && (is_exempt || !quotas.over(join.tenant, Row::GroupMembers, has as u64 + 1));
+            || (has < max || abandoned.is_some())
+                && (is_exempt || !quotas.over(join.tenant, Row::GroupMembers, count));
         let Some(group) = self.live(id) else { return };
         let ok = match group.members.iter_mut().find(|m| m.at.uid == join.member.uid) {
             // This join is from the session's previous location, so it is ignored.
@@ -218,7 +222,10 @@ impl Groups {
                 self.write_cursor(cx, id);
             }
         }
-        self.assign(cx, id);
+        match abandoned {
+            Some(uid) if ok => self.remove_members(cx, quotas, id, |member| member.at.uid == uid),
+            Some(_) | None => self.assign(cx, id),
+        }
     }
 
     /// Creates a group without members and returns its ID. It reads the log from its stored cursor if it has
@@ -441,10 +448,11 @@ impl Groups {
         let now = cx.clients.now.mono;
         let absence = cx.clients.settings.share_absence_ms;
         let members = self.get(id).map(|group| &mut group.members);
-        if cx.is_clustered()
+        if (cx.is_clustered() || window > 0 && members.is_some())
             && members.as_ref().is_none_or(|members| members.iter().all(|m| m.at.uid != member.uid))
         {
-            // The member's join was confirmed after the group had already moved to another leader.
+            // The member was replaced while it was offline, or its join was confirmed after the group had already moved to
+            // another leader.
             cx.send(member.shard, PeerMsg::GroupAsk { group: at, member });
             return;
         }

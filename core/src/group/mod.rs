@@ -30,6 +30,7 @@ mod order;
 mod orphans;
 mod refusals;
 mod rejoin;
+mod replacement;
 mod requeue;
 mod reservation;
 mod snapshot;

@@ -59,7 +59,7 @@ section! {
         max_user_properties: usize = "64", Kind::Int { min: 0, max: 65_536 };
         /// Maximum bytes of user properties in one packet.
         max_user_property_bytes: u32 = "8KiB", Kind::Size { min: 0, max: 16 * MIB };
-        /// Maximum members of a shared subscription group.
+        /// Maximum members of a shared subscription group. In a full group, a persistent session replaces the member that has been offline for the longest time, until that returns.
         max_group_members: usize = "1024", Kind::Int { min: 1, max: 1_000_000 };
         /// Bytes buffered per socket. Further messages wait in the client's queue, but QoS 0 only while memory is plentiful.
         socket_buffer: u32 = "256KiB", Kind::Size { min: 4 * KIB, max: 256 * MIB };

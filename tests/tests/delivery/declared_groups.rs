@@ -253,3 +253,22 @@ fn a_rewind_or_a_replay_does_not_count_erased_history_as_dropped() {
         assert_eq!(Api::bootstrap(&broker).get("/api/v1/tenants/default/drops").ok()["items"], json!([]));
     }
 }
+
+#[test]
+fn abandoned_members_make_room_in_a_full_group_and_can_return() {
+    for broker in crate::support::node_and_cluster("[limits]\nmax_group_members = 3\n") {
+        let worker = |number: usize| mast_tests::Connect::v5(&format!("worker{number}")).persistent();
+        let mut sender = broker.client("sender");
+        for number in 0..8 {
+            let mut running = worker(number).open(&broker);
+            assert_eq!(running.subscribe("$share/g/jobs", 1), 1, "start {number}");
+            sender.publish("jobs", number.to_string(), 1);
+            broker.until("the job", || running.message().text() == number.to_string());
+            running.ping();
+            running.disconnect();
+        }
+        sender.publish("jobs", "waiting", 1);
+        let mut first = worker(0).open(&broker);
+        broker.until("the waiting job", || first.message().text() == "waiting");
+    }
+}
