@@ -2,7 +2,7 @@
 
 use crate::support::*;
 use mast_tests::nats::Servers;
-use mast_tests::{Api, Broker};
+use mast_tests::{Api, Broker, Connect};
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::TcpStream;
 use std::process::{Command, Stdio};
@@ -92,4 +92,42 @@ fn a_backup_has_each_message_once_if_a_trim_overtakes_it() {
     let output = backup.wait_with_output().unwrap();
     let summary = String::from_utf8_lossy(&output.stderr);
     assert_contains(summary.lines().last().unwrap(), &["backup complete", "queued messages: 2000,"]);
+}
+
+#[test]
+fn a_backup_has_the_retained_will_of_a_session_that_ends_while_it_runs() {
+    let servers = Servers::start(1);
+    let broker = with_offline_devices(&servers);
+    sh(&broker, "mast tenant create zone; echo pw | mast user create -t zone ann");
+    let ann = |client_id| Connect::v5(client_id).login("zone:ann", "pw");
+    let mut device = ann("device").will("state", "offline", 1, true).open(&broker);
+    device.retain("state", "online", 1);
+    let mut watcher = ann("watcher").open(&broker);
+    watcher.subscribe("state", 1);
+    assert_eq!(watcher.message().text(), "online");
+    // The backup waits in the first tenant until this test reads on.
+    queue_for_each_device(&broker, 10, &"x".repeat(8000));
+    let mut backup = Command::new(mast_tests::broker::binary())
+        .args(["backup", "-"])
+        .env("MAST_ADMIN", broker.admin().to_string())
+        .env("MAST_TOKEN", Api::bootstrap(&broker).token())
+        .stdout(Stdio::piped())
+        .stderr(Stdio::null())
+        .spawn()
+        .unwrap();
+    let mut bytes = vec![0; 1 << 20];
+    backup.stdout.as_mut().unwrap().read_exact(&mut bytes).unwrap();
+    device.reset();
+    assert_eq!(watcher.message().text(), "offline");
+    backup.stdout.as_mut().unwrap().read_to_end(&mut bytes).unwrap();
+    assert!(backup.wait().unwrap().success());
+
+    let mut target = Broker::prepared();
+    target.configure("");
+    std::fs::write(target.dir().join("backup"), bytes).unwrap();
+    sh(&target, "mast restore -c mast.toml --data-dir data backup");
+    target.launch();
+    let mut reader = ann("reader").open(&target);
+    reader.subscribe("state", 1);
+    assert_eq!(reader.message().text(), "offline");
 }
