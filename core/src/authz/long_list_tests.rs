@@ -149,3 +149,39 @@ fn a_client_keeps_no_copy_of_a_long_list_and_a_check_skips_most_of_it() {
     assert!(!principal.check(&Request::receive("d/b/999")).allowed);
     assert!(list.lookup_cost() * 500 < list.scan_cost());
 }
+
+#[test]
+fn a_login_visits_only_the_rules_that_can_name_its_client() {
+    let names = ["", "a", "b", "a*", "%u", "$connector", "$tenant-connector"];
+    let mut rng = Rng::new(7);
+    let patterns = |rng: &mut Rng| {
+        Vec::from_iter((0..rng.below(3)).map(|_| Template::parse(pick(rng, &names)).unwrap()))
+    };
+    let mut rules = Vec::new();
+    for _ in 0..500 {
+        let mut mixed = rule([]);
+        mixed.effect = pick(&mut rng, &[Effect::Allow, Effect::Deny]);
+        mixed.conditions.users = patterns(&mut rng);
+        mixed.conditions.client_ids = patterns(&mut rng);
+        rules.push(mixed);
+    }
+    for device in 0..10_000 {
+        let mut own = rule([]);
+        let list = if device % 2 == 0 { &mut own.conditions.users } else { &mut own.conditions.client_ids };
+        list.push(Template::parse(&format!("dev{device}")).unwrap());
+        rules.push(own);
+    }
+    let index = clients::ClientIndex::new(&rules);
+    let claims = Claims::default();
+    for user in [None, Some("a"), Some("dev2"), Some("$connector"), Some("$tenant-connector")] {
+        for client_id in ["a", "b", "dev1"] {
+            let who = Who { tenant: "t", user, client_id, claims: &claims };
+            let candidates = index.candidates(&who);
+            assert!(candidates.len() <= 502 && candidates.is_sorted());
+            for (number, rule) in (0..).zip(&rules) {
+                let applies = rule.conditions.hold(&who, rule.effect == Effect::Deny);
+                assert!(!applies || candidates.contains(&number), "{who:?} {rule:?}");
+            }
+        }
+    }
+}

@@ -12,6 +12,7 @@
 
 #[doc(hidden)]
 pub mod client_binding;
+mod clients;
 mod condition;
 mod credential;
 pub mod denied;

@@ -1,6 +1,7 @@
 //! Ordered rules: the first one that matches decides.
 
 use super::Access;
+use super::clients::ClientIndex;
 use super::index::{Index, cost_of};
 use super::network::Network;
 use super::policy::Who;
@@ -176,6 +177,7 @@ impl OrderedRule {
 pub struct RuleList {
     rules: Arc<[OrderedRule]>,
     index: Arc<Index>,
+    clients: Arc<ClientIndex>,
 }
 
 impl PartialEq for RuleList {
@@ -191,7 +193,8 @@ impl RuleList {
     #[must_use]
     pub fn new(rules: Vec<OrderedRule>) -> RuleList {
         let index = Arc::new(Index::new(&rules, |_, _| true));
-        RuleList { rules: rules.into(), index }
+        let clients = Arc::new(ClientIndex::new(&rules));
+        RuleList { rules: rules.into(), index, clients }
     }
 
     /// All rules in order. [`Verdict::rule`] indexes this slice.
@@ -242,8 +245,11 @@ impl RuleList {
         who: &Who<'_>,
         copies: &mut Vec<ResolvedRule>,
     ) -> Option<SharedRules> {
-        let holds = |(_, rule): &(u32, &OrderedRule)| rule.conditions.hold(who, rule.effect == Effect::Deny);
-        let applying: Vec<u32> = (0..).zip(self.rules()).filter(holds).map(|(index, _)| index).collect();
+        let mut applying = self.clients.candidates(who);
+        applying.retain(|index| {
+            let rule = &self.rules[*index as usize];
+            rule.conditions.hold(who, rule.effect == Effect::Deny)
+        });
         let rules = || applying.iter().map(|index| (*index, &self.rules[*index as usize]));
         let mut costs = rules().flat_map(|(_, rule)| rule.filters()).map(cost_of);
         if costs.try_fold(MAX_COPY_COST, u64::checked_sub).is_none() {
