@@ -32,6 +32,9 @@ pub const ALARM_CLIENT: &str = "$connector//alarms/";
 /// Begins the ID of a client that publishes or receives replies for a caller of the HTTP API. Rules see the rest of the ID.
 #[doc(hidden)]
 pub const HTTP_CLIENT_PREFIX: &str = "$connector//http/";
+/// The start of the client ID of a session that holds a delayed publish. A number, `/` and the publisher's client ID follow.
+#[doc(hidden)]
+pub const DELAYED_CLIENT_PREFIX: &str = "$connector//delayed/";
 /// Ends the reserved topic of a connector's side queue.
 pub(crate) const SIDE_QUEUE_SUFFIX: &str = "/waiting";
 
@@ -70,6 +73,16 @@ pub(crate) fn is_retry_topic(topic: &str) -> bool {
 /// Whether a session acts for a caller of the HTTP API. The API bounds its subscriptions.
 pub(crate) fn is_http_session(client_id: &str) -> bool {
     client_id.starts_with(HTTP_CLIENT_PREFIX)
+}
+
+/// The client ID of the publisher, if the session holds a delayed publish. Otherwise the session's own.
+#[doc(hidden)]
+#[must_use]
+pub fn publisher_of(client_id: &str) -> &str {
+    client_id
+        .strip_prefix(DELAYED_CLIENT_PREFIX)
+        .and_then(|rest| rest.split_once('/'))
+        .map_or(client_id, |(_, publisher)| publisher)
 }
 
 /// Whether any filters of a session count as its tenant's subscriptions.

@@ -34,6 +34,12 @@ const MATCH_ONE_BY_ONE: usize = 16;
 /// stores QoS 0.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ShardOptions {
+    /// See [`ShardOptions::delay_publishes`].
+    delays_publishes: Added<bool, 45>,
+    /// See [`ShardOptions::route_unstored`].
+    routes_unstored: Added<bool, 44>,
+    /// See [`ShardOptions::answer_pings_early`].
+    answers_pings_early: Added<bool, 43>,
     /// The tenants whose QoS 0 backlogs may use more than `qos0_backlog_bytes`.
     spared_backlog_bytes: Added<BTreeMap<TenantId, usize>, 42>,
     /// See [`ShardOptions::add_loader`]. The values are unused.
@@ -68,7 +74,7 @@ pub struct ShardOptions {
     presence: BTreeMap<TenantId, bool>,
 }
 
-crate::field::fields! { ShardOptions { spared_backlog_bytes, loaders, receipts, cursor_fields, emqx_prefixes, erasure_numbers, history_qos0, history_gaps, history_starts, checks_owners, qos0_backlog_bytes, erasures, services, sparkplug, cursor_pages, timeline, identities, adds_origin, hides_usernames, stored_qos0, declared, presence } }
+crate::field::fields! { ShardOptions { delays_publishes, routes_unstored, answers_pings_early, spared_backlog_bytes, loaders, receipts, cursor_fields, emqx_prefixes, erasure_numbers, history_qos0, history_gaps, history_starts, checks_owners, qos0_backlog_bytes, erasures, services, sparkplug, cursor_pages, timeline, identities, adds_origin, hides_usernames, stored_qos0, declared, presence } }
 
 impl ShardOptions {
     /// Makes ages follow steady time. Set it before the first record is restored.
@@ -111,6 +117,43 @@ impl ShardOptions {
         *self.qos0_backlog_bytes = bytes;
     }
 
+    /// Makes a single node whose store is full still deliver QoS 0 messages, retained messages and wills to connected
+    /// subscribers, at QoS 0.
+    #[doc(hidden)]
+    pub fn route_unstored(&mut self) {
+        *self.routes_unstored = true;
+    }
+
+    pub(crate) fn routes_unstored(&self) -> bool {
+        *self.routes_unstored
+    }
+
+    /// Makes `$delayed/SECONDS/TOPIC` a delayed publish, if EMQX's prefixes are on.
+    #[doc(hidden)]
+    pub fn delay_publishes(&mut self) {
+        *self.delays_publishes = true;
+    }
+
+    /// The delay in seconds that a topic asks for, and the topic without that prefix.
+    #[inline]
+    pub(crate) fn split_delay<'a>(&self, topic: &'a str) -> (u32, &'a str) {
+        if self.has_emqx_prefixes() && *self.delays_publishes {
+            topic::emqx::split_delay(topic).unwrap_or((0, topic))
+        } else {
+            (0, topic)
+        }
+    }
+
+    /// Makes a PINGREQ overtake the packets that wait for an authorization service.
+    #[doc(hidden)]
+    pub fn answer_pings_early(&mut self) {
+        *self.answers_pings_early = true;
+    }
+
+    pub(crate) fn answers_pings_early(&self) -> bool {
+        *self.answers_pings_early
+    }
+
     /// Sets exceptions to [`ShardOptions::set_qos0_backlog_bytes`].
     #[doc(hidden)]
     pub fn set_spared_backlog_bytes(&mut self, bytes: BTreeMap<TenantId, usize>) {
@@ -121,7 +164,7 @@ impl ShardOptions {
         self.spared_backlog_bytes.get(&tenant).copied().unwrap_or(*self.qos0_backlog_bytes)
     }
 
-    /// Whether `$queue/` is a shared subscription, and `$delayed/` and `$exclusive/` are refused.
+    /// Whether `$queue/` is a shared subscription, `$exclusive/` is refused, and `$delayed/` is reserved.
     #[doc(hidden)]
     pub fn set_emqx_prefixes(&mut self, on: bool) {
         *self.emqx_prefixes = on;

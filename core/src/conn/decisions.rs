@@ -1,7 +1,7 @@
 //! A connection's decisions from its tenant's [authorization service](crate::conn::service).
 //!
-//! A PUBLISH or SUBSCRIBE stays in the connection's buffer until all its topics are decided, and so do the packets after it. A
-//! connection has one request in progress at a time.
+//! A PUBLISH or SUBSCRIBE stays in the connection's buffer until all its topics are decided, and so do the packets after it, except
+//! PINGREQ. A connection has one request in progress at a time.
 
 use crate::codec::Frame;
 use crate::conn::service::Operation;
@@ -82,6 +82,11 @@ impl Decisions {
             .and_then(|(len, rest)| rest.get(..u16::from_be_bytes(*len).into()));
         self.front.is_none()
             && topic.and_then(|topic| self.cached(topic, 1 << (frame.first & 7), now)) == Some(true)
+    }
+
+    /// Whether a request is in progress.
+    pub const fn is_waiting(&self) -> bool {
+        self.is_requested
     }
 
     pub const fn has_packet(&self) -> bool {

@@ -543,10 +543,50 @@ impl Conn {
     }
 
     /// Decides whether the driver should read the socket. Returns true if [`Conn::is_paused`] has changed.
-    pub fn update_pause(&mut self) -> bool {
-        let pause =
-            !self.is_closing() && !self.may_process() && (self.hold.len() > HOLD_MAX || self.is_online());
+    /// With `reads_ahead`, a blocked connection is read until a few packets wait behind its first.
+    pub fn update_pause(&mut self, reads_ahead: bool) -> bool {
+        let pause = !self.is_closing()
+            && !self.may_process()
+            && if reads_ahead {
+                self.hold.len() > self.first_frame_len() + HOLD_MAX || self.ignores_responses()
+            } else {
+                self.hold.len() > HOLD_MAX || self.is_online()
+            };
         core::mem::replace(&mut self.paused, pause) != pause
+    }
+
+    fn first_frame_len(&self) -> usize {
+        codec::cut(&self.hold, self.max_packet_in).ok().flatten().map_or(0, |frame| frame.total)
+    }
+
+    /// Removes the PINGREQ packets among the few that follow the first buffered packet. Returns their number, and that of the
+    /// examined packets.
+    pub fn take_pings(&mut self) -> (usize, usize) {
+        let mut at = self.first_frame_len();
+        let end = at + HOLD_MAX;
+        let mut kept = at;
+        let mut pings = 0;
+        let mut examined = 0;
+        while at < end
+            && let Ok(Some(frame)) = codec::cut(&self.hold[at..], self.max_packet_in)
+            && frame.first >> 4 != PacketType::Disconnect as u8
+        {
+            let len = frame.total;
+            if frame.first == (PacketType::PingReq as u8) << 4 && frame.body.is_empty() {
+                pings += 1;
+            } else {
+                if pings > 0 {
+                    self.hold.copy_within(at..at + len, kept);
+                }
+                kept += len;
+            }
+            at += len;
+            examined += 1;
+        }
+        if pings > 0 {
+            self.hold.drain(kept..at);
+        }
+        (pings, examined)
     }
 
     /// Records that the driver has stopped or resumed reading for its own reasons, which restarts keep alive.
@@ -709,7 +749,7 @@ impl Conn {
     /// Checks for a missed keep alive [MQTT-3.1.2-22] or an overdue packet. Silence means nothing while the broker is not
     /// reading the socket.
     pub fn check_input(&mut self, now: Mono, packet_timeout_micros: u64) -> Option<Cut> {
-        let reading = !(self.paused || self.unread || self.ended);
+        let reading = !(self.paused || self.unread || self.ended || self.pipeline.is_blocked());
         if reading && self.activity.keep_alive_deadline().is_some_and(|at| at <= now) {
             return Some(Cut::KeepAlive);
         }

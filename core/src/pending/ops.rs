@@ -66,8 +66,18 @@ pub(crate) enum Op {
         conn: ConnId,
         number: Option<u64>,
         key: u64,
+        /// The message, if connected subscribers get it even from a full store.
+        live: Added<Option<Arc<Message>>>,
         inbound: Option<InboundId>,
         retained: Option<RetainReservation>,
+    },
+    /// Like [`Op::Publish`], for the record of the session `holder`, which holds a delayed publish.
+    DelayedPublish {
+        conn: ConnId,
+        number: Option<u64>,
+        key: u64,
+        inbound: Option<InboundId>,
+        holder: SessionId,
     },
     /// Deletes a packet ID after PUBREL, before PUBCOMP is sent.
     Release { conn: ConnId, session: SessionId, packet_id: u16 },
@@ -114,7 +124,14 @@ pub(crate) enum Op {
         will: Option<Arc<Message>>,
     },
     /// Publishes a will. `again` is set if an earlier attempt timed out.
-    Will { tenant: TenantId, session: SessionId, will: Box<Will>, again: bool },
+    Will {
+        tenant: TenantId,
+        session: SessionId,
+        will: Box<Will>,
+        /// See [`Op::Publish`].
+        live: Added<Option<Arc<Message>>>,
+        again: bool,
+    },
     /// Appends a spilled message for a group.
     GroupSpill { idx: u32, generation: u32 },
     /// Reads a page of the log for a group.

@@ -55,7 +55,7 @@ fields! {
     Inflight { packet_id, serial, message, pos, source, qos, retain, sub_ids, stage, is_command, sent, needs }
     Grant { qos, retain, sub_ids }
     Replay { filter, number, fence, after, queued, scanned }
-    Will { qos, retain, delay_secs, expiry_secs, topic, props; payload(put_will, take_will) }
+    Will { qos, was_routed, retain, delay_secs, expiry_secs, topic, props; payload(put_will, take_will) }
     SessionRecord {
         uid, epoch, owner, node, cursor_page, persistent, expiry_secs, away_since, moved, principal, claims, will, flags,
     }
@@ -127,7 +127,7 @@ variants! {
     PendingRequest { 0 Connect { conn, admission }, 1 Filters { conn }, 2 Group { from, join }, 3 Retain { conn, tenant, topic, size } }
     Op {
         0 Connect(connecting),
-        1 Publish { conn, number, key, inbound, retained },
+        1 Publish { conn, number, key, live, inbound, retained },
         2 Release { conn, session, packet_id },
         3 Subscription { idx, generation },
         4 Cursor { session, version, flush },
@@ -139,7 +139,7 @@ variants! {
         10 Offline { session, cursor },
         11 RewriteFilters { session, filters },
         12 End { fallback, will },
-        13 Will { tenant, session, will, again },
+        13 Will { tenant, session, will, live, again },
         14 GroupSpill { idx, generation },
         15 GroupPage { idx, generation },
         16 GroupCursor { idx, generation },
@@ -173,7 +173,8 @@ variants! {
         44 Discarded,
         45 LowWaterReport,
         46 Preview { conn, session, from, max_bytes },
-        47 Receipt(receipt)
+        47 Receipt(receipt),
+        48 DelayedPublish { conn, number, key, inbound, holder }
     }
     Timer {
         0 Idle(conn), 3 OpTimeouts, 4 Flush, 5 Floor, 6 Sys, 7 Retry(session),

@@ -95,7 +95,12 @@ pub(crate) struct Deadlines {
 impl Deadlines {
     /// Sets a deadline of an existing session to `at` or up to 16 ms later, replacing the previous one of the same kind.
     pub fn set(&mut self, session: SessionId, due: Due, at: Mono) {
-        self.by_kind[due as usize].set(session, timer::end_of_tick(at));
+        self.set_exactly(session, due, timer::end_of_tick(at));
+    }
+
+    /// Like [`Deadlines::set`], for deadlines whose order matters.
+    pub fn set_exactly(&mut self, session: SessionId, due: Due, at: Mono) {
+        self.by_kind[due as usize].set(session, at);
         self.find_first();
     }
 

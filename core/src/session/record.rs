@@ -228,6 +228,7 @@ impl SessionRecord {
             let delay_secs = input.u32()?;
             let expiry = input.u32()?;
             Some(Will {
+                was_routed: Added::default(),
                 qos: QoS::from_bits(bits & 3)?,
                 retain: bits & 4 != 0,
                 delay_secs,
@@ -332,6 +333,7 @@ mod tests {
                 source: Some(core::net::IpAddr::from([192, 0, 2, 7])),
             },
             will: Some(Will {
+                was_routed: Added::default(),
                 qos: QoS::ExactlyOnce,
                 retain: true,
                 delay_secs: 5,

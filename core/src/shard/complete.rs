@@ -19,7 +19,7 @@ use crate::retained::cache::Waiter;
 use crate::retained::scan::PageRequest;
 use crate::session::outgoing::Outgoing;
 use crate::shard::Shard;
-use crate::shard::service_checks;
+use crate::shard::{delayed, service_checks, unstored};
 use crate::store::partitioned::Response;
 use crate::store::port::{CommitResult, ReadResult, Refusal};
 use crate::sys::Drop;
@@ -73,10 +73,18 @@ impl Shard {
             let what = name(&op);
             self.cx.log(LogEvent::StoreTrouble { what, outcome: outcome(&result) });
         }
+        let is_full = matches!(result, CommitResult::Refused(Refusal::Full));
         match op {
             Op::Connect(connecting) => self.connect_stored(*connecting, &result),
-            Op::Publish { conn, number, key, inbound, retained } => {
+            Op::Publish { conn, number, key, live, inbound, retained } => {
+                if is_full && let Some(message) = &*live {
+                    unstored::route(self, message);
+                }
                 self.publish_stored(conn, number, key, inbound, retained, &result)
+            }
+            Op::DelayedPublish { conn, number, key, inbound, holder } => {
+                let result = delayed::holder_stored(self, holder, result);
+                self.publish_stored(conn, number, key, inbound, None, &result);
             }
             Op::Release { conn, session, packet_id } => {
                 self.release_stored(conn, session, packet_id, &result)
@@ -100,7 +108,11 @@ impl Shard {
             Op::GroupCursor { idx, generation } => {
                 self.groups.cursor_stored(&mut self.cx, (idx, generation), &result)
             }
-            Op::Will { tenant, session, will, again } => {
+            Op::Will { tenant, session, mut will, live, again } => {
+                if is_full && let Some(message) = &*live {
+                    unstored::route(self, message);
+                    *will.was_routed = true;
+                }
                 self.will_stored(tenant, session, will, again, &result)
             }
             Op::Offline { session, cursor: true } => self.offline_cursor_stored(session, &result),
@@ -278,6 +290,7 @@ impl Shard {
             // Not reads.
             Op::Connect(_)
             | Op::Publish { .. }
+            | Op::DelayedPublish { .. }
             | Op::Release { .. }
             | Op::Subscription { .. }
             | Op::RetainedProbe { .. }
@@ -507,7 +520,7 @@ impl Shard {
 fn name(op: &Op) -> &'static str {
     match op {
         Op::Connect(_) => "session at connect",
-        Op::Publish { .. } => "publish",
+        Op::Publish { .. } | Op::DelayedPublish { .. } => "publish",
         Op::Release { .. } => "release of a QoS 2 id",
         Op::Subscription { .. } | Op::RetainedProbe { .. } => "subscription",
         Op::Cursor { .. } | Op::CursorPage { .. } => "cursor",

@@ -316,7 +316,7 @@ impl Shard {
     }
 
     /// Adds the session's record to a CONNECT's commit.
-    fn add_session_write(&mut self, session_id: SessionId, writes: &mut Vec<Write>) {
+    pub(super) fn add_session_write(&mut self, session_id: SessionId, writes: &mut Vec<Write>) {
         writes.extend(persistence::unsaved_cursor_write(&mut self.cx, session_id));
         let mut put = persistence::session_write(&mut self.cx, session_id);
         // Merge it with the delete of the discarded session's record, because a commit must not write a

@@ -16,7 +16,7 @@ use crate::session::deadlines::Due;
 use crate::session::record::inbound_tail;
 use crate::session::will::Will;
 use crate::session::{Session, Sub, SubKey};
-use crate::shard::Shard;
+use crate::shard::{Shard, unstored};
 use crate::store::key::{Key, Space};
 use crate::store::port::{CommitResult, Durability, Expect, Refusal, Write};
 use crate::store::position::Seq;
@@ -231,6 +231,9 @@ impl Shard {
         for message in fallback.messages() {
             let party = Party { tenant: message.tenant, role: Role::Publisher, name: client_id };
             self.cx.clients.dropped(Drop::StoreRefused, &party, &Lost::message(message, message.qos));
+            if unstored::applies_to_will(&self.cx, message) {
+                unstored::route(self, message);
+            }
         }
     }
 

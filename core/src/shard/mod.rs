@@ -13,6 +13,7 @@ mod close;
 pub(crate) mod cluster;
 mod complete;
 mod connect;
+mod delayed;
 mod delete_tenant;
 mod erasures;
 pub(crate) mod fanout;
@@ -40,6 +41,7 @@ pub(crate) mod suback;
 mod subscribe;
 mod timeouts;
 mod timers;
+mod unstored;
 mod will;
 
 // Released path.
@@ -112,6 +114,7 @@ pub struct Shard {
     pub(crate) expiry: ExpirySweep,
     pub(crate) deadlines: Deadlines,
     pub(crate) redirects: Redirects,
+    delayed: Added<delayed::Sequence, 9>,
     receipts: Added<Receipts, 8>,
     discards: Added<Discards, 7>,
     ended_replays: Added<EndedReplays, 3>,
@@ -144,7 +147,7 @@ pub struct Shard {
 
 crate::field::fields! {
     Shard {
-        cx, quotas, groups, scans, persistence, expiry, deadlines, redirects, receipts, discards, owner_checks, ended_replays, takeover_turns, claims, cluster, pending_acks, tokens, work, commits,
+        cx, quotas, groups, scans, persistence, expiry, deadlines, redirects, delayed, receipts, discards, owner_checks, ended_replays, takeover_turns, claims, cluster, pending_acks, tokens, work, commits,
         restored, parts, schedule, publisher_cache, routes, started;
         fired(put_skipped, take_default), fanout_load(put_skipped, take_default), repeats(put_skipped, take_default)
     }
@@ -163,6 +166,7 @@ impl Shard {
             expiry: ExpirySweep::default(),
             deadlines: Deadlines::default(),
             redirects: Redirects::default(),
+            delayed: Added::default(),
             receipts: Added::default(),
             discards: Added::default(),
             ended_replays: Added::default(),

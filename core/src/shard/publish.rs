@@ -29,6 +29,7 @@ use crate::session::will::cap_expiry;
 use crate::shard::Shard;
 use crate::shard::complete::reason_of;
 use crate::shard::publish_checks::{check_publish, is_broker_publish, violation};
+use crate::shard::{delayed, unstored};
 use crate::store::key::Space;
 use crate::store::port::Durability;
 use crate::store::port::{Append, CommitResult, Expect, Refusal, Write};
@@ -62,7 +63,7 @@ pub(super) fn sample_publish(
 }
 
 /// The packet that responds to a PUBLISH.
-const fn ack_kind(qos: QoS) -> Option<AckKind> {
+pub(super) const fn ack_kind(qos: QoS) -> Option<AckKind> {
     match qos {
         QoS::AtMostOnce => None,
         QoS::AtLeastOnce => Some(AckKind::PubAck),
@@ -144,6 +145,7 @@ impl Shard {
         } else {
             publish
         };
+        let (delay_secs, topic) = self.cx.options.split_delay(topic);
         let rules = self.cx.rules_version;
         let known_topic = self.publisher_cache.as_ref().is_some_and(|c| c.has_topic(topic, rules));
         check_publish(&self.cx.clients.settings, publish, topic, known_topic)?;
@@ -242,6 +244,10 @@ impl Shard {
             self.deny(id, version, publish, verdict);
             return Ok(());
         }
+        if delay_secs > 0 {
+            delayed::accept(self, id, session_id, &Publish { topic, ..*publish }, delay_secs);
+            return Ok(());
+        }
         let mut scratch = self.cx.props.take().unwrap_or_default();
         let props = if self.cx.options.adds_origin() {
             let is_stored_qos0 =
@@ -315,7 +321,7 @@ impl Shard {
 
     /// Refuses a publish because of a limit; nothing is stored or delivered. MQTT 5 gets 0x97. MQTT 3.x has
     /// no such code, so the connection is closed. QoS 0 is dropped and counted.
-    fn refuse(
+    pub(super) fn refuse(
         &mut self,
         id: ConnId,
         session: SessionId,
@@ -433,32 +439,16 @@ impl Shard {
             self.cx.commit(op, alloc::vec![Write::Append(append)], self.cx.durability());
             return;
         }
+        let live = unstored::applies_to(&mut self.cx, session_id, &append.message)
+            .then(|| Arc::clone(&append.message));
         writes.push(Write::Append(append));
         self.cx.clients.counters.appended += 1;
-        let mut inbound = None;
-        if parts.qos == QoS::ExactlyOnce
-            && let Some(session) = self.cx.clients.session(session_id)
-        {
-            let again = session.inbound_mut().begin_write(packet_id);
-            inbound = Some(InboundId { session: session_id, packet_id, again });
-            if durable_id && !is_planted(Planted::Qos2IdForgotten) {
-                let (tenant, client_id) = session.client_key();
-                let uid = session.uid();
-                let parts: [&[u8]; 2] = [client_id.as_bytes(), &inbound_tail(uid, packet_id)];
-                // The message and its packet ID are committed atomically, so the message is neither
-                // duplicated nor lost.
-                writes.push(Write::Put {
-                    key: self.cx.tenants.key(tenant, Space::Inbound, &parts),
-                    value: bytes::Bytes::from_static(&[1]),
-                    expect: Expect::Absent,
-                });
-            }
-        }
+        let inbound = self.begin_inbound(session_id, parts.qos, packet_id, &mut writes);
         let key = self.order_key(parts.topic, parts.qos);
         let Some(conn) = self.cx.clients.live_conn(id) else { return };
         let number = kind.map(|kind| conn.acks_mut().push(kind, packet_id, AckState::Waiting));
         conn.publishes_mut().begin_append(key);
-        let op = Op::Publish { conn: id, number, key, inbound, retained };
+        let op = Op::Publish { conn: id, number, key, live: live.into(), inbound, retained };
         if number.is_none() && !log && !self.cx.is_clustered() {
             // No acknowledgement waits for it, so it shares the store's next sync.
             self.cx.commit(op, writes, Durability::Stored);
@@ -470,6 +460,34 @@ impl Shard {
         {
             conn.acks_mut().resolve(number, AckState::Ready(Reason::SUCCESS));
         }
+    }
+
+    /// Reserves the packet ID of a QoS 2 publish that is about to be committed, and adds its write if the session is stored.
+    #[inline]
+    pub(super) fn begin_inbound(
+        &mut self,
+        session_id: SessionId,
+        qos: QoS,
+        packet_id: u16,
+        writes: &mut Vec<Write>,
+    ) -> Option<InboundId> {
+        if qos != QoS::ExactlyOnce {
+            return None;
+        }
+        let session = self.cx.clients.session(session_id)?;
+        let again = session.inbound_mut().begin_write(packet_id);
+        if session.is_persistent() && session.is_stored() && !is_planted(Planted::Qos2IdForgotten) {
+            let (tenant, client_id) = session.client_key();
+            let uid = session.uid();
+            let parts: [&[u8]; 2] = [client_id.as_bytes(), &inbound_tail(uid, packet_id)];
+            // The message and its packet ID are committed atomically, so the message is neither duplicated nor lost.
+            writes.push(Write::Put {
+                key: self.cx.tenants.key(tenant, Space::Inbound, &parts),
+                value: bytes::Bytes::from_static(&[1]),
+                expect: Expect::Absent,
+            });
+        }
+        Some(InboundId { session: session_id, packet_id, again })
     }
 
     /// Acknowledges a message that was routed without being stored.
@@ -588,7 +606,7 @@ impl Shard {
     }
 
     /// The key of the publishes of one connection that must stay in order: those with the same topic and QoS.
-    fn order_key(&self, topic: &str, qos: QoS) -> u64 {
+    pub(super) fn order_key(&self, topic: &str, qos: QoS) -> u64 {
         use core::hash::{BuildHasher, Hash, Hasher};
         let mut hasher = foldhash::fast::FixedState::with_seed(self.cx.hash_seed).build_hasher();
         topic.hash(&mut hasher);

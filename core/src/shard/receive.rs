@@ -1,6 +1,7 @@
 //! Splits received bytes into packets and dispatches them to their handlers.
 
 use crate::codec::{self, Packet, PacketType, Property, PropsBuf, Reason, Version, Violation};
+use crate::conn::decisions::Decisions;
 use crate::conn::handshake::AuthQuestion;
 use crate::conn::{Conn, protocol_error};
 use crate::context::meter::{FILTER_WORK, Meter};
@@ -20,6 +21,7 @@ use bytes::Bytes;
 const CONNECTION_WORK: u32 = 1024;
 /// The size of a PUBACK without a reason code.
 const SHORT_PUBACK_BYTES: u32 = 4;
+const PINGRESP: [u8; 2] = [0xD0, 0x00];
 
 impl Shard {
     pub(crate) fn received(&mut self, id: ConnId, bytes: &[u8]) {
@@ -92,8 +94,10 @@ impl Shard {
 
     /// Pauses or resumes reading, depending on whether the connection is blocked.
     pub(crate) fn check_pause(&mut self, id: ConnId) {
+        let reads_ahead =
+            self.cx.decisions.get(id).is_some_and(Decisions::is_waiting) && self.answer_waiting_pings(id);
         let Some(conn) = self.cx.clients.live_conn(id) else { return };
-        if conn.update_pause() {
+        if conn.update_pause(reads_ahead) {
             let paused = conn.is_paused();
             let limited = paused && conn.quota().limits_packets() && conn.is_held_by_receive_maximum();
             let tenant = conn.tenant();
@@ -107,6 +111,23 @@ impl Shard {
             }
         }
         self.close_if_finished(id);
+    }
+
+    /// Answers the pings behind a packet that waits for the authorization service, because the client would take the silence
+    /// for a dead connection. Returns false if pings have to wait.
+    #[cold]
+    fn answer_waiting_pings(&mut self, id: ConnId) -> bool {
+        let Some(conn) = self.cx.clients.conn(id).filter(|conn| conn.is_online()) else { return false };
+        if !self.cx.options.answers_pings_early() {
+            return false;
+        }
+        let (pings, examined) = conn.take_pings();
+        self.cx.meter.charge(examined);
+        for _ in 0..pings {
+            self.count_packet(id, None, PINGRESP.len());
+            self.cx.clients.write(id, |conn| conn.out_mut().tail().extend_from_slice(&PINGRESP));
+        }
+        true
     }
 
     /// Handles the complete packets in `buf` until one has to wait. Returns the number of bytes consumed.
@@ -315,7 +336,7 @@ impl Shard {
             Packet::Unsubscribe(unsubscribe) => self.unsubscribe(id, session, unsubscribe),
             Packet::PingReq => {
                 // [MQTT-3.12.4-1]
-                self.cx.clients.write(id, |conn| conn.out_mut().tail().extend_from_slice(&[0xD0, 0x00]));
+                self.cx.clients.write(id, |conn| conn.out_mut().tail().extend_from_slice(&PINGRESP));
                 Ok(())
             }
             Packet::Disconnect(disconnect) => {

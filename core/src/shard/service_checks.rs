@@ -50,12 +50,14 @@ pub(super) fn follow_options(cx: &mut Context, former: &ShardOptions) {
 /// The operation of a PUBLISH. `None` if the packet is invalid.
 fn publish_of(cx: &mut Context, id: ConnId, frame: &Frame<'_>) -> Option<Operation> {
     let limits = cx.clients.settings.topic_limits;
+    let options = &cx.options;
     let conn = cx.clients.conn(id)?;
     let publish = codec::decode_publish(frame, conn.version()).ok()?;
     let topic = match publish.topic {
         "" => conn.aliases_in().get(publish.props.topic_alias()?).ok()?,
         topic => topic,
     };
+    let (_, topic) = options.split_delay(topic);
     topic::check_name(topic, &limits).ok()?;
     Some(Operation { topic: topic.into(), is_subscribe: false, qos: publish.qos, retain: publish.retain })
 }

@@ -10,7 +10,7 @@ use crate::planted::{Planted, is_planted};
 use crate::session::deadlines::Due;
 use crate::session::outgoing::Outgoing;
 use crate::session::will::Will;
-use crate::shard::Shard;
+use crate::shard::{Shard, unstored};
 use crate::store::port::{Append, CommitResult, Refusal, Write};
 use crate::store::position::EMBEDDED;
 use crate::sys::Drop;
@@ -36,7 +36,11 @@ impl Shard {
         }
         let (tenant, client_id) = session.client_key();
         let principal = session.principal().map(alloc::string::String::from);
-        let origin = self.cx.origin_on_behalf_of(tenant, &client_id, principal.as_deref());
+        let origin = self.cx.origin_on_behalf_of(
+            tenant,
+            crate::identity::publisher_of(&client_id),
+            principal.as_deref(),
+        );
         let Some(session) = self.cx.clients.live_session(id) else { return Vec::new() };
         let message = will.message(session.mount(), session.uid(), &origin, wall);
         let stored = session.is_stored();
@@ -114,6 +118,14 @@ impl Shard {
         let Some((tenant, will)) = found else { return };
         let mut writes = self.fire_will(id, again);
         let stored = !writes.is_empty();
+        let live = match writes.first() {
+            Some(Write::Append(Append { message, .. }))
+                if !*will.was_routed && unstored::applies_to_will(&self.cx, message) =>
+            {
+                Some(Arc::clone(message))
+            }
+            Some(_) | None => None,
+        };
         let Some(session) = self.cx.clients.live_session(id) else { return };
         if session.is_stored() {
             session.begin_record_write();
@@ -127,7 +139,7 @@ impl Shard {
         let durability = self.cx.durability();
         // A will without an append has already been routed, whether or not the record is stored.
         let op = if stored {
-            Op::Will { tenant, session: id, will, again }
+            Op::Will { tenant, session: id, will, live: live.into(), again }
         } else {
             Op::Offline { session: id, cursor: false }
         };

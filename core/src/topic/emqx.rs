@@ -18,3 +18,13 @@ pub(crate) fn standard_filter(raw: &str) -> Cow<'_, str> {
         Cow::Borrowed(raw)
     }
 }
+
+/// The longest delay that EMQX accepts, in seconds.
+const MAX_DELAY_SECS: u32 = 4_294_967;
+
+/// The parts of `$delayed/SECONDS/TOPIC`.
+pub(crate) fn split_delay(raw: &str) -> Option<(u32, &str)> {
+    let (seconds, topic) = raw.strip_prefix(DELAYED)?.split_once('/')?;
+    let seconds = seconds.parse().ok().filter(|seconds| *seconds <= MAX_DELAY_SECS)?;
+    (!topic.is_empty()).then_some((seconds, topic))
+}

@@ -18,7 +18,7 @@ section! {
 section! {
     /// Topic prefixes that are not part of MQTT.
     TopicPrefixes {
-        /// For clients that were written for EMQX: treat `$queue/FILTER` as `$share/$queue/FILTER`, and refuse `$delayed/` and `$exclusive/`.
+        /// For clients that were written for EMQX: treat `$queue/FILTER` as `$share/$queue/FILTER`, delay a publish to `$delayed/SECONDS/TOPIC`, and refuse `$exclusive/`.
         emqx_prefixes: bool = "false", Kind::Bool;
     }
 }

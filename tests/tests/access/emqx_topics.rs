@@ -42,7 +42,7 @@ fn a_file_with_unfilled_placeholders_loads_with_warnings() {
 }
 
 #[test]
-fn with_emqx_prefixes_a_queue_is_shared_and_a_delayed_publish_is_refused() {
+fn with_emqx_prefixes_a_queue_is_shared_and_an_invalid_delay_is_refused() {
     let broker = Broker::with("[mqtt]\nemqx_prefixes = true");
     let rules = json!([
         { "name": "hidden", "effect": "deny", "action": "all", "topics": ["hidden"] },
@@ -65,7 +65,7 @@ fn with_emqx_prefixes_a_queue_is_shared_and_a_delayed_publish_is_refused() {
         assert_eq!(second.message().topic, "jobs");
     }
 
-    assert_eq!(sender.publish("$delayed/5/jobs", "", 1), 0x87);
+    assert_eq!(sender.publish("$delayed/soon/jobs", "", 1), 0x87);
     broker.until("the drop is counted", || broker.dropped("not_authorized") >= 1.0);
 }
 

@@ -280,3 +280,21 @@ fn status_401_denies_one_topic_and_is_not_an_outage() {
         assert!(client.publish("open", "x", 1) < 0x80, "{wire}");
     }
 }
+
+#[test]
+fn a_ping_overtakes_the_publishes_that_wait_for_the_service() {
+    let gate = Arc::new(RwLock::new(()));
+    let service = service_behind(Arc::clone(&gate));
+    let broker = Broker::start();
+    use_service(&broker, &service, "wire=status timeout=10s");
+    let mut client = ann(Connect::v5("device")).open(&broker);
+    let closed = gate.write().expect("the gate");
+    client.send_bytes(&[publish("a", 1, &"x".repeat(20_000)), vec![0xC0, 0], publish("b", 2, "x")].concat());
+    assert_eq!(client.recv().bytes[0], 0xD0);
+    client.send_bytes(&[vec![0xC0, 0], publish("c", 3, "x")].concat());
+    assert_eq!(client.recv().bytes[0], 0xD0);
+    drop(closed);
+    for id in 1..=3 {
+        assert!(client.finish_publish(id, 1) < 0x80);
+    }
+}

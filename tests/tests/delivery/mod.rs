@@ -4,6 +4,7 @@ mod backlog;
 mod client_libraries;
 mod client_types;
 mod declared_groups;
+mod delayed;
 mod discards;
 mod drops;
 mod drops_after_crash;

@@ -213,3 +213,31 @@ fn a_deleted_tenants_messages_stay_deleted_after_its_slot_is_freed() {
         assert_eq!(device(&broker, name).message().text(), "own");
     }
 }
+
+#[test]
+fn connected_subscribers_get_states_and_wills_from_a_full_disk() {
+    let mut broker = Broker::with("[node]\nshards = 8");
+    subscribe_and_leave(&broker, "offline", "plug/#");
+    // No disk has this much to spare.
+    broker.configure("[node]\nshards = 8\n[store]\nsegment_size = '1MiB'\nreserve_bytes = '1000000GiB'");
+    broker.restart();
+    let mut writer = broker.client("");
+    broker.until("a full store", || writer.publish("plug/log", [0; MESSAGE_BYTES], 1) == 0x97);
+    let mut panel = broker.client("panel");
+    panel.subscribe("plug/#", 1);
+    let will = |connect: Connect| connect.will("plug/state", "offline", 1, true).open(&broker);
+    let mut plug = will(Connect::v5("plug"));
+    plug.retain("plug/state", "on", 0);
+    assert_eq!(panel.message().text(), "on");
+    assert_eq!(plug.publish("plug/command", "refused", 1), 0x97);
+    assert_eq!(plug.retain("plug/state", "off", 1), 0x97);
+    assert_eq!(panel.message().text(), "off");
+    for device in [plug, will(Connect::v5("persistent").persistent())] {
+        device.reset();
+        assert_eq!(panel.message().text(), "offline");
+    }
+    // The second will is tried again every second.
+    let failures = broker.metric_sum("mast_store_failures_total");
+    broker.until("a retry", || broker.metric_sum("mast_store_failures_total") > failures + 1.0);
+    panel.assert_quiet();
+}

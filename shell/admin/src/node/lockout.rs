@@ -8,6 +8,7 @@ use mast_base::model::records::UserObject;
 use mast_config::bans::{Ban, Banned};
 use mast_core::ask::lockout::{Lockout, LockoutAction};
 use mast_core::ask::{Answer, Ask, SessionFilter};
+use mast_core::identity::{DELAYED_CLIENT_PREFIX, publisher_of};
 use mast_core::ids::ShardIx;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -24,6 +25,8 @@ struct Targets {
     users: BTreeSet<String>,
     /// A subset of `users`.
     deleted_users: BTreeSet<String>,
+    /// Restricts the lockout to the delayed publishes that were received until this time.
+    delayed_until: Option<u64>,
 }
 
 /// Discards the delayed wills of the clients that the revocations among `bans` apply to.
@@ -66,6 +69,18 @@ pub(crate) async fn follow_users(admin: &Admin, changed: Vec<Vec<String>>) -> Re
     lock_out(admin, tenants).await
 }
 
+/// Discards the delayed publishes that a client made until its erasure was `requested`.
+pub(crate) async fn follow_erasure(
+    admin: &Admin,
+    tenant: &str,
+    client: &str,
+    requested: u64,
+) -> Result<(), TimedOut> {
+    let targets =
+        Targets { clients: [client.to_owned()].into(), delayed_until: Some(requested), ..Targets::default() };
+    lock_out(admin, [(tenant.to_owned(), targets)].into()).await
+}
+
 async fn lock_out(admin: &Admin, tenants: BTreeMap<String, Targets>) -> Result<(), TimedOut> {
     let mut requests = Vec::<(ShardIx, Lockout)>::new();
     for (name, targets) in tenants {
@@ -100,6 +115,9 @@ async fn requests_for(
     if targets.clients.is_empty() && targets.users.len() == 1 {
         filter.user = targets.users.first().map(|user| Box::from(user.as_str()));
     }
+    if targets.delayed_until.is_some() {
+        filter.client_prefix = DELAYED_CLIENT_PREFIX.into();
+    }
     for shard in 0..admin.shard_rpc().shards() {
         let shard = ShardIx(shard);
         let mut from = Some(0);
@@ -109,13 +127,15 @@ async fn requests_for(
                 break;
             };
             for session in sessions {
-                let is_target = targets.clients.contains(&*session.client)
+                let is_target = targets.clients.contains(publisher_of(&session.client))
                     || session.user.as_deref().is_some_and(|user| targets.users.contains(user));
                 if session.user.as_deref().is_some_and(|user| targets.deleted_users.contains(user)) {
                     let action = LockoutAction::NoteDeletedUser;
                     requests.push((shard, Lockout { tenant, client: session.client.clone(), action }));
                 }
-                if is_target && session.will {
+                let is_later =
+                    targets.delayed_until.zip(session.away_since).is_some_and(|(until, at)| at.0 > until);
+                if is_target && session.will && !is_later {
                     let action = LockoutAction::DiscardWill;
                     requests.push((shard, Lockout { tenant, client: session.client, action }));
                 }

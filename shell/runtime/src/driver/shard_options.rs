@@ -50,6 +50,9 @@ impl Driver {
         let now = self.now();
         let mut options = ShardOptions::clone(&settings);
         options.check_owners();
+        options.delay_publishes();
+        options.route_unstored();
+        options.answer_pings_early();
         options.set_qos0_backlog_bytes(qos0_backlog_bytes);
         options.set_spared_backlog_bytes(spared_backlog_bytes.clone());
         options.set_origin(adds_origin);

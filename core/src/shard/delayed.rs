@@ -1,0 +1,169 @@
+//! EMQX's `$delayed/SECONDS/TOPIC`. The message becomes the will of a hidden offline session, its *holder*, which expires
+//! after the delay. It is therefore stored, backed up, charged to its tenant and taken over by other nodes like any session.
+
+use crate::codec::Publish;
+use crate::conn::acks::AckState;
+use crate::delivery::permissions;
+use crate::identity::DELAYED_CLIENT_PREFIX;
+use crate::ids::{ConnId, SessionId, SessionUid, TenantId};
+use crate::pending::ops::Op;
+use crate::persistence;
+use crate::session::deadlines::Due;
+use crate::session::will::{Will, cap_expiry};
+use crate::session::{Login, Session};
+use crate::shard::Shard;
+use crate::shard::publish::ack_kind;
+use crate::store::port::{CommitResult, Refusal};
+use crate::store::position::Seq;
+use crate::sys::Refused;
+use crate::tenant::limits::Row;
+use crate::tenant::mount::{Content, MountedMessage};
+use crate::time::Mono;
+use crate::topic::emqx::DELAYED;
+use alloc::boxed::Box;
+use alloc::vec::Vec;
+
+/// A holder's client ID contains its publisher's, and has to fit into a key.
+const MAX_CLIENT_ID_BYTES: usize = 4096;
+/// Each attempt finds a client ID of this shard with the probability of one in the number of shards.
+const ATTEMPTS_PER_SHARD: usize = 32;
+/// Covers the rounding of a session's remaining time.
+const MARGIN_MS: u64 = 2;
+
+/// Gives each delayed publish its own starting time, so that those with the same delay stay in order.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(super) struct Sequence {
+    latest: Mono,
+}
+
+crate::field::fields! { Sequence { latest } }
+
+impl Sequence {
+    fn next(&mut self, now: Mono) -> Mono {
+        self.latest = now.max(self.latest.after_micros(1));
+        self.latest
+    }
+}
+
+/// Stores an authorized publish, whose topic has lost its prefix, and acknowledges it after that.
+#[cold]
+pub(super) fn accept(
+    shard: &mut Shard,
+    id: ConnId,
+    publisher: SessionId,
+    publish: &Publish<'_>,
+    delay_secs: u32,
+) {
+    let Some(session) = shard.cx.clients.live_session(publisher) else { return };
+    let mount = session.mount();
+    let tenant = mount.tenant();
+    let kind = ack_kind(publish.qos);
+    let refusal = if session.client_id().len() > MAX_CLIENT_ID_BYTES {
+        Some(AckState::TooLargeToStore)
+    } else if shard.cx.restrictions.of(tenant).is_some_and(|restriction| restriction.retained) {
+        Some(AckState::OverMemoryShare)
+    } else if !shard.quotas.acquire_local(&shard.cx.tenants, tenant, Row::PersistentSessions) {
+        Some(AckState::Refused(Refused::OfflineFull))
+    } else {
+        None
+    };
+    if let Some(state) = refusal {
+        let content =
+            Content { qos: publish.qos, retain: publish.retain, ..Content::retained(publish.payload) };
+        let message = MountedMessage::new(mount.mount(publish.topic), content);
+        return shard.refuse(id, publisher, publish.packet_id, kind, &message, (Refused::OfflineFull, state));
+    }
+    let Some(holder) = add_holder(shard, id, publisher, publish, delay_secs) else { return };
+    let mut writes = Vec::new();
+    let inbound = shard.begin_inbound(publisher, publish.qos, publish.packet_id, &mut writes);
+    shard.add_session_write(holder, &mut writes);
+    let key = shard.order_key(DELAYED, publish.qos);
+    let Some(conn) = shard.cx.clients.live_conn(id) else { return };
+    let number = kind.map(|kind| conn.acks_mut().push(kind, publish.packet_id, AckState::Waiting));
+    conn.publishes_mut().begin_append(key);
+    let op = Op::DelayedPublish { conn: id, number, key, inbound, holder };
+    persistence::commit_for(&mut shard.cx, publisher, op, writes);
+}
+
+/// Creates a holder with the publisher's identity, so that the rules apply again when the message is due.
+fn add_holder(
+    shard: &mut Shard,
+    id: ConnId,
+    publisher: SessionId,
+    publish: &Publish<'_>,
+    delay_secs: u32,
+) -> Option<SessionId> {
+    let now = shard.cx.clients.now;
+    let session = shard.cx.clients.live_session(publisher)?;
+    let mount = session.mount();
+    let (tenant, publisher_id) = session.client_key();
+    let principal = session.principal().map(Box::<str>::from);
+    let claims = session.claims().clone();
+    let client_id = holder_id(shard, tenant, &publisher_id);
+    let mut props = Vec::new();
+    publish.props.forwardable(&mut props);
+    let will = Will {
+        qos: publish.qos,
+        was_routed: false.into(),
+        retain: publish.retain,
+        // The end of the session publishes it, in the commit that deletes the record.
+        delay_secs: u32::MAX,
+        expiry_secs: cap_expiry(publish.props.message_expiry(), &shard.cx.clients.settings),
+        topic: publish.topic.into(),
+        props: props.into(),
+        payload: publish.payload.into(),
+    };
+    let permissions = permissions::resolve(&shard.cx, tenant, principal.as_deref(), &client_id, &claims);
+    let uid = SessionUid::from_random(shard.cx.rng.next_u64());
+    let mut holder = Session::new(mount, uid, client_id.into(), principal);
+    holder.attach(Login {
+        conn: id,
+        arrival: Seq(0),
+        previous_epoch: 0,
+        expiry_secs: delay_secs,
+        window: 1,
+        claims,
+        permissions,
+        will: Some(Box::new(will)),
+    });
+    holder.detach(now);
+    holder.begin_record_write();
+    let holder = shard.add_session(holder);
+    shard.quotas.charge(&mut shard.cx, tenant, Row::PersistentSessions, 1);
+    let due = shard.delayed.next(now.mono).after_millis(u64::from(delay_secs) * 1000 + MARGIN_MS);
+    shard.deadlines.set_exactly(holder, Due::End, due);
+    Some(holder)
+}
+
+/// A new client ID that belongs on this shard.
+fn holder_id(shard: &mut Shard, tenant: TenantId, publisher: &str) -> alloc::string::String {
+    let mut attempts_left = ATTEMPTS_PER_SHARD * usize::from(shard.cx.shards);
+    loop {
+        let client_id = alloc::format!("{DELAYED_CLIENT_PREFIX}{:016x}/{publisher}", shard.cx.rng.next_u64());
+        shard.cx.meter.charge(1);
+        attempts_left -= 1;
+        if attempts_left == 0 || shard.cx.shard_for(tenant, &client_id) == shard.cx.me {
+            return client_id;
+        }
+    }
+}
+
+/// Handles the result of storing a holder. Returns the result as it would be for an ordinary publish.
+pub(super) fn holder_stored(shard: &mut Shard, holder: SessionId, result: CommitResult) -> CommitResult {
+    shard.offline_record_stored(holder, &result);
+    // After a timeout, the message may be stored, so it stays due.
+    if matches!(result, CommitResult::Refused(_))
+        && let Some(session) = shard.cx.clients.session(holder)
+    {
+        session.take_will();
+        let writes = shard.end_session_writes(holder);
+        shard.commit_end(writes);
+    }
+    match result {
+        // The commit began with the holder's entry in the owner index.
+        CommitResult::Refused(Refusal::Conflict { part, current }) if shard.cx.is_partitioned() => {
+            CommitResult::Refused(Refusal::Conflict { part: part.saturating_sub(1), current })
+        }
+        other => other,
+    }
+}

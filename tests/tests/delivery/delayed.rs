@@ -1,0 +1,103 @@
+//! Publishes to `$delayed/SECONDS/TOPIC`.
+
+use crate::support::*;
+use mast_tests::nats::Servers;
+use mast_tests::{Api, Broker, Client, Connect};
+use serde_json::json;
+use std::time::{Duration, Instant};
+
+const PREFIXES: &str = "[mqtt]\nemqx_prefixes = true\n";
+
+fn texts(client: &mut Client, count: usize) -> Vec<String> {
+    client.messages(count).iter().map(|message| message.text().to_owned()).collect()
+}
+
+#[test]
+fn each_message_waits_for_its_own_delay_and_equal_delays_keep_their_order() {
+    for broker in node_and_cluster(PREFIXES) {
+        let mut lamp = broker.client("lamp");
+        lamp.subscribe("lamp/#", 2);
+        let mut app = Connect::v5("app").persistent().open(&broker);
+        let start = Instant::now();
+        assert_eq!(app.publish("$delayed/3600/lamp/a", "much later", 1), 0);
+        publish_many(&mut app, 40, |number, id| publish("$delayed/3/lamp/a", id, &number.to_string()));
+        assert_eq!(texts(&mut lamp, 40), Vec::from_iter((0..40).map(|number| number.to_string())));
+        assert!(start.elapsed() >= Duration::from_secs(3));
+        for qos in 0..=2 {
+            assert_eq!(app.retain("$delayed/1/lamp/b", "on", qos), 0);
+            let message = lamp.message();
+            assert_eq!((&*message.topic, message.qos), ("lamp/b", qos));
+        }
+        lamp.assert_quiet();
+        let mut late = broker.client("late");
+        late.subscribe("lamp/#", 1);
+        assert_eq!(late.message().topic, "lamp/b");
+    }
+}
+
+#[test]
+fn a_delayed_message_survives_a_crash_and_arrives_once() {
+    for mut broker in node_and_cluster(PREFIXES) {
+        let mut lamp = Connect::v5("lamp").persistent().open(&broker);
+        lamp.subscribe("lamp/#", 2);
+        lamp.disconnect();
+        let start = Instant::now();
+        assert_eq!(broker.client("app").publish("$delayed/6/lamp/a", "off", 2), 0);
+        broker.crash();
+        let mut lamp = Connect::v5("lamp").persistent().open(&broker);
+        assert_eq!(texts(&mut lamp, 1), ["off"]);
+        assert!(start.elapsed() >= Duration::from_secs(6));
+        lamp.assert_quiet();
+    }
+}
+
+#[test]
+fn another_edge_publishes_the_delayed_message_of_a_dead_one() {
+    let servers = Servers::start(1);
+    let more = format!("lease = '5s'\nmax_bytes = '64MiB'\n{PREFIXES}");
+    let [mut first, second] = ["a", "b"].map(|name| edge(&servers, name, 8, &more));
+    let mut lamp = Connect::v5("lamp").persistent().open(&second);
+    lamp.subscribe("lamp/#", 1);
+    assert_eq!(first.client("app").publish("$delayed/4/lamp/a", "off", 1), 0);
+    first.kill();
+    assert_eq!(texts(&mut lamp, 1), ["off"]);
+}
+
+#[test]
+fn the_rules_for_the_real_topic_and_the_tenants_limit_apply() {
+    let broker = Broker::with(&format!("{PREFIXES}[tenant.default.limits]\npersistent_sessions = 2"));
+    let rules =
+        json!({ "rules": [{ "name": "own", "effect": "allow", "action": "all", "topics": ["own/%c"] }] });
+    Api::bootstrap(&broker).put("/api/v1/tenants/default/rules", &rules).ok();
+    let mut app = broker.client("app");
+    app.subscribe("own/app", 1);
+    for topic in [
+        "$delayed/1/own/other",
+        "$delayed/1/$SYS/x",
+        "$delayed/1/$delayed/1/own/app",
+        "$delayed/4294968/own/app",
+    ] {
+        assert_eq!(app.publish(topic, "x", 1), 0x87, "{topic}");
+    }
+    assert_eq!(app.publish("$delayed/1/own/app", "allowed", 1), 0);
+    assert_eq!(texts(&mut app, 1), ["allowed"]);
+    assert_eq!([0; 3].map(|_| app.publish("$delayed/3600/own/app", "x", 1)), [0, 0, 0x97]);
+}
+
+#[test]
+fn erasing_a_device_or_deleting_its_user_discards_its_delayed_messages() {
+    let broker = Broker::with(PREFIXES);
+    sh(&broker, "for name in erased deleted kept; do echo pw | mast user create $name; done");
+    let mut clients =
+        ["erased", "deleted", "kept"].map(|name| (name, Connect::v5(name).login(name, "pw").open(&broker)));
+    for (name, client) in &mut clients {
+        assert_eq!(client.publish("$delayed/8/lamp", &**name, 1), 0);
+    }
+    let api = Api::bootstrap(&broker);
+    api.post("/api/v1/tenants/default/erasures", &json!({ "client": "erased" })).ok();
+    sh(&broker, "mast user delete deleted");
+    let (_, kept) = &mut clients[2];
+    kept.subscribe("lamp", 1);
+    assert_eq!(texts(kept, 1), ["kept"]);
+    kept.assert_quiet();
+}
