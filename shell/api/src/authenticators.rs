@@ -99,7 +99,10 @@ fn view(
         Authenticator::Password => {
             let of_tenants = config.tenant_sections.values().any(|tenant| tenant.password_file.is_some());
             let of_listeners = config.listeners.iter().any(|listener| listener.password_file.is_some());
-            let of_file = of_tenants || of_listeners || config.auth.password_file.is_some();
+            let of_file = of_tenants
+                || of_listeners
+                || config.auth.password_file.is_some()
+                || config.settings().postgres_auth.url.is_some();
             (admin.control.auth.has_passwords(), of_file)
         }
     };

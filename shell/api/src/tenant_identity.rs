@@ -1,4 +1,4 @@
-//! Routes for a tenant's own client CA, token issuer, HTTP authenticator and host name.
+//! Routes for a tenant's own client CA, token issuer, database of users, HTTP authenticator and host name.
 
 use super::Routes;
 use super::change::removed_by_put;
@@ -15,8 +15,7 @@ use mast_base::task;
 use mast_config::given::Settings;
 use mast_config::secret;
 use mast_config::tenant_identity::{InvalidSetting, Part};
-use mast_nats::cluster_record::LARGE_FLEETS;
-use mast_nats::cluster_record::TENANT_IDENTITY;
+use mast_nats::cluster_record::{DATABASE_LOGINS, LARGE_FLEETS, TENANT_IDENTITY};
 use mast_net::auth::tenant_identity::{Prepared, RequestError};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -27,7 +26,7 @@ use utoipa_axum::routes;
 
 #[derive(Serialize, ToSchema)]
 struct IdentityView {
-    /// `authorization`, `ca`, `host`, `http` or `jwt`.
+    /// `authorization`, `ca`, `host`, `http`, `jwt` or `postgres`.
     name: &'static str,
     /// The keys that are set. Each secret is shown as `********`.
     settings: BTreeMap<String, Value>,
@@ -64,7 +63,7 @@ fn missing() -> Problem {
         404,
         "missing",
         "there are no such identity settings",
-        "set authorization, ca, host, http or jwt with PUT",
+        "set authorization, ca, host, http, jwt or postgres with PUT",
     )
 }
 
@@ -112,6 +111,10 @@ fn view(caller: &Caller, Stored { value: object, revision }: &Stored<IdentityObj
             warnings.extend(issuer.binding_warning().map(|text| (true, text)));
             warnings.extend(issuer.key_warnings().iter().map(|text| (true, text.as_str())));
         }
+        Some(Prepared::Postgres(database)) => {
+            failure = database.failure().map(|cause| format!("the latest lookup failed: {cause}"));
+            warnings.extend(failure.iter().map(|text| (true, text.as_str())));
+        }
         Some(Prepared::Host(_) | Prepared::Http(_)) | None => {}
     }
     IdentityView {
@@ -148,9 +151,9 @@ async fn list_identity(
     Ok(answer(200, &page_of(views, &page)?))
 }
 
-/// Shows a tenant's client CA, host name, HTTP authenticator or token issuer.
+/// Shows a tenant's client CA, host name, HTTP authenticator, token issuer or database of users.
 #[utoipa::path(get, path = "/api/v1/tenants/{tenant}/identity/{name}", tag = "identity",
-    params(("tenant" = String, Path, description = "The tenant"), ("name" = String, Path, description = "`authorization`, `ca`, `host`, `http` or `jwt`")),
+    params(("tenant" = String, Path, description = "The tenant"), ("name" = String, Path, description = "`authorization`, `ca`, `host`, `http`, `jwt` or `postgres`")),
     responses((status = 200, body = IdentityView), (status = "4XX", body = Problem)))]
 async fn read_identity(
     caller: Caller,
@@ -162,7 +165,7 @@ async fn read_identity(
 
 /// Creates or replaces a part. A new host name is served only after the global operator approves it.
 #[utoipa::path(put, path = "/api/v1/tenants/{tenant}/identity/{name}", tag = "identity", request_body = IdentitySettings,
-    params(("tenant" = String, Path, description = "The tenant"), ("name" = String, Path, description = "`authorization`, `ca`, `host`, `http` or `jwt`")),
+    params(("tenant" = String, Path, description = "The tenant"), ("name" = String, Path, description = "`authorization`, `ca`, `host`, `http`, `jwt` or `postgres`")),
     responses((status = 200, body = IdentityView), (status = "4XX", body = Problem)))]
 async fn put_identity(
     caller: Caller,
@@ -174,7 +177,7 @@ async fn put_identity(
 
 /// Changes only the keys that it names, and creates the part if it is not set.
 #[utoipa::path(patch, path = "/api/v1/tenants/{tenant}/identity/{name}", tag = "identity", request_body = IdentitySettings,
-    params(("tenant" = String, Path, description = "The tenant"), ("name" = String, Path, description = "`authorization`, `ca`, `host`, `http` or `jwt`")),
+    params(("tenant" = String, Path, description = "The tenant"), ("name" = String, Path, description = "`authorization`, `ca`, `host`, `http`, `jwt` or `postgres`")),
     responses((status = 200, body = IdentityView), (status = "4XX", body = Problem)))]
 async fn patch_identity(
     caller: Caller,
@@ -186,7 +189,7 @@ async fn patch_identity(
 
 /// Deletes a part. Connections that it authenticated stay open.
 #[utoipa::path(delete, path = "/api/v1/tenants/{tenant}/identity/{name}", tag = "identity",
-    params(("tenant" = String, Path, description = "The tenant"), ("name" = String, Path, description = "`authorization`, `ca`, `host`, `http` or `jwt`")),
+    params(("tenant" = String, Path, description = "The tenant"), ("name" = String, Path, description = "`authorization`, `ca`, `host`, `http`, `jwt` or `postgres`")),
     responses((status = 204), (status = "4XX", body = Problem)))]
 pub(super) async fn delete_identity(
     caller: Caller,
@@ -236,7 +239,7 @@ fn changed(
         }
     }
     // Otherwise a secret could be read by pointing the authenticator at one's own server.
-    for key in ["headers", "body", "url", "jwks_url"] {
+    for key in ["headers", "body", "password", "url", "jwks_url"] {
         let is_reused = change.get(key).is_none_or(|value| secret::has_mask(key, value));
         let is_secret = settings.get(key).is_some_and(|value| secret::holds_secret(key, value));
         if is_secret && is_reused && destination(&settings) != destination(former) {
@@ -273,6 +276,7 @@ async fn check_changes(
         Prepared::Authorization(service) => ("url", service.endpoint().check().await),
         Prepared::Http(http) => ("url", http.endpoint().check().await),
         Prepared::Jwt(issuer) => ("jwks_url", issuer.check().await),
+        Prepared::Postgres(database) => ("url", database.check().await),
     };
     outcome.map_err(|error| match error {
         RequestError::Busy => Problem::new(429, "throttled", error.to_string(), "try again"),
@@ -292,7 +296,7 @@ pub(super) fn check_claims(caller: &Caller, object: &IdentityObject) -> Result<(
         Part::Ca => ("ca", "CA"),
         Part::Host => ("name", "host name"),
         Part::Jwt => ("issuer", "issuer"),
-        Part::Authorization | Part::Http => return Ok(()),
+        Part::Authorization | Part::Http | Part::Postgres => return Ok(()),
     };
     let of_node = caller.admin.own_claims(object.part);
     let state = caller.admin.state();
@@ -327,13 +331,16 @@ pub(super) async fn prepare(
     if part == Part::Authorization {
         caller.admin.require_format_level(LARGE_FLEETS, "authorization services")?;
     }
+    if part == Part::Postgres {
+        caller.admin.require_format_level(DATABASE_LOGINS, "logins from PostgreSQL")?;
+    }
     let before = former.map(|former| former.settings.expose().clone()).unwrap_or_default();
     let settings = changed(part, &before, change, merge)?;
     let approved = match (part, decisions.approved, former) {
         (Part::Ca | Part::Host, ..) => false,
         (_, Some(approved), _) => approved,
         (_, None, Some(former)) if destination(&before) == destination(&settings) => former.approved,
-        (Part::Authorization | Part::Http | Part::Jwt, None, _) => caller.tenant.is_none(),
+        (Part::Authorization | Part::Http | Part::Jwt | Part::Postgres, None, _) => caller.tenant.is_none(),
     };
     let (draft, admin) = (
         IdentityObject {

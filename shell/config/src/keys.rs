@@ -392,6 +392,7 @@ pub const SECTIONS: &[SectionDef] = &[
     table!(["certificate", "*"], CertificateKeys::DOC, CertificateKeys::KEYS),
     table!(["jwt"], Jwt::DOC, Jwt::KEYS),
     table!(["http_auth"], HttpAuth::DOC, HttpAuth::KEYS),
+    table!(["postgres_auth"], crate::postgres_auth::PostgresAuth::DOC),
     table!(["ban", "*"], BanKeys::DOC, BanKeys::KEYS),
     table!(["flapping"], Flapping::DOC, Flapping::KEYS),
     table!(["cluster"], Cluster::DOC, Cluster::KEYS),

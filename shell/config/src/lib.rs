@@ -33,6 +33,7 @@ pub(crate) mod messages;
 pub mod nearest;
 pub(crate) mod operations;
 pub mod place;
+pub mod postgres_auth;
 pub mod reference;
 mod released;
 pub mod rule_forms;
@@ -261,6 +262,7 @@ impl Sources {
         let rules = rules::rules(layers, &names);
         identity::check_jwt(layers, &jwt);
         http_auth::check(layers, &http_auth);
+        settings.postgres_auth.check(layers);
         let bans = bans::bans(layers);
         let connectors = connector::all(layers, &names, &settings.connectors);
         settings.shared_connectors = connector::shared::all(layers);

@@ -186,6 +186,7 @@ pub(super) fn build(
     let authenticated = identity::has_passwords(shared.auth, shared.sections, None)
         || shared.jwt.is_configured()
         || shared.http.url.is_some()
+        || shared.settings.postgres_auth.url.is_some()
         || !shared.settings.services.is_empty()
         || raw.iter().any(|l| l.proxy.client_identity || l.client_ca().is_some());
     let mut listeners: Vec<Listener> = Vec::new();

@@ -11,6 +11,7 @@ use crate::listener_clients::ListenerClients;
 use crate::login_settings::{HttpProxies, TokenBinding, WeakHashes};
 use crate::messages::{Messages, TopicPrefixes};
 use crate::operations::{Alarms, Backup, StoreDamage};
+use crate::postgres_auth::PostgresAuth;
 use crate::rules::RuleKeys;
 use crate::selector::Selector;
 use crate::service::{ListenerServices, Service};
@@ -64,6 +65,7 @@ settings! {
         http_proxies: HttpProxies = ["auth"],
         weak_hashes: WeakHashes = ["auth"],
         token_binding: TokenBinding = ["jwt"],
+        postgres_auth: PostgresAuth = ["postgres_auth"],
         store_damage: StoreDamage = ["store"],
         usage: Usage = ["usage"],
         backup: Backup = ["backup"],

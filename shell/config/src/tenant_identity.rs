@@ -19,7 +19,7 @@ const TEXT: usize = 2 * KIB;
 const MAX_RULES: usize = 64;
 /// Each placeholder copies a client's text into the request.
 const MAX_PLACEHOLDERS: usize = 16;
-const MAX_HTTP_TIMEOUT: Duration = Duration::from_secs(10);
+pub(super) const MAX_TIMEOUT: Duration = Duration::from_secs(10);
 const MIN_JWKS_PAUSE: Duration = Duration::from_secs(1);
 /// Only an authorization service has the last one.
 const HTTP_KEYS: &[(&str, usize)] = &[
@@ -44,10 +44,12 @@ pub enum Part {
     Host,
     Http,
     Jwt,
+    Postgres,
 }
 
 impl Part {
-    pub const ALL: [Part; 5] = [Part::Authorization, Part::Ca, Part::Host, Part::Http, Part::Jwt];
+    pub const ALL: [Part; 6] =
+        [Part::Authorization, Part::Ca, Part::Host, Part::Http, Part::Jwt, Part::Postgres];
 
     pub fn parse(name: &str) -> Option<Part> {
         Part::ALL.into_iter().find(|part| part.name() == name)
@@ -60,6 +62,7 @@ impl Part {
             Part::Host => "host",
             Part::Http => "http",
             Part::Jwt => "jwt",
+            Part::Postgres => "postgres",
         }
     }
 
@@ -88,6 +91,14 @@ impl Part {
                 ("groups_claim", TEXT),
                 ("acl_claim", TEXT),
                 ("leeway", TEXT),
+            ],
+            Part::Postgres => &[
+                ("url", TEXT),
+                ("username", TEXT),
+                ("password", TEXT),
+                ("query", 8 * KIB),
+                ("ca", 64 * KIB),
+                ("timeout", TEXT),
             ],
         }
     }
@@ -340,8 +351,8 @@ impl<'a> HttpSettings<'a> {
                 }
                 other => other,
             })?;
-        if http.timeout > MAX_HTTP_TIMEOUT {
-            return Err(InvalidSetting::new("timeout", format!("the maximum is {MAX_HTTP_TIMEOUT:?}")));
+        if http.timeout > MAX_TIMEOUT {
+            return Err(InvalidSetting::new("timeout", format!("the maximum is {MAX_TIMEOUT:?}")));
         }
         let templates = http.url.iter().chain(&http.body).chain(&http.headers);
         let placeholders: usize = templates.map(|template| template.matches("${").count()).sum();

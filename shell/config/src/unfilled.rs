@@ -45,7 +45,7 @@ fn in_settings(part: Part, settings: &Settings) -> BTreeMap<String, InvalidSetti
         Part::Http => &["wire", "body", "headers"],
         // Its headers have placeholders of their own, and never load with an unknown one.
         Part::Authorization => &["body"],
-        Part::Ca | Part::Host | Part::Jwt => return BTreeMap::new(),
+        Part::Ca | Part::Host | Part::Jwt | Part::Postgres => return BTreeMap::new(),
     };
     let mut request = settings.clone();
     request.retain(|key, _| keys.contains(&key.as_str()));

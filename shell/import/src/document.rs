@@ -2,8 +2,26 @@
 
 use super::report::{Outcome, Place, Report};
 use mast_config::{ConfigError, Origin, Sources};
+use rustix::process::{Resource, getrlimit};
 use std::path::Path;
 use toml_writer::ToTomlValue;
+
+/// Loading a configuration that consists of rules takes about this many times its size.
+const LOAD_FACTOR: u64 = 40;
+
+/// Fails if this process could not load a configuration of that size, instead of letting it run out of memory.
+fn check_memory(bytes: u64) -> Result<(), String> {
+    let limits = [Resource::As, Resource::Data].map(|resource| getrlimit(resource).current);
+    match limits.into_iter().chain([mast_obs::process::memory_budget()]).flatten().min() {
+        Some(available) if bytes * LOAD_FACTOR > available => Err(format!(
+            "loading it would take about {} MiB of memory, and there are {} MiB; replace the ACL entries for single devices \
+             with one that has placeholders, or use more memory",
+            (bytes * LOAD_FACTOR) >> 20,
+            available >> 20
+        )),
+        Some(_) | None => Ok(()),
+    }
+}
 
 /// A table, or one element of an array of tables.
 pub(super) struct Section {
@@ -85,6 +103,10 @@ impl Document {
             let body: String = lines.iter().map(|(key, value)| format!("{key} = {value}\n")).collect();
             line += 2 + body.lines().count();
             text += &format!("\n{header}\n{body}");
+        }
+        if let Err(problem) = check_memory(text.len() as u64) {
+            on_error(&Place::file(path), problem);
+            return text;
         }
         for error in Sources::default().check(Some((path, &text))).err().map(|all| all.0).unwrap_or_default()
         {

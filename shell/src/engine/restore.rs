@@ -121,6 +121,12 @@ impl Backup {
         }) {
             target.check_level(mast_nats::cluster_record::LARGE_FLEETS)?;
         }
+        if plan.objects.iter().any(|object| {
+            object.kind == IdentityObject::KIND
+                && object.key.as_bytes().ends_with(Part::Postgres.name().as_bytes())
+        }) {
+            target.check_level(mast_nats::cluster_record::DATABASE_LOGINS)?;
+        }
         let mut erasures = plan.objects.iter().filter(|object| object.kind == ErasureObject::KIND);
         if erasures.any(|object| {
             decode::<ErasureObject>(&object.value).is_ok_and(|erasure| erasure.number.is_some())

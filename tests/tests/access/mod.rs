@@ -4,6 +4,7 @@ mod bans;
 mod certificate_expiry;
 mod client_binding;
 mod credentials;
+mod database_logins;
 mod emqx_topics;
 mod enrollment;
 pub mod files;

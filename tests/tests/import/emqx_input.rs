@@ -104,3 +104,14 @@ fn ordinary_variants_of_text_files_give_the_same_result() {
         assert_eq!(result(filter), expected, "{filter}");
     }
 }
+
+#[test]
+fn an_acl_that_would_not_fit_into_memory_is_refused_with_the_reason() {
+    let entries = String::from_iter(
+        (0..25_000).map(|n| format!("{{allow, {{clientid, \"dev{n}\"}}, all, [\"d/{n}/#\"]}}.\n")),
+    );
+    let broker = prepare("", &entries);
+    let report =
+        crate::support::sh_fails(&broker, "ulimit -d 300000; mast import emqx emqx.conf --etc . --out out");
+    assert_contains(&report, &["MiB of memory", "placeholders"]);
+}

@@ -130,3 +130,16 @@ fn an_authorization_service_that_asks_for_the_password_keeps_deciding() {
     let broker = prepare(&format!("authorization.sources = [{source}]"), "");
     assert_contains(&import(&broker, &format!("emqx.conf {OPEN}"), 0), &["is now empty"]);
 }
+
+#[test]
+fn the_report_names_what_differs_for_http_services_and_mqtt_defaults() {
+    let service = r#"method = post, url = "http://127.0.0.1:9/", body {id = "${clientid}"}"#;
+    let settings = format!(
+        "authentication = [{{mechanism = password_based, backend = http, {service}}}]
+         authorization {{no_match = deny, sources = [{{type = http, {service}}}]}}"
+    );
+    assert_contains(
+        &import(&prepare(&settings, ""), &format!("emqx.conf {OPEN}"), 0),
+        &["without a user name is refused", "stored in the data directory", "16 topic aliases", "/api/v5"],
+    );
+}

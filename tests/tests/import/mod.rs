@@ -4,6 +4,7 @@ mod bridge_parity;
 pub mod cases;
 mod chains;
 mod data;
+mod databases;
 mod differential;
 mod emqx;
 mod emqx_files;

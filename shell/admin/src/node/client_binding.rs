@@ -30,7 +30,7 @@ fn warning_about_tenant(admin: &Admin, tenancy: &Tenancy, tenant: &str) -> Optio
     let own = [Part::Jwt, Part::Ca].map(|part| match auth.identities().get(tenant, part)? {
         Prepared::Jwt(issuer) => (!issuer.binds_client_id()).then_some(Unbound::Tokens),
         Prepared::Ca(ca) => ca.has_unbound_users().then_some(Unbound::Certificates),
-        Prepared::Authorization(_) | Prepared::Host(_) | Prepared::Http(_) => None,
+        Prepared::Authorization(_) | Prepared::Host(_) | Prepared::Http(_) | Prepared::Postgres(_) => None,
     });
     let configured = auth.configured_logins();
     let tokens = auth.tokens();

@@ -18,7 +18,8 @@ fn has_unlisted_users(admin: &Admin, tenant: &str) -> bool {
     has_stored_authenticator
         || auth.http().is_some()
         || auth.tokens().is_some()
-        || [Part::Jwt, Part::Ca, Part::Http]
+        || auth.database().is_some()
+        || [Part::Jwt, Part::Ca, Part::Http, Part::Postgres]
             .into_iter()
             .any(|part| auth.identities().get(tenant, part).is_some())
         || !config.certificate_rules.is_empty()

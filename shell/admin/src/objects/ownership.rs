@@ -118,6 +118,8 @@ impl Lockable for IdentityObject {
         match self.part {
             // The settings determine the method and the body of each request.
             Part::Authorization | Part::Http => true,
+            // They also determine the query.
+            Part::Postgres => true,
             Part::Jwt => has_secret(&self.settings),
             // A host's key serves only a name that the operator has approved.
             Part::Ca | Part::Host => false,

@@ -44,7 +44,7 @@ pub fn claims_of(prepared: &Prepared) -> Vec<String> {
     let mut claims = match prepared {
         Prepared::Ca(ca) => ca.tls.key_digests().map(|digest| hex(&digest)).collect(),
         Prepared::Host(host) => vec![host.name.clone()],
-        Prepared::Authorization(_) | Prepared::Http(_) => Vec::new(),
+        Prepared::Authorization(_) | Prepared::Http(_) | Prepared::Postgres(_) => Vec::new(),
         Prepared::Jwt(issuer) => vec![sha256(issuer.name().as_bytes())],
     };
     claims.sort_unstable();
@@ -69,7 +69,7 @@ impl Admin {
                     .map(|name| sha256(name.as_bytes()))
                     .collect()
             }
-            Part::Authorization | Part::Host | Part::Http => Vec::new(),
+            Part::Authorization | Part::Host | Part::Http | Part::Postgres => Vec::new(),
         }
     }
 

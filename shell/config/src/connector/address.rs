@@ -20,7 +20,7 @@ pub(super) fn parse_url(url: &str) -> Result<Uri, &'static str> {
 }
 
 impl Address {
-    pub(super) fn parse(url: &str) -> Result<(ConnectorType, Address), &'static str> {
+    pub(crate) fn parse(url: &str) -> Result<(ConnectorType, Address), &'static str> {
         let url = url.trim();
         let scheme = url.split(':').next().unwrap_or_default().to_ascii_lowercase();
         for &kind in ConnectorType::ALL {

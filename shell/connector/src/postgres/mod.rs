@@ -1,11 +1,9 @@
 //! Inserts rows into PostgreSQL. Names are quoted and values are parameters, so no tenant's text becomes SQL.
 
 mod cell;
-mod guard;
 mod insert;
 mod login;
 mod turn;
-mod unverified;
 
 use super::idle::{CHECK_INTERVAL, IdlePool};
 use super::record::Record;
@@ -14,10 +12,11 @@ use super::resources::Connections;
 use super::{Account, Failure, Target};
 use futures_util::FutureExt;
 use insert::Insert;
-use login::LoginError;
 use mast_base::sync::lock;
 use mast_config::connector::Address;
 use mast_core::connector::dispatch::{Channel, Reply};
+use mast_net::egress::postgres::LoginError;
+use mast_net::egress::postgres::errors::{DATA_EXCEPTION, describe, describe_row_error};
 use std::convert::Infallible;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::sync::{Arc, Mutex};
@@ -31,9 +30,6 @@ use turn::Turn;
 
 /// The classes of errors that a row causes: invalid data, a violated constraint, and a value that is too large or too deep.
 const ROW_ERRORS: [&str; 3] = [DATA_EXCEPTION, "23", "54"];
-const DATA_EXCEPTION: &str = "22";
-/// They depend on the server's language.
-const QUOTATION_MARKS: [char; 6] = ['"', '«', '»', '„', '“', '”'];
 /// The classes that no row causes: the connection, a read-only server, a deadlock, a lack of resources, a lock, a
 /// cancellation, and I/O or internal errors.
 const SERVER_ERRORS: [&str; 8] = ["08", "25", "40", "53", "55", "57", "58", "XX"];
@@ -59,36 +55,6 @@ struct Writer {
     turn: Turn,
     /// Owns the connection's task, and aborts it on drop.
     _task: JoinSet<()>,
-}
-
-/// The server's own message, or else the cause of the client's.
-fn describe(error: &tokio_postgres::Error) -> String {
-    match (error.as_db_error(), std::error::Error::source(error)) {
-        (Some(error), _) => format!("{} (SQLSTATE {})", error.message(), error.code().code()),
-        (None, Some(cause)) => format!("{error}: {cause}"),
-        (None, None) => error.to_string(),
-    }
-}
-
-/// Like [`describe`], without the value that a data exception quotes. The text reaches log files, from which
-/// no erasure removes it. The other classes quote the names of columns and constraints.
-fn describe_row_error(error: &tokio_postgres::Error) -> String {
-    let text = describe(error);
-    if error.code().is_some_and(|state| state.code().starts_with(DATA_EXCEPTION)) {
-        without_quotation(&text)
-    } else {
-        text
-    }
-}
-
-/// Omits everything between the first and the last quotation mark, because the server does not escape those in a value.
-fn without_quotation(text: &str) -> String {
-    if let Some((before, rest)) = text.split_once(QUOTATION_MARKS)
-        && let Some((_, after)) = rest.rsplit_once(QUOTATION_MARKS)
-    {
-        return format!("{before}\"...\"{after}");
-    }
-    text.to_owned()
 }
 
 impl From<tokio_postgres::Error> for Failure {
@@ -271,7 +237,7 @@ impl Database {
         if self.allowed.load(Relaxed) > 1 {
             tokio::time::timeout(connector.keys.timeout / 5, client.batch_execute("SELECT"))
                 .await
-                .map_err(|_| LoginError::TooMany(Failure::new("the server has no free session")))?
+                .map_err(|_| LoginError::TooMany("the server has no free session".to_owned()))?
                 .map_err(Failure::from)?;
         }
         let insert = Insert::prepare(&client, connector).await?;

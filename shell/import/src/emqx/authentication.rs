@@ -1,6 +1,7 @@
 //! Converts the authenticator chain. An authenticator can refuse a client that a later one would accept, so the chain
 //! ends at the first one that cannot be converted completely.
 
+use super::database::Database;
 use super::format::node::Node;
 use super::installation::Installation;
 use super::plan::Plan;
@@ -14,7 +15,12 @@ pub(super) enum Chain {
     Checked(Vec<&'static str>),
 }
 
-pub(super) fn convert(plan: &mut Plan<'_>, emqx: &mut Installation) -> Chain {
+/// Sets `only_database` if every accepted client is a user of a PostgreSQL database.
+pub(super) fn convert(
+    plan: &mut Plan<'_>,
+    emqx: &mut Installation,
+    only_database: &mut Option<Database>,
+) -> Chain {
     let config = &emqx.config;
     if config.get("authentication").is_none() {
         if !plan.inputs.users.is_empty() {
@@ -32,6 +38,8 @@ pub(super) fn convert(plan: &mut Plan<'_>, emqx: &mut Installation) -> Chain {
     let enabled = Vec::from_iter(config.items("authentication").into_iter().filter(|node| node.is_enabled()));
     let mut names = Vec::new();
     let mut has_ended = false;
+    let mut has_built_in = false;
+    let mut database = None;
     for node in &enabled {
         let mechanism = node.text("mechanism").unwrap_or_default();
         let backend = node.text("backend").unwrap_or_default();
@@ -43,7 +51,7 @@ pub(super) fn convert(plan: &mut Plan<'_>, emqx: &mut Installation) -> Chain {
                 plan.leave_out(node, subject, "enhanced authentication is not converted");
                 continue;
             }
-            ("password_based", "mysql" | "postgresql" | "mongodb" | "redis" | "ldap") => {
+            ("password_based", "mysql" | "mongodb" | "redis" | "ldap") => {
                 Err("mast cannot query it; put an HTTP service in front of it".into())
             }
             _ if has_ended => {
@@ -52,7 +60,17 @@ pub(super) fn convert(plan: &mut Plan<'_>, emqx: &mut Installation) -> Chain {
             _ if node.text("precondition").is_some() => Err("mast has no preconditions".into()),
             ("password_based", "built_in_database") if !names.contains(&"password") => {
                 has_ended = !users::convert(plan, node, &mut emqx.tables);
+                has_built_in = true;
                 Ok("password")
+            }
+            // mast asks the database right after its own users.
+            ("password_based", "postgresql")
+                if database.is_none() && (!has_built_in || names.last() == Some(&"password")) =>
+            {
+                Database::convert(plan, node).map(|converted| {
+                    database = Some(converted);
+                    "password"
+                })
             }
             ("password_based", "http") if !names.contains(&"http") => {
                 http::authenticator(plan, node).map(|()| "http")
@@ -63,7 +81,7 @@ pub(super) fn convert(plan: &mut Plan<'_>, emqx: &mut Installation) -> Chain {
                 jwt::convert(plan, node).map(|()| "jwt")
             }
             _ => {
-                Err("only one built-in database, one HTTP service and one JWT authenticator are converted"
+                Err("only one authenticator of each kind is converted, and PostgreSQL only right after the built-in database"
                     .into())
             }
         };
@@ -73,7 +91,9 @@ pub(super) fn convert(plan: &mut Plan<'_>, emqx: &mut Installation) -> Chain {
                     let note = "it gets a client only if the HTTP service returns `ignore` or 404, and not during an outage";
                     plan.report.add(Outcome::Changed, node.place(), subject, note);
                 }
-                names.push(name);
+                if names.last() != Some(&name) {
+                    names.push(name);
+                }
                 plan.report.add(Outcome::CarriedOver, node.place(), subject, "");
             }
             Err(reason) => {
@@ -82,7 +102,10 @@ pub(super) fn convert(plan: &mut Plan<'_>, emqx: &mut Installation) -> Chain {
             }
         }
     }
-    if !names.contains(&"password") {
+    if names == ["password"] && !has_built_in {
+        *only_database = database;
+    }
+    if !has_built_in {
         for path in &plan.inputs.users {
             plan.report.add(
                 Outcome::Decision,

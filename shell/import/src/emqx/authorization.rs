@@ -2,6 +2,7 @@
 //! anything, so it becomes a rule that denies everything.
 
 use super::conflicts::{Conflicts, DEFAULT_ACL_FILE, inline_rules};
+use super::database::Database;
 use super::format::node::Node;
 use super::format::term::Term::{self, Atom, Integer, List, Tuple};
 use super::format::{MAX_TEXT_BYTES, SyntaxError, consult};
@@ -30,6 +31,7 @@ pub(super) fn convert(
     emqx: &mut Installation,
     has_anonymous: bool,
     conflicts: Conflicts,
+    database: Option<&Database>,
 ) {
     let config = &emqx.config;
     let mut zones = config.entries("zones").into_iter().map(|(_, zone)| zone).chain([config]);
@@ -84,6 +86,17 @@ pub(super) fn convert(
                 service = Some((node, rules.len()));
                 continue;
             }
+            // A login's ACL precedes all rules.
+            "postgresql" => match database.filter(|_| rules.is_empty() && service.is_none()) {
+                Some(database) => match database.add_acl(plan, node) {
+                    Ok(()) => continue,
+                    Err(reason) => Err(reason.to_owned()),
+                },
+                None => {
+                    Err("it is converted only as the first source, if all clients log in through PostgreSQL"
+                        .to_owned())
+                }
+            },
             _ => Err("mast cannot query it".to_owned()),
         };
         match converted {

@@ -273,7 +273,7 @@ impl Target<'_> {
     }
 }
 
-fn set_login(login: &Node, table: &mut Section) -> Result<(), &'static str> {
+pub(super) fn set_login(login: &Node, table: &mut Section) -> Result<(), &'static str> {
     for key in ["username", "password"] {
         match login.text(key) {
             Some(value) if value.starts_with("file://") => {

@@ -147,6 +147,19 @@ fn report_differences(plan: &mut Plan<'_>, config: &Node) {
     if config.get("mqtt").is_none_or(|mqtt| mqtt.peek("session_expiry_interval").is_none()) {
         note("mqtt.session_expiry_interval", "sessions of MQTT 3.x last 7 days instead of 2 hours");
     }
+    note(
+        "MQTT 5 limits",
+        "by default, keep alive is at most 1 hour, session expiry 7 days, and a client has 16 topic aliases; see [mqtt]",
+    );
+    note(
+        "sessions",
+        "a client ID whose session belongs to another user is refused, and so is a CONNECT whose will is denied",
+    );
+    note("ACL placeholders", "a user name or client ID with /, + or # matches no allow rule that inserts it");
+    note(
+        "REST API",
+        "mast has its own, so rewrite scripts that call /api/v5; what they create is only in an export",
+    );
     if config.text("authorization.deny_action") == Some("disconnect") {
         note("authorization.deny_action", "a client stays connected after a denied operation");
     }

@@ -123,6 +123,9 @@ pub(super) fn authenticator(plan: &mut Plan<'_>, node: &Node) -> Result<(), Stri
         table.set_path("ca_file", &plan.pem_file(ssl, "cacertfile")?);
     }
     plan.document.append(document.validated()?);
+    let note = "a client without a user name is refused, as is one with a value above 1,024 bytes in client_attrs; the \
+                attribute `tenant` must name a tenant of mast";
+    plan.report.add(Outcome::Changed, node.place(), "HTTP logins", note);
     Ok(())
 }
 
@@ -151,8 +154,8 @@ pub(super) fn authorizer(
         || !config.items("authorization.cache.excludes").is_empty()
     {
         settings.insert("cache_ttl".into(), "0s".into());
-    } else if let Some(ttl) = config.text("authorization.cache.ttl") {
-        settings.insert("cache_ttl".into(), ttl.into());
+    } else {
+        settings.insert("cache_ttl".into(), config.text("authorization.cache.ttl").unwrap_or("1m").into());
     }
     if let Some(ssl) = request.trust {
         settings.insert("ca".into(), plan.pem(ssl, "cacertfile")?.text.into());
@@ -167,5 +170,8 @@ pub(super) fn authorizer(
         locked: None,
     };
     plan.store(node.place(), &object);
+    let note = "the service is stored in the data directory, so mast.toml alone does not restrict clients; a failed request \
+                never allows, whatever no_match says";
+    plan.report.add(Outcome::Changed, node.place(), "HTTP authorization", note);
     Ok(())
 }

@@ -7,6 +7,7 @@ mod bans;
 mod condition;
 mod conflicts;
 mod connectors;
+mod database;
 mod format;
 mod global;
 mod http;
@@ -104,10 +105,17 @@ impl Import {
             global::convert(&mut plan, &emqx.config);
             bans::convert(&mut plan, &mut emqx.tables);
             retained::convert(&mut plan, &mut emqx.tables);
-            let chain = authentication::convert(&mut plan, &mut emqx);
+            let mut database = None;
+            let chain = authentication::convert(&mut plan, &mut emqx, &mut database);
             let has_anonymous = listeners::convert(&mut plan, &emqx.config, &chain);
             connectors::convert(&mut plan, &emqx.config);
-            authorization::convert(&mut plan, &mut emqx, has_anonymous, conflicts);
+            authorization::convert(
+                &mut plan,
+                &mut emqx,
+                has_anonymous,
+                conflicts,
+                database.as_ref().filter(|_| !has_anonymous),
+            );
             emqx.report_rest(&mut plan);
         }
         plan.finish()

@@ -160,7 +160,7 @@ pub(super) fn convert(plan: &mut Plan<'_>, authenticator: &Node, tables: &mut Ta
 }
 
 /// The text of a [`HashFormat`], or `plain` with the position of the salt.
-fn hash_format(authenticator: &Node) -> String {
+pub(super) fn hash_format(authenticator: &Node) -> String {
     let setting = |key: &str| authenticator.get("password_hash_algorithm")?.text(key);
     let format = match setting("name").unwrap_or("sha256") {
         "bcrypt" => "bcrypt".to_owned(),

@@ -3,10 +3,12 @@
 
 use super::conf::{Conf, Plugin, Scope};
 use super::dynsec::{self, Publishers};
+use super::go_auth::GoAuth;
 use super::line::{Line, Options};
 use super::listener::{self, Converted};
 use super::plan::Plan;
 use super::retain_source::{Authorizer, SourceCheck};
+use crate::document::Document;
 use crate::report::{Outcome, Place};
 use mast_base::model::records::UserObject;
 use mast_core::authz::{Acl, Subject};
@@ -40,6 +42,8 @@ enum Control {
         list: Rc<Acl>,
     },
     DynamicSecurity(Rc<Publishers>),
+    /// The node's `[postgres_auth]`.
+    Database,
     /// mast has no equivalent. Holds advice for the operator.
     Unsupported(&'static str),
 }
@@ -86,10 +90,17 @@ pub(super) fn convert(plan: &mut Plan<'_>, conf: &mut Conf) -> (Users, SourceChe
         || conf.plugins.iter().any(|plugin| plugin.scope == Scope::Listener(0));
     let local_only = !has_default && conf.listeners.len() == 1;
     let (mut dynamic, has_several) = (None, conf.listeners.len() > if has_default { 1 } else { 2 });
-    let plugins: Vec<_> = std::mem::take(&mut conf.plugins)
-        .into_iter()
-        .map(|mut plugin| (control_of(plan, &mut plugin, &mut users, (&mut dynamic, has_several)), plugin))
-        .collect();
+    let mut database = None;
+    let has_one_plugin = conf.plugins.len() == 1;
+    let mut plugins = Vec::new();
+    for mut plugin in std::mem::take(&mut conf.plugins) {
+        let control = match GoAuth::recognize(&plugin.options).filter(|_| has_one_plugin) {
+            Some(go_auth) => Some(database_control(plan, &plugin, &go_auth, &mut database)),
+            None => control_of(plan, &mut plugin, &mut users, (&mut dynamic, has_several)),
+        };
+        plugins.push((control, plugin));
+    }
+    let mut is_database_used = false;
 
     let mut listeners = Vec::new();
     for (index, mut scope) in std::mem::take(&mut conf.listeners).into_iter().enumerate() {
@@ -123,11 +134,65 @@ pub(super) fn convert(plan: &mut Plan<'_>, conf: &mut Conf) -> (Users, SourceChe
         let Some(mut listener) = listener::convert(plan, scope.options, local_only) else { continue };
         let files = files_of(plan, &mut listener, &own.controls, dynamic.as_ref());
         source_check.listeners.push((listener.port, authorizers(&own.controls)));
-        let anonymous = own.allow_anonymous.or(global.allow_anonymous).unwrap_or(local_only);
+        let uses_database = database.is_some() && scope_database(plan, &mut listener, &files, &own.controls);
+        is_database_used |= uses_database;
+        // The plugin refuses a client without a user name.
+        let anonymous =
+            own.allow_anonymous.or(global.allow_anonymous).unwrap_or(local_only) && !uses_database;
         listeners.push((listener, files, anonymous));
     }
     write(plan, &listeners);
+    if is_database_used && let Some(section) = database {
+        plan.document.append(section);
+    }
     (users, source_check)
+}
+
+/// Converts mosquitto-go-auth, and puts its section into `database`.
+fn database_control(
+    plan: &mut Plan<'_>,
+    plugin: &Plugin,
+    go_auth: &GoAuth,
+    database: &mut Option<Document>,
+) -> Control {
+    match go_auth.convert(plan, &plugin.line) {
+        Ok(section) => {
+            go_auth.report(plan, &plugin.line);
+            *database = Some(section);
+            Control::Database
+        }
+        Err(advice) => unsupported(plan, plugin, advice),
+    }
+}
+
+fn unsupported(plan: &mut Plan<'_>, plugin: &Plugin, advice: &'static str) -> Control {
+    for line in plugin.options.lines() {
+        plan.note(line, Outcome::NotNeeded, format!("belongs to the plugin at {}", plugin.line.place));
+    }
+    Control::Unsupported(advice)
+}
+
+/// Makes the database apply to a listener only if it has used the plugin. Returns whether it applies.
+fn scope_database(
+    plan: &mut Plan<'_>,
+    listener: &mut Converted,
+    files: &Files,
+    controls: &[(Line, Control)],
+) -> bool {
+    match controls.iter().find(|(_, control)| matches!(control, Control::Database)) {
+        Some((line, _)) if *files != Files::default() || listener.certificate_users => {
+            listener.lock(
+                plan,
+                line,
+                "cannot be combined with a password file, an ACL file or certificate users",
+            );
+        }
+        Some(_) => return !listener.locked,
+        // A listener's own password file excludes the database.
+        None if files.passwords.is_some() || listener.certificate_users || listener.locked => {}
+        None => _ = plan.table(&listener.table).set("authenticators", ["none"]),
+    }
+    false
 }
 
 /// The controls that decide who may publish.
@@ -139,7 +204,7 @@ fn authorizers(controls: &[(Line, Control)]) -> Vec<Authorizer> {
             Control::Acl { list, .. } => Some(Authorizer::Acl(Rc::clone(list))),
             Control::DynamicSecurity(publishers) => Some(Authorizer::DynamicSecurity(Rc::clone(publishers))),
             Control::Unsupported(_) if line.option == "clientid_prefixes" => None,
-            Control::Unsupported(_) => Some(Authorizer::Unknown),
+            Control::Database | Control::Unsupported(_) => Some(Authorizer::Unknown),
         })
         .collect()
 }
@@ -194,7 +259,7 @@ fn files_of(
                 files.passwords.replace(path.clone()).is_some_and(|other| other != *path)
             }
             Control::Acl { path, .. } => files.acl.replace(path.clone()).is_some_and(|other| other != *path),
-            Control::DynamicSecurity(_) => false,
+            Control::DynamicSecurity(_) | Control::Database => false,
             Control::Unsupported(advice) => {
                 listener.lock(plan, line, advice);
                 false
@@ -286,12 +351,8 @@ fn control_of(
     let known =
         [("password_file", "password_file"), ("acl_file", "acl_file"), ("dynamic_security", "config_file")];
     let Some((name, option)) = known.into_iter().find(|(name, _)| plugin.is(name)) else {
-        for line in plugin.options.lines() {
-            plan.note(line, Outcome::NotNeeded, format!("belongs to the plugin at {}", plugin.line.place));
-        }
-        return Some(Control::Unsupported(
-            "mast loads no plugins; HTTP authentication ([http_auth]) replaces most",
-        ));
+        let advice = "mast loads no plugins; HTTP authentication ([http_auth]) replaces most";
+        return Some(unsupported(plan, plugin, advice));
     };
     let file = plugin.options.take(plan, &[&format!("plugin_opt_{option}")]);
     plugin.options.lines().iter().for_each(|line| plan.note(line, Outcome::NotNeeded, ""));

@@ -7,6 +7,7 @@ mod conf;
 mod database;
 mod dynsec;
 mod global;
+mod go_auth;
 mod line;
 mod listener;
 mod plan;

@@ -14,6 +14,7 @@ use mast_core::{
 
 use super::{
     AuthState, Login,
+    database::DatabaseLogin,
     http::{HttpLogin, wire::AuthRequest},
     jwt::Token,
     login_basis::FileLogin,
@@ -118,6 +119,13 @@ impl Denial {
             Denial::TooManyAttempts => "login_rate",
         }
     }
+}
+
+/// Whether a password file or the store has the user.
+fn is_local_user(logins: Option<&super::Logins>, credentials: Credentials<'_>) -> bool {
+    let (Some(logins), Some(name)) = (logins, credentials.user) else { return false };
+    let (tenant, name) = logins.resolve(credentials.tenant, name);
+    logins.find(tenant, name).known
 }
 
 /// Runs authenticator chains and enforces the login rate limits. There is one per process.
@@ -236,23 +244,33 @@ impl LoginGate {
                     let logins = auth
                         .logins_at(credentials.circumstances.listener)
                         .filter(|logins| logins.applies_to(credentials.tenant));
-                    has_credentials |= credentials.user.is_some() && logins.is_some();
-                    let verdict =
-                        self.password(auth, logins.as_deref(), credentials, now, permit, trail).await;
+                    let database = auth.database_at(credentials.circumstances.listener);
+                    has_credentials |= credentials.user.is_some() && (logins.is_some() || database.is_some());
+                    // The database's users are spared the check against a decoy.
+                    let is_local = database.is_none() || is_local_user(logins.as_deref(), credentials);
+                    let mut verdict = None;
+                    if is_local {
+                        verdict =
+                            self.password(auth, logins.as_deref(), credentials, now, permit, trail).await;
+                    }
                     // These are the files that the password was checked against, even if a reload has replaced them since.
                     if let (Some(Ok(_)), Some(logins), Some(name)) = (&verdict, &logins, credentials.user) {
                         *file_login = FileLogin::find(logins, credentials.tenant, name);
                     }
-                    match (verdict, &trail.owner) {
-                        // A later authenticator may know a user of the same name in another tenant.
-                        (Some(Err(Denial::BadUserNameOrPassword)), Some(Owner::Tenant(tenant)))
-                            if credentials.tenant.is_none() =>
-                        {
-                            refused_in = Some(tenant.clone());
-                            None
-                        }
-                        (verdict, _) => verdict,
+                    // The database or a later authenticator may know a user of the same name in another tenant.
+                    if let (Some(Err(Denial::BadUserNameOrPassword)), Some(Owner::Tenant(tenant)), None) =
+                        (&verdict, &trail.owner, credentials.tenant)
+                    {
+                        refused_in = Some(tenant.clone());
+                        verdict = None;
                     }
+                    if let (None, Some(database)) = (&verdict, &database) {
+                        let tenant = self.claimed_tenant(&credentials);
+                        let is_final = credentials.chain.last() == Some(authenticator);
+                        let login = DatabaseLogin { database, credentials, tenant, is_final };
+                        verdict = Box::pin(self.database(auth, login, now, permit, trail)).await;
+                    }
+                    verdict
                 }
             };
             match verdict {

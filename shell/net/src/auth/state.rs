@@ -21,6 +21,7 @@ use super::acl_file::AclFileError;
 use super::bans::{BanSource, Bans};
 use super::chain::User;
 use super::client_binding::ConfiguredLogins;
+use super::database::Database;
 use super::enrollment::Enrollments;
 use super::flapping::FlapDetector;
 use super::hash::StoredHash;
@@ -101,6 +102,7 @@ pub struct AuthState {
     tokens: ArcSwapOption<JwtVerifier>,
     http: ArcSwapOption<HttpAuthenticator>,
     http_counts: Arc<HttpCounts>,
+    database: ArcSwapOption<Database>,
     console: ArcSwapOption<ConsoleClient>,
     /// Settings from the admin API.
     from_admin: AdminSettings,
@@ -136,6 +138,7 @@ pub struct Checked {
     closed_to_anonymous: BTreeSet<String>,
     tokens: Option<JwtVerifier>,
     http: Option<HttpAuthenticator>,
+    database: Option<Database>,
     console: Option<ConsoleClient>,
     rights: Rights,
     configured_logins: ConfiguredLogins,
@@ -189,6 +192,7 @@ impl Checked {
                 .collect(),
             tokens,
             http: HttpAuthenticator::new(&config.http_auth)?,
+            database: Database::of_node(config),
             console: ConsoleClient::of(&config.oidc),
             rights,
             configured_logins,
@@ -271,6 +275,7 @@ impl AuthState {
             tokens: ArcSwapOption::from_pointee(checked.tokens),
             http: ArcSwapOption::from_pointee(checked.http),
             http_counts,
+            database: ArcSwapOption::from_pointee(checked.database),
             console: ArcSwapOption::from_pointee(checked.console),
             identities: OnceLock::new(),
             rotations: Rotations::default(),
@@ -354,6 +359,7 @@ impl AuthState {
             http.counts = Arc::clone(&self.http_counts);
         }
         self.http.store(checked.http.map(Arc::new));
+        self.database.store(checked.database.map(Arc::new));
         self.console.store(checked.console.map(Arc::new));
         self.bans.replace(BanSource::Configuration, checked.bans);
         self.rights.store(Arc::new(checked.rights));
@@ -446,10 +452,23 @@ impl AuthState {
         self.offer_passwords(&lock(&self.has_files));
     }
 
-    /// Whether any password file or stored user exists.
+    /// Whether any password file, stored user or database of the node exists.
     #[doc(hidden)]
     pub fn has_passwords(&self) -> bool {
-        self.passwords().is_some() || !self.listener_logins.load().is_empty()
+        self.passwords().is_some()
+            || !self.listener_logins.load().is_empty()
+            || self.database.load().is_some()
+    }
+
+    /// The node's database of users.
+    #[doc(hidden)]
+    pub fn database(&self) -> Option<Arc<Database>> {
+        self.database.load_full()
+    }
+
+    /// Like [`AuthState::database`], unless the listener has its own password file.
+    pub(super) fn database_at(&self, listener: &str) -> Option<Arc<Database>> {
+        self.database().filter(|_| !self.listener_logins.load().contains_key(listener))
     }
 
     /// Builds the [`User`] for a successful password login.

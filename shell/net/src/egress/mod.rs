@@ -5,4 +5,6 @@
 
 pub mod dial;
 pub mod http;
+#[cfg(feature = "postgres")]
+pub mod postgres;
 pub mod reach;

@@ -70,6 +70,17 @@ impl Authenticator {
                 trail.say("tenant jwt", UNKNOWN_ISSUER);
                 given.allow_anonymous = false;
             }
+            if let Some(tenant) = self.database_tenant(given, origin) {
+                if let Some((_, user)) = self.own_login(given, origin) {
+                    let own = Credentials { user, ..given };
+                    if let Some(verdict) =
+                        Box::pin(self.gate.tenant_database(&self.state, tenant, own, now, trail)).await
+                    {
+                        return verdict.map(Identity::User);
+                    }
+                }
+                given.allow_anonymous = false;
+            }
             if let Some((tenant, server, user)) = self.http_target(given, origin) {
                 let certificate_cn = origin.tls.and_then(TlsPeer::common_name);
                 let circumstances = ConnectionDetails { certificate_cn, ..given.circumstances };
@@ -142,13 +153,30 @@ impl Authenticator {
         self.gate.token(&self.state, token, ip, now, trail).await
     }
 
-    /// A tenant's server sees a login only if the client addressed that tenant, by listener, host name or `tenant:user`,
-    /// and nothing suggests that the credentials are for another authenticator.
+    /// The tenant that a login with a user name addresses, if that has a database of users.
+    fn database_tenant<'a>(&self, given: Credentials<'a>, origin: Origin<'a>) -> Option<&'a str> {
+        let tenant = self.addressed(given, origin)?;
+        self.state.identities().database(tenant)?;
+        (given.user.is_some() && self.state.is_open_to_tenants(origin.listener, Link::Password))
+            .then_some(tenant)
+    }
+
     fn http_target<'a>(&self, given: Credentials<'a>, origin: Origin<'a>) -> Option<HttpTarget<'a>> {
+        let server = self.state.identities().http(self.addressed(given, origin)?)?;
+        let (tenant, user) = self.own_login(given, origin)?;
+        self.state.is_open_to_tenants(origin.listener, Link::Http).then_some((tenant, server, user))
+    }
+
+    /// A tenant's server sees a login only if the client addressed that tenant, by listener, host name or `tenant:user`,
+    /// and nothing suggests that the credentials are for another authenticator. Returns the tenant and the bare user name.
+    fn own_login<'a>(
+        &self,
+        given: Credentials<'a>,
+        origin: Origin<'a>,
+    ) -> Option<(&'a str, Option<&'a str>)> {
         let addressed = given.tenant.or(origin.host_tenant());
         let prefixed = self.prefixed(given);
         let tenant = addressed.or(prefixed.map(|(prefix, _)| prefix))?;
-        let server = self.state.identities().http(tenant)?;
         let is_stored = |name: &str| {
             self.state.logins_at(&origin.listener.name).is_some_and(|logins| {
                 let (scope, bare) = logins.resolve(None, name);
@@ -165,8 +193,7 @@ impl Authenticator {
         let is_for_another = prefixed.is_some_and(|(prefix, _)| prefix != tenant)
             || given.user.is_some_and(is_stored)
             || given.password.is_some_and(|password| self.state.handles_token(password));
-        (has_credentials && !is_for_another && self.state.is_open_to_tenants(origin.listener, Link::Http))
-            .then(|| (tenant, server, prefixed.map(|(_, name)| name).or(given.user)))
+        (has_credentials && !is_for_another).then(|| (tenant, prefixed.map(|(_, name)| name).or(given.user)))
     }
 
     /// Under a tenant's host name, its stored users need no `tenant:` prefix. Returns the name with that prefix.

@@ -1,4 +1,4 @@
-//! `mast identity` and `mast host`: a tenant's own client CA, token issuer, HTTP authenticator and host name.
+//! `mast identity` and `mast host`: a tenant's own client CA, token issuer, database, HTTP authenticator and host name.
 
 use super::args::{Access, TenantArg};
 use super::http::escape;
@@ -26,8 +26,8 @@ pub struct IdentityArgs {
 
 #[derive(Debug, Args)]
 struct Named {
-    /// The authorization service, client CA, host name, HTTP authenticator or token issuer.
-    #[arg(value_parser = ["authorization", "ca", "host", "http", "jwt"])]
+    /// The authorization service, client CA, host name, HTTP authenticator, token issuer or database of users.
+    #[arg(value_parser = ["authorization", "ca", "host", "http", "jwt", "postgres"])]
     name: String,
 }
 

@@ -102,6 +102,25 @@ export const PARTS: Part[] = [
     ],
   },
   {
+    name: "postgres",
+    label: "PostgreSQL logins",
+    purpose: "Looks password hashes up in your database",
+    consequence: "Its users can no longer log in. Open connections stay.",
+    common: [
+      { name: "url", label: "URL", required: true, help: "The operator must allow this destination." },
+      { name: "username", label: "Database user", required: true },
+      { name: "password", label: "Password", secret: true },
+      {
+        name: "query",
+        label: "Query",
+        input: "block",
+        required: true,
+        help: "Example: SELECT hash FROM devices WHERE name = $1",
+      },
+    ],
+    advanced: [SERVER_CA, { name: "timeout", label: "Timeout", fallback: "5s" }],
+  },
+  {
     name: "http",
     label: "HTTP authenticator",
     purpose: "Asks your server about each login",

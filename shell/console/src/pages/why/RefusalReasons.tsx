@@ -38,6 +38,7 @@ function SettingsLink({ by, user, tenant: own }: Login & { by: string }): ReactN
     }
     case "jwt":
     case "http":
+    case "postgres":
       return link("identity");
     case "certificate":
       return link(isGlobal ? "listeners" : "identity");

@@ -133,7 +133,11 @@ pub fn answer(
     }
 }
 
-fn mast_user(body: &Map<String, Value>, name: Option<&str>, now: Wall) -> Result<Verdict, String> {
+pub(in crate::auth) fn mast_user(
+    body: &Map<String, Value>,
+    name: Option<&str>,
+    now: Wall,
+) -> Result<Verdict, String> {
     let text = |key: &str| match body.get(key) {
         None | Some(Value::Null) => Ok(None),
         Some(Value::String(text)) => Ok(Some(text.as_str())),

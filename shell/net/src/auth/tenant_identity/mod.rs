@@ -1,5 +1,6 @@
-//! The identity that tenants bring themselves: a client CA, a token issuer, an HTTP authenticator and a host name. Each
-//! authenticates clients into its own tenant only. Every lookup and change is by key, whatever the number of tenants.
+//! The identity that tenants bring themselves: a client CA, a token issuer, a database, an HTTP authenticator and a host
+//! name. Each authenticates clients into its own tenant only. Every lookup and change is by key, whatever the number of
+//! tenants.
 
 mod issuer;
 mod login;
@@ -8,10 +9,12 @@ mod tls_peer;
 
 pub(crate) use issuer::Issuer;
 pub use outbound::{Egress, Endpoint, RequestError, Resolver};
+pub(super) use outbound::{MAX_CONNECTION_AGE, tls_config};
 pub use tls_peer::TlsPeer;
 
 use super::certificate::{self, CertificateNames};
 use super::chain::{Denial, User};
+use super::database::Database;
 use super::http::authorization::AuthorizationService;
 use super::http::tenant::TenantHttp;
 use crate::listen::tenant_tls::{CertifiedConnections, ClientCa, HostCertificate};
@@ -20,6 +23,7 @@ use mast_config::UsernameFrom;
 use mast_config::authorization::AuthorizationSettings;
 use mast_config::certificate_rule::CertificateRule;
 use mast_config::given::Settings;
+use mast_config::postgres_auth::PostgresAuth;
 use mast_config::tenant_identity::{
     CaSettings, HostSettings, HttpSettings, InvalidSetting, JwtSettings, Part,
 };
@@ -68,6 +72,7 @@ pub enum Prepared {
     Host(Arc<Host>),
     Http(Arc<TenantHttp>),
     Jwt(Arc<Issuer>),
+    Postgres(Arc<Database>),
 }
 
 impl Prepared {
@@ -96,6 +101,9 @@ impl Prepared {
             }
             Part::Http => Prepared::Http(Arc::new(TenantHttp::new(&HttpSettings::parse(settings)?, egress)?)),
             Part::Jwt => Prepared::Jwt(Arc::new(Issuer::new(JwtSettings::parse(settings)?, egress)?)),
+            Part::Postgres => {
+                Prepared::Postgres(Arc::new(Database::of_tenant(PostgresAuth::of_tenant(settings)?, egress)?))
+            }
         })
     }
 
@@ -104,7 +112,7 @@ impl Prepared {
         match self {
             Prepared::Ca(ca) => Some(ca.tls.expires()),
             Prepared::Host(host) => host.certificate.as_ref().map(|certificate| certificate.expires()),
-            Prepared::Authorization(_) | Prepared::Http(_) | Prepared::Jwt(_) => None,
+            Prepared::Authorization(_) | Prepared::Http(_) | Prepared::Jwt(_) | Prepared::Postgres(_) => None,
         }
     }
 }
@@ -116,6 +124,7 @@ struct Tenant {
     host: Option<Arc<Host>>,
     http: Option<Arc<TenantHttp>>,
     issuer: Option<Arc<Issuer>>,
+    database: Option<Arc<Database>>,
     /// Outlives a CA, because a later CRL must still reach the connections that it accepted.
     connections: CertifiedConnections,
 }
@@ -180,13 +189,15 @@ impl TenantIdentities {
                 old_issuer.iter().for_each(|old| issuer.adopt(old));
                 tenant.issuer = Some(issuer);
             }
+            (Some(Prepared::Postgres(database)), _) => tenant.database = Some(database),
             (None, Part::Authorization) => tenant.authorization = None,
             (None, Part::Ca) => tenant.ca = None,
             (None, Part::Host) => tenant.host = None,
             (None, Part::Http) => tenant.http = None,
             (None, Part::Jwt) => tenant.issuer = None,
+            (None, Part::Postgres) => tenant.database = None,
         }
-        let Tenant { authorization, ca, host, http, issuer, connections } = &*tenant;
+        let Tenant { authorization, ca, host, http, issuer, database, connections } = &*tenant;
         reindex(
             hosts,
             name,
@@ -200,6 +211,7 @@ impl TenantIdentities {
             && host.is_none()
             && http.is_none()
             && issuer.is_none()
+            && database.is_none()
             && connections.is_empty()
         {
             tenants.remove(name);
@@ -228,6 +240,7 @@ impl TenantIdentities {
             Part::Host => tenant.host.clone().map(Prepared::Host),
             Part::Http => tenant.http.clone().map(Prepared::Http),
             Part::Jwt => tenant.issuer.clone().map(Prepared::Jwt),
+            Part::Postgres => tenant.database.clone().map(Prepared::Postgres),
         }
     }
 
@@ -262,6 +275,10 @@ impl TenantIdentities {
 
     pub fn http(&self, tenant: &str) -> Option<Arc<TenantHttp>> {
         self.read().tenants.get(tenant)?.http.clone()
+    }
+
+    pub fn database(&self, tenant: &str) -> Option<Arc<Database>> {
+        self.read().tenants.get(tenant)?.database.clone()
     }
 }
 

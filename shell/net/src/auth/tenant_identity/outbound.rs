@@ -2,6 +2,7 @@
 //! tenant holds no socket that is not charged to it. Redirects are not followed.
 
 use crate::auth::http::tls_advice;
+use crate::auth::responses::Responses;
 use crate::egress::dial;
 use crate::egress::http::{self, AGENT, BodyError, Driver, RequestSender};
 use crate::listen::outbound::{self, HostCheck, Io};
@@ -15,11 +16,9 @@ use mast_base::sync::lock;
 use mast_base::task;
 use mast_base::user_file::pki::Pem;
 use mast_config::tenant_identity::InvalidSetting;
-use mast_core::conn::service::MAX_WAIT_MS;
 use rustls::pki_types::ServerName;
 use rustls::{ClientConfig, RootCertStore};
 use std::net::SocketAddr;
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, LazyLock, Mutex};
 use std::time::Duration;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
@@ -31,7 +30,7 @@ const MAX_BODY_BYTES: usize = 64 << 10;
 /// Enough that a busy endpoint does not use up the local ports.
 const MAX_IDLE_TIME: Duration = Duration::from_millis(20);
 /// After this, the connection's charge returns to the pool that all tenants share.
-const MAX_CONNECTION_AGE: Duration = Duration::from_secs(1);
+pub(in crate::auth) const MAX_CONNECTION_AGE: Duration = Duration::from_secs(1);
 
 /// Returns the addresses of a host and port that may be reached, or why there are none.
 pub type Resolver =
@@ -58,7 +57,7 @@ impl RequestError {
     }
 
     /// The cause for the list of refused logins.
-    pub(super) fn cause(&self) -> &'static str {
+    pub(in crate::auth) fn cause(&self) -> &'static str {
         match self {
             RequestError::Busy => "the tenant is using its fair share of identity_requests",
             RequestError::Destination(_) => "the tenant's server is unknown or not in connectors.allow",
@@ -79,6 +78,31 @@ pub struct Egress {
 impl Egress {
     pub(super) fn new(tenant: &str, pool: Arc<Pool>, resolver: Resolver) -> Egress {
         Egress { tenant: tenant.to_owned(), pool, resolver }
+    }
+
+    /// Waits for the right to hold one socket, for as long as the server keeps responding to other requests.
+    pub(in crate::auth) async fn charge(
+        &self,
+        responses: &Responses,
+        timeout: Duration,
+    ) -> Result<Charge, RequestError> {
+        match responses.wait(timeout, self.pool.charge(&self.tenant, 1)).await {
+            Some(charge) => Ok(charge),
+            // The last attempt counts the refusal.
+            None => self.pool.try_charge(&self.tenant, 1).map_err(|_| RequestError::Busy),
+        }
+    }
+
+    /// A name lookup occupies a thread and cannot be cancelled, so it keeps `slot` even after a timeout.
+    pub(in crate::auth) async fn resolve<T: Send + 'static>(
+        &self,
+        host: &str,
+        port: u16,
+        slot: T,
+    ) -> Result<(Vec<SocketAddr>, T), RequestError> {
+        let lookup = (self.resolver)(host.to_owned(), port);
+        let task = task::spawn(async move { lookup.await.map(|addresses| (addresses, slot)) });
+        task.await.map_err(RequestError::failed)?.map_err(RequestError::Destination)
     }
 }
 
@@ -111,23 +135,29 @@ pub struct Endpoint {
     slots: Arc<Semaphore>,
     idle: Arc<Mutex<Vec<Idle>>>,
     /// Counts the responses other than server errors, so that waiting requests can tell a busy server from a broken one.
-    responses: AtomicU64,
+    responses: Responses,
 }
 
 /// Shared by all tenants, because the system's CAs take hundreds of kilobytes.
 static SYSTEM_TLS: LazyLock<Option<Arc<ClientConfig>>> =
     LazyLock::new(|| outbound::tls_config(dial::system_roots(), HostCheck::Dialled, None).ok().map(Arc::new));
 
-fn tls_config(ca: Option<&str>) -> Result<Arc<ClientConfig>, InvalidSetting> {
+pub(in crate::auth) fn tls_config(
+    ca: Option<&str>,
+    check: HostCheck,
+) -> Result<Arc<ClientConfig>, InvalidSetting> {
     let invalid = |error: &dyn std::fmt::Display| InvalidSetting::new("ca", error);
     let Some(ca) = ca else {
+        if matches!(check, HostCheck::Off) {
+            return Err(invalid(&"it is required unless the host name is verified"));
+        }
         return SYSTEM_TLS.clone().ok_or_else(|| invalid(&"it is required, because the system has no CAs"));
     };
     let mut roots = RootCertStore::empty();
     for certificate in Pem::decode(ca.as_bytes()).and_then(Pem::certificates).map_err(|e| invalid(&e))? {
         roots.add(certificate).map_err(|e| invalid(&e))?;
     }
-    outbound::tls_config(roots, HostCheck::Dialled, None).map(Arc::new).map_err(|e| invalid(&e))
+    outbound::tls_config(roots, check, None).map(Arc::new).map_err(|e| invalid(&e))
 }
 
 impl Endpoint {
@@ -142,7 +172,7 @@ impl Endpoint {
         let host = uri.host().unwrap_or_default().trim_matches(['[', ']']).to_ascii_lowercase();
         let tls = if uri.scheme_str() == Some("https") {
             let name = ServerName::try_from(host.clone()).map_err(|error| InvalidSetting::new(key, error))?;
-            Some((tls_config(ca)?, name))
+            Some((tls_config(ca, HostCheck::Dialled)?, name))
         } else if ca.is_some() {
             return Err(InvalidSetting::new("ca", "it has no effect because the URL does not use TLS"));
         } else {
@@ -158,13 +188,13 @@ impl Endpoint {
             timeout,
             slots,
             idle: Arc::default(),
-            responses: AtomicU64::new(0),
+            responses: Responses::default(),
         })
     }
 
     /// Checks that the server may be reached, without contacting it.
     pub async fn check(&self) -> Result<(), RequestError> {
-        let resolved = self.resolve(self.slot().await?);
+        let resolved = self.egress.resolve(&self.host, self.port, self.slot().await?);
         tokio::time::timeout(self.timeout, resolved).await.map_err(|_| RequestError::TimedOut)?.map(drop)
     }
 
@@ -174,40 +204,13 @@ impl Endpoint {
 
     /// Waits for a slot, in order of arrival, for as long as the server keeps responding to other requests.
     pub(in crate::auth) async fn slot(&self) -> Result<Slot, RequestError> {
-        let Egress { tenant, pool, .. } = &self.egress;
-        let own = self.while_responsive(Arc::clone(&self.slots).acquire_owned()).await;
+        let own = self.responses.wait(self.timeout, Arc::clone(&self.slots).acquire_owned()).await;
         let own = own.and_then(Result::ok).ok_or(RequestError::Busy)?;
         if let Some(Idle { connection, charge, .. }) = lock(&self.idle).pop() {
             return Ok(Slot { _own: own, shared: charge, connection: Some(connection) });
         }
-        let shared = match self.while_responsive(pool.charge(tenant, 1)).await {
-            Some(charge) => charge,
-            // The last attempt counts the refusal.
-            None => pool.try_charge(tenant, 1).map_err(|_| RequestError::Busy)?,
-        };
+        let shared = self.egress.charge(&self.responses, self.timeout).await?;
         Ok(Slot { _own: own, shared, connection: None })
-    }
-
-    /// Awaits `future`, unless a whole timeout passes without a response, or [`MAX_WAIT_MS`] in all.
-    async fn while_responsive<T>(&self, future: impl Future<Output = T>) -> Option<T> {
-        let mut future = std::pin::pin!(future);
-        let deadline = Instant::now() + Duration::from_millis(MAX_WAIT_MS);
-        while Instant::now() < deadline {
-            let before = self.responses.load(Ordering::Relaxed);
-            match tokio::time::timeout(self.timeout, &mut future).await {
-                Ok(value) => return Some(value),
-                Err(_) if self.responses.load(Ordering::Relaxed) == before => return None,
-                Err(_) => {}
-            }
-        }
-        None
-    }
-
-    /// A name lookup occupies a thread and cannot be cancelled, so it keeps the slot even after a timeout.
-    async fn resolve(&self, slot: Slot) -> Result<(Vec<SocketAddr>, Slot), RequestError> {
-        let lookup = (self.egress.resolver)(self.host.clone(), self.port);
-        let task = task::spawn(async move { lookup.await.map(|addresses| (addresses, slot)) });
-        task.await.map_err(RequestError::failed)?.map_err(RequestError::Destination)
     }
 
     /// Sends a request to this server, whatever host its URI names, and reads the whole response.
@@ -224,7 +227,7 @@ impl Endpoint {
                 self.keep(connection, slot);
                 return Ok(response);
             }
-            let (addresses, slot) = self.resolve(slot).await?;
+            let (addresses, slot) = self.egress.resolve(&self.host, self.port, slot).await?;
             let stream = self
                 .connect(&addresses)
                 .await
@@ -237,7 +240,7 @@ impl Endpoint {
         let response: Result<(StatusCode, Bytes), RequestError> =
             tokio::time::timeout(self.timeout, exchange).await.map_err(|_| RequestError::TimedOut)?;
         if response.as_ref().is_ok_and(|(status, _)| !status.is_server_error()) {
-            self.responses.fetch_add(1, Ordering::Relaxed);
+            self.responses.add();
         }
         response
     }

@@ -1,6 +1,6 @@
 //! Bounds what a server can make the client library buffer, which has no limits of its own.
 
-use mast_net::listen::outbound::Io;
+use crate::listen::outbound::Io;
 use std::io;
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
@@ -18,6 +18,8 @@ struct Messages {
     /// The bytes left of the current message.
     remaining: usize,
     retained: usize,
+    /// The bytes of the current response's rows.
+    rows: usize,
     is_logged_in: bool,
 }
 
@@ -30,11 +32,16 @@ impl Messages {
             self.header.extend_from_slice(start);
             let [kind, a, b, c, d] = self.header[..] else { return Ok(()) };
             let length = u32::from_be_bytes([a, b, c, d]) as usize;
-            // Parameters and rows are kept, and so are notices during the login.
-            if !self.is_logged_in || matches!(kind, b'S' | b'D') {
-                self.retained = self.retained.saturating_add(length.saturating_add(64));
+            let cost = length.saturating_add(64);
+            // Parameters are kept, and so are notices during the login. Rows are kept until their response ends.
+            if !self.is_logged_in || kind == b'S' {
+                self.retained = self.retained.saturating_add(cost);
+            } else if kind == b'D' {
+                self.rows = self.rows.saturating_add(cost);
+            } else if kind == b'Z' {
+                self.rows = 0;
             }
-            if length.max(self.retained) > MAX_BYTES {
+            if length.max(self.retained.saturating_add(self.rows)) > MAX_BYTES {
                 return Err(io::Error::other(
                     "the response exceeds 256 KiB, or this is not a PostgreSQL server",
                 ));
@@ -112,6 +119,8 @@ mod tests {
             ));
             assert!(!after_login(message(b'E', MAX_BYTES)));
             assert!(!after_login(message(b'S', 10).repeat(5000)));
+            assert!(!after_login(message(b'D', 10).repeat(5000)));
+            assert!(after_login([message(b'D', 10), message(b'Z', 1)].concat().repeat(5000)));
             assert!(!follows(message(b'N', 10).repeat(5000), step));
         }
     }

@@ -1,0 +1,123 @@
+//! Converts a PostgreSQL authenticator, and an authorization source in the same database, to one query of `[postgres_auth]`.
+
+use super::format::node::Node;
+use super::plan::Plan;
+use super::users::hash_format;
+use crate::document::Document;
+use crate::report::Outcome;
+use mast_config::postgres_auth::has_parameter;
+
+const TABLE: &str = "postgres_auth";
+const STORED_HASH: &str = "coalesce(found->>'password_hash', found->>'password')";
+const SALT: &str = "convert_to(coalesce(found->>'salt', ''), 'UTF8')";
+
+/// A converted authenticator.
+pub(super) struct Database {
+    url: String,
+    username: String,
+    /// The columns that are derived from EMQX's row, which is `found`.
+    columns: String,
+    query: String,
+}
+
+fn url_of(node: &Node) -> String {
+    let server = node.text("server").unwrap_or_default();
+    let database = node.text("database").unwrap_or_default();
+    let options = if node.flag("ssl.enable") == Some(true) { "?sslmode=verify-full" } else { "" };
+    format!("postgres://{server}/{database}{options}")
+}
+
+/// The node's query with mast's parameters.
+fn query_of(node: &Node) -> Result<String, &'static str> {
+    let mut query = node.text("query").ok_or("it has no query")?.trim().trim_end_matches(';').to_owned();
+    for (placeholder, parameter) in [("${username}", "$1"), ("${clientid}", "$2")] {
+        query = query.replace(&format!("\"{placeholder}\""), parameter).replace(placeholder, parameter);
+    }
+    if query.contains("${") {
+        Err("its query has other placeholders than ${username} and ${clientid}")
+    } else {
+        Ok(query)
+    }
+}
+
+/// An SQL expression for the hash in mast's form.
+fn hash_expression(format: &str) -> Result<String, &'static str> {
+    let base64 = |bytes: &str| format!("replace(encode({bytes}, 'base64'), chr(10), '')");
+    let salt = base64(SALT);
+    let is_number = |text: &str| text.parse::<u32>().is_ok();
+    Ok(match Vec::from_iter(format.split(':'))[..] {
+        ["bcrypt"] => STORED_HASH.to_owned(),
+        [name @ ("sha256" | "sha512"), position @ ("prefix" | "suffix" | "disable")] => {
+            format!("'${name}${position}$' || {salt} || '$' || {STORED_HASH}")
+        }
+        ["plain", position @ ("prefix" | "suffix" | "disable")] => {
+            format!(
+                "'$sha256${position}$' || {salt} || '$' || encode(sha256(convert_to({STORED_HASH}, 'UTF8')), 'hex')"
+            )
+        }
+        ["pbkdf2", name @ ("sha" | "sha256" | "sha384" | "sha512"), iterations] if is_number(iterations) => {
+            let key = base64(&format!("decode({STORED_HASH}, 'hex')"));
+            format!("'PBKDF2${name}${iterations}$' || {salt} || '$' || {key}")
+        }
+        _ => return Err("mast lacks its hash algorithm"),
+    })
+}
+
+impl Database {
+    pub fn convert(plan: &mut Plan<'_>, node: &Node) -> Result<Database, String> {
+        let query = query_of(node)?;
+        if !has_parameter(&query, 1) {
+            return Err("its query does not select by ${username}".into());
+        }
+        let hash = hash_expression(&hash_format(node))?;
+        let superuser = "coalesce(found->>'is_superuser' ~ '^(true|[1-9][0-9]*)$', false)";
+        let database = Database {
+            url: url_of(node),
+            username: node.text("username").unwrap_or_default().to_owned(),
+            columns: format!("{hash} AS hash, {superuser} AS superuser"),
+            query,
+        };
+        let mut document = Document::default();
+        let table = document.table(TABLE, node.place());
+        table.set("url", &*database.url).set("query", database.select(""));
+        super::connectors::set_login(node, table)?;
+        if let Some(size) = node.text("pool_size").and_then(|size| size.parse::<u16>().ok()) {
+            table.set("max_connections", size);
+        }
+        if let Some(ssl) = node.get("ssl").filter(|ssl| ssl.flag("enable") == Some(true)) {
+            if ssl.text("certfile").is_some_and(|path| !path.is_empty()) {
+                return Err("mast cannot present a client certificate to the database".into());
+            }
+            if ssl.text("cacertfile").is_some() {
+                table.set("ca", plan.pem(ssl, "cacertfile")?.text);
+            }
+        }
+        plan.document.append(document.validated()?);
+        let note = "its parameters are now text, so cast a column of another type, as in id::text = $1; an outage refuses clients";
+        plan.report.add(Outcome::Changed, node.place(), "query", note);
+        Ok(database)
+    }
+
+    fn select(&self, more_columns: &str) -> String {
+        let Database { columns, query, .. } = self;
+        format!(
+            "SELECT {columns}{more_columns} FROM (SELECT to_jsonb(emqx) AS found FROM ({query}\n) AS emqx) AS users"
+        )
+    }
+
+    /// Makes the rows of an authorization source the ACL of each login.
+    pub fn add_acl(&self, plan: &mut Plan<'_>, source: &Node) -> Result<(), &'static str> {
+        if url_of(source) != self.url || source.text("username") != Some(&self.username) {
+            return Err("it uses another database or user than the authenticator");
+        }
+        let rules = query_of(source)?;
+        let acl = format!(
+            ", (SELECT jsonb_agg(jsonb_strip_nulls(to_jsonb(rules))) FROM ({rules}\n) AS rules) AS acl"
+        );
+        plan.document.table(TABLE, source.place()).set("query", self.select(&acl));
+        source.mark_reported();
+        let note = "a client's rules are now read when it logs in, and stay until it reconnects";
+        plan.report.add(Outcome::Changed, source.place(), "authorization source postgresql", note);
+        Ok(())
+    }
+}

@@ -1,0 +1,112 @@
+//! Converts the PostgreSQL backend of the plugin mosquitto-go-auth to `[postgres_auth]`.
+
+use super::line::{Line, Options};
+use super::plan::Plan;
+use crate::document::Document;
+use crate::report::Outcome;
+
+/// The values that the plugin passes to its ACL query as `$2`.
+const READ: u8 = 1;
+const WRITE: u8 = 2;
+const SUBSCRIBE: u8 = 4;
+
+/// The plugin's options.
+#[derive(Clone)]
+pub(super) struct GoAuth(Options);
+
+impl GoAuth {
+    /// `None` if the options are not those of this plugin with a PostgreSQL backend.
+    pub fn recognize(options: &Options) -> Option<GoAuth> {
+        options.get("plugin_opt_pg_userquery").map(|_| GoAuth(options.clone()))
+    }
+
+    fn line(&self, name: &str) -> Option<&Line> {
+        self.0.get(&format!("plugin_opt_{name}"))
+    }
+
+    fn text(&self, name: &str) -> Option<&str> {
+        self.line(name)?.text().ok()
+    }
+
+    fn subquery(&self, name: &str) -> Option<String> {
+        Some(format!("({}\n)", self.text(name)?.trim_end_matches([';', ' '])))
+    }
+
+    /// The topics that the ACL query returns for one kind of access, with mast's placeholders.
+    fn topics(acl_query: &str, access: u8) -> String {
+        let query = acl_query.replace("$2", &format!("'{access}'"));
+        format!(
+            "SELECT replace(replace(topic, '%u', '${{username}}'), '%c', '${{clientid}}') FROM {query} AS acl(topic) \
+             WHERE strpos(topic, '${{') = 0 AND topic NOT LIKE 'eq %'"
+        )
+    }
+
+    fn query(&self) -> Option<String> {
+        let mut query =
+            format!("SELECT (SELECT * FROM {} AS found LIMIT 1) AS hash", self.subquery("pg_userquery")?);
+        if let Some(count) = self.subquery("pg_superquery")
+            && self.text("disable_superuser") != Some("true")
+        {
+            query += &format!(", (SELECT * FROM {count} AS found LIMIT 1)::bigint > 0 AS superuser");
+        }
+        if let Some(acl) = self.subquery("pg_aclquery") {
+            let [read, write, subscribe] = [READ, WRITE, SUBSCRIBE].map(|access| Self::topics(&acl, access));
+            query += &format!(
+                ", jsonb_build_object('pub', ARRAY({write}), 'sub', ARRAY({subscribe} INTERSECT {read})) AS acl"
+            );
+        }
+        Some(query)
+    }
+
+    /// The section, or advice for the operator.
+    pub fn convert(&self, plan: &Plan<'_>, plugin: &Line) -> Result<Document, &'static str> {
+        if self.text("backends") != Some("postgres") || self.line("pg_register").is_some() {
+            return Err(
+                "mosquitto-go-auth is converted only if PostgreSQL is its only backend, for all checks",
+            );
+        }
+        if self.line("pg_sslcert").is_some() {
+            return Err("mast cannot present a client certificate to the database");
+        }
+        let host = self.text("pg_host").unwrap_or("localhost");
+        let port = self.text("pg_port").unwrap_or("5432");
+        let name = self.text("pg_dbname").unwrap_or_default();
+        let mode = self.text("pg_sslmode").unwrap_or("prefer");
+        let mut document = Document::default();
+        let table = document.table("postgres_auth", &plugin.place);
+        table.set("url", format!("postgres://{host}:{port}/{name}?sslmode={mode}"));
+        table.set("username", self.text("pg_user").unwrap_or_default());
+        table.set("password", self.text("pg_password").unwrap_or_default());
+        table.set("query", self.query().unwrap_or_default());
+        if let Some(line) = self.line("pg_sslrootcert")
+            && !matches!(mode, "disable" | "allow" | "prefer")
+        {
+            let text = line.path().ok().and_then(|path| plan.source.text(&path).ok());
+            table.set("ca", text.ok_or("the file of pg_sslrootcert cannot be read")?);
+        }
+        document.validated().map_err(
+            |_| "its host, database, user, TLS mode or query is invalid; write [postgres_auth] by hand",
+        )
+    }
+
+    /// Reports each option of a plugin that is converted.
+    pub fn report(&self, plan: &mut Plan<'_>, plugin: &Line) {
+        let note = "its users now log in through [postgres_auth], whose parameters are text; set sslmode there to require TLS";
+        plan.note(plugin, Outcome::Changed, note);
+        for line in self.0.lines() {
+            match line.option.trim_start_matches("plugin_opt_") {
+                "pg_aclquery" => plan.note(
+                    line,
+                    Outcome::Changed,
+                    "a client's topics are now read when it logs in; it can subscribe to those returned for both 1 and 4",
+                ),
+                "pg_sslmode" if line.word() == "require" => {
+                    plan.note(line, Outcome::Changed, "mast also verifies the server's certificate");
+                }
+                "backends" | "disable_superuser" | "pg_host" | "pg_port" | "pg_dbname" | "pg_user" | "pg_password"
+                | "pg_userquery" | "pg_superquery" | "pg_sslmode" | "pg_sslrootcert" => plan.note(line, Outcome::CarriedOver, ""),
+                _ => plan.note(line, Outcome::NotNeeded, ""),
+            }
+        }
+    }
+}

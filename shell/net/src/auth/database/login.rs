@@ -1,0 +1,154 @@
+//! Checks a password against the hash in a database, under the login rate limits. An outage is not a failed login.
+
+use super::row::{self, Row};
+use super::{Database, Owner};
+use crate::auth::chain::{Credentials, Denial, HASH_QUEUE_FULL, LoginGate, RATE_LIMITED, User};
+use crate::auth::hash_pool::NO_TENANT;
+use crate::auth::login_rate::Permit;
+use crate::auth::logins::Credential;
+use crate::auth::tenant_identity::RequestError;
+use crate::auth::{self, AuthState, Login, LoginDiagnostics};
+use mast_core::time::Now;
+use std::sync::Arc;
+
+const POSTGRES: &str = "postgres";
+
+/// A login, and the database that may have its user.
+pub(in crate::auth) struct DatabaseLogin<'a> {
+    pub database: &'a Database,
+    pub credentials: Credentials<'a>,
+    /// The tenant whose share it uses.
+    pub tenant: Option<&'a str>,
+    /// Whether an unknown user is refused instead of being passed on.
+    pub is_final: bool,
+}
+
+impl DatabaseLogin<'_> {
+    async fn row(&self, auth: &AuthState, name: &str, now: Now) -> Result<Option<Row>, RequestError> {
+        let client_id = self.credentials.circumstances.client_id;
+        let found =
+            self.database.find(auth.shares(), self.tenant.unwrap_or(NO_TENANT), name, client_id).await?;
+        let Some(json) = found else { return Ok(None) };
+        let row = row::parse(&json, name, now.wall).map_err(RequestError::Failed)?;
+        if let (Some(row), Owner::Tenant(_)) = (&row, &self.database.owner) {
+            row.hash
+                .check_cost()
+                .map_err(|cost| RequestError::Failed(format!("the hash is too expensive: {cost}")))?;
+        }
+        Ok(row)
+    }
+
+    /// A tenant's database admits users only to that tenant, whatever the row says.
+    fn tenant_of(&self, user: &User) -> Option<String> {
+        match &self.database.owner {
+            Owner::Node { default_tenant } => user
+                .tenant
+                .as_deref()
+                .or(self.credentials.tenant)
+                .or(default_tenant.as_deref())
+                .map(str::to_owned),
+            Owner::Tenant(_) => self.tenant.map(str::to_owned),
+        }
+    }
+}
+
+impl LoginGate {
+    /// Checks a login with a tenant's database. Returns `None` to pass an unknown user on.
+    #[doc(hidden)]
+    pub async fn tenant_database(
+        &self,
+        auth: &AuthState,
+        tenant: &str,
+        credentials: Credentials<'_>,
+        now: Now,
+        trail: &mut LoginDiagnostics,
+    ) -> Option<Result<User, Denial>> {
+        let database = auth.identities().database(tenant)?;
+        let is_final = auth.identities().http(tenant).is_none()
+            && auth.database().is_none()
+            && !credentials.chain.contains(&mast_config::Authenticator::Http);
+        let scope = Some(tenant);
+        let source = credentials.source.map(|ip| (scope, ip));
+        let mut permit = self.rates.scoped_permit(source, credentials.user.map(|name| (scope, name)), now);
+        trail.owner = Some(auth::Owner::Tenant(tenant.to_owned()));
+        let login = DatabaseLogin { database: &database, credentials, tenant: scope, is_final };
+        let verdict = self.database(auth, login, now, &mut permit, trail).await;
+        match verdict {
+            Some(Err(Denial::BadUserNameOrPassword)) => permit.fail(),
+            Some(_) | None => permit.give_back(),
+        }
+        verdict
+    }
+
+    pub(in crate::auth) async fn database(
+        &self,
+        auth: &AuthState,
+        login: DatabaseLogin<'_>,
+        now: Now,
+        permit: &mut Permit<'_>,
+        trail: &mut LoginDiagnostics,
+    ) -> Option<Result<User, Denial>> {
+        let (Some(name), Some(password)) = (login.credentials.user, login.credentials.password) else {
+            trail.say(POSTGRES, "it needs a user name and a password");
+            return None;
+        };
+        let database = login.database;
+        let row = match login.row(auth, name, now).await {
+            Ok(row) => row,
+            Err(error @ RequestError::Busy) => {
+                trail.say(POSTGRES, error.cause());
+                return Some(Err(Denial::Busy));
+            }
+            Err(error) => {
+                let cause = format!("{:.300}", error.to_string().replace(char::is_control, " "));
+                let (limit, tenant, advice) = match database.owner {
+                    Owner::Node { .. } => ("the login database", None, "the lookup failed; see the log"),
+                    Owner::Tenant(_) => (
+                        "a tenant's login database",
+                        login.tenant,
+                        "the lookup failed; see `mast identity show postgres`",
+                    ),
+                };
+                if let Some(held_back) = self.may_log(limit, now) {
+                    mast_base::warn!(tenant, cause, held_back, "failed to look a user up in PostgreSQL");
+                }
+                database.failure.store(Some(Arc::new(cause)));
+                trail.say(POSTGRES, advice);
+                return Some(Err(Denial::Unavailable));
+            }
+        };
+        database.failure.store(None);
+        let (credential, user) = match row {
+            Some(Row { hash, user }) => {
+                let tenant = login.tenant_of(&user);
+                let hash = Some(Arc::new(hash));
+                database.decoy.store(hash.clone());
+                let credential = Credential { owner: tenant.as_deref().map(Arc::from), hash, known: true };
+                (credential, Some(User { tenant, ..user }))
+            }
+            None if login.is_final => {
+                (Credential { hash: database.decoy.load_full(), ..Credential::default() }, None)
+            }
+            None => {
+                trail.say(POSTGRES, "no such user");
+                return None;
+            }
+        };
+        let checked =
+            auth.verifier().verify_against(credential, login.tenant, name, password, || permit.take()).await;
+        let (why, denial) = match checked {
+            Login::Accepted(_) => return user.map(Ok),
+            Login::Refused(owner) => {
+                trail.owner = Some(
+                    owner.map_or(auth::Owner::Default, |tenant| auth::Owner::Tenant(tenant.to_string())),
+                );
+                ("wrong password", Denial::BadUserNameOrPassword)
+            }
+            Login::Unknown => ("no such user", Denial::BadUserNameOrPassword),
+            Login::Busy => (HASH_QUEUE_FULL, Denial::Busy),
+            Login::NotPermitted => (RATE_LIMITED, Denial::TooManyAttempts),
+        };
+        trail.say(POSTGRES, why);
+        Some(Err(denial))
+    }
+}

@@ -1,0 +1,50 @@
+//! Parses a user's row. Apart from `hash`, its columns are the members of an HTTP authenticator's response.
+
+use crate::auth::chain::User;
+use crate::auth::hash::StoredHash;
+use crate::auth::http::wire::{self, Verdict};
+use mast_core::time::Wall;
+use serde_json::{Map, Value};
+
+const COLUMNS: [&str; 10] = [
+    "hash",
+    "user",
+    "tenant",
+    "client_id",
+    "superuser",
+    "groups",
+    "attributes",
+    "acl",
+    "client_type",
+    "expires_at",
+];
+
+pub(super) struct Row {
+    pub hash: StoredHash,
+    pub user: User,
+}
+
+/// `None` if the user cannot log in, because it has no hash or has expired. The error never quotes the hash.
+pub(super) fn parse(json: &str, name: &str, now: Wall) -> Result<Option<Row>, String> {
+    let columns: Map<String, Value> = serde_json::from_str(json).map_err(|_| "the row is not JSON")?;
+    // A misspelled `acl` would otherwise restrict nothing.
+    if let Some(unknown) = columns.keys().find(|column| !COLUMNS.contains(&column.as_str())) {
+        return Err(format!("unknown column {unknown:?}; use AS to name it one of {}", COLUMNS.join(", ")));
+    }
+    let hash = match columns.get("hash") {
+        None => return Err("the query returns no column named hash".to_owned()),
+        Some(Value::Null) => return Ok(None),
+        Some(Value::String(text)) => StoredHash::parse(text.trim()).map_err(|problem| problem.to_string())?,
+        Some(_) => return Err("the column hash is not text".to_owned()),
+    };
+    if columns.get("tenant").is_some_and(Value::is_null) {
+        return Err("the column tenant is NULL".to_owned());
+    }
+    if columns.get("expires_at").and_then(Value::as_u64).is_some_and(|seconds| seconds <= now.0 / 1000) {
+        return Ok(None);
+    }
+    match wire::mast_user(&columns, Some(name), now).map_err(|problem| format!("invalid row: {problem}"))? {
+        Verdict::Allow(user) => Ok(Some(Row { hash, user: *user })),
+        Verdict::Deny | Verdict::Ignore => Ok(None),
+    }
+}

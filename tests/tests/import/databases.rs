@@ -1,0 +1,94 @@
+//! Both imports convert logins from PostgreSQL.
+
+use super::emqx::{accepts, assert_decisions, user};
+use super::{cases, emqx};
+use crate::support::{assert_contains, sh};
+use mast_tests::postgres::{PASSWORD, Postgres, USER};
+use mast_tests::{Broker, Connect};
+use serde_json::json;
+
+fn server_of(database: &Postgres) -> String {
+    database.url().trim_start_matches("postgres://").trim_end_matches("/iot").to_owned()
+}
+
+#[test]
+fn emqxs_authenticator_and_acl_become_one_query() {
+    let database = Postgres::start();
+    database.sql(
+        "CREATE TABLE mqtt_user AS SELECT username, 'salt' AS salt, username = 'root' AS is_superuser,
+             encode(sha256((username || '-pwsalt')::bytea), 'hex') AS password_hash FROM unnest('{ann,bob,root}'::text[]) username;
+         CREATE TABLE mqtt_acl (username text, permission text, action text, topic text, qos smallint, retain smallint);
+         INSERT INTO mqtt_acl VALUES ('ann', 'deny', 'publish', 'own/#', NULL, 1), ('ann', 'allow', 'all', 'own/${username}', NULL, NULL)",
+    );
+    let connection =
+        json!({ "server": server_of(&database), "database": "iot", "username": USER, "password": PASSWORD });
+    let mut authenticator = connection.clone();
+    authenticator["mechanism"] = "password_based".into();
+    authenticator["backend"] = "postgresql".into();
+    authenticator["password_hash_algorithm"] = json!({ "name": "sha256", "salt_position": "suffix" });
+    authenticator["query"] = "SELECT * FROM mqtt_user WHERE username = ${username} LIMIT 1".into();
+    let mut source = connection;
+    source["type"] = "postgresql".into();
+    source["query"] =
+        "SELECT permission, action, topic, qos, retain FROM mqtt_acl WHERE username = ${username}".into();
+    let settings = format!(
+        "authentication = [{authenticator}]\nauthorization {{no_match = deny, sources = [{source}]}}"
+    );
+    let mut broker = emqx::prepare(&settings, "");
+    assert_contains(
+        &emqx::import_and_start(&mut broker, "--emqx-version 5.8.9", 0),
+        &["read when it logs in"],
+    );
+    assert!(!accepts(&broker, Connect::v5("").login("ann", "bob-pw")));
+    assert!(!accepts(&broker, user("eve", "eve")));
+    assert_decisions(
+        &broker,
+        "ann ann publish 1 own/ann allow
+         ann ann retain 1 own/ann deny
+         ann ann subscribe 1 own/bob deny
+         bob bob publish 1 own/bob deny
+         root root publish 1 own/bob allow",
+    );
+}
+
+#[test]
+fn go_auth_keeps_its_users_superusers_and_topics_on_its_own_listener() {
+    let database = Postgres::start();
+    let mut broker = Broker::prepared();
+    sh(&broker, "for name in ann root; do mast passwd -c -b $name.passwd $name $name-pw; done");
+    let hash = |name: &str| sh(&broker, &format!("cut -d: -f2 {name}.passwd")).trim().to_owned();
+    database.sql(&format!(
+        "CREATE TABLE account (name text, password text, is_admin bool);
+         INSERT INTO account VALUES ('ann', '{}', false), ('root', '{}', true);
+         CREATE TABLE acl AS SELECT * FROM (VALUES ('ann', 'up/%u', 2), ('ann', 'down/#', 5)) AS rows(name, topic, rw)",
+        hash("ann"),
+        hash("root"),
+    ));
+    let server = server_of(&database);
+    let (host, port) = server.split_once(':').expect("a port");
+    let address = broker.admin().ip();
+    let conf = format!(
+        "per_listener_settings true\nlistener 25101 {address}\nallow_anonymous true\nauth_plugin /mosquitto/go-auth.so
+auth_opt_backends postgres\nauth_opt_hasher argon2id\nauth_opt_pg_host {host}\nauth_opt_pg_port {port}\nauth_opt_pg_dbname iot
+auth_opt_pg_user {USER}\nauth_opt_pg_password {PASSWORD}\nauth_opt_pg_sslmode disable
+auth_opt_pg_userquery SELECT password FROM account WHERE name = $1 limit 1;
+auth_opt_pg_superquery SELECT COUNT(*) FROM account WHERE name = $1 AND is_admin
+auth_opt_pg_aclquery SELECT topic FROM acl WHERE name = $1 AND rw & $2 > 0
+listener 25102 {address}\n"
+    );
+    sh(&broker, "mkdir case");
+    broker.write("case/mosquitto.conf", &conf);
+    assert_contains(&cases::import_and_start(&mut broker, 0), &["[postgres_auth]"]);
+    assert!(!accepts(&broker, Connect::v5("").login("ann", "root-pw")));
+    assert!(!accepts(&broker, Connect::v5("")));
+    assert_ne!(user("ann", "ann").attempt_on(mast_tests::ws::tcp(broker.at(25102))).1.reason(), 0);
+    assert_decisions(
+        &broker,
+        "ann ann publish 1 up/ann allow
+         ann ann publish 1 up/root deny
+         ann ann publish 1 down/1 deny
+         ann ann subscribe 1 down/1 allow
+         ann ann subscribe 1 up/ann deny
+         root root publish 1 down/1 allow",
+    );
+}
