@@ -29,23 +29,61 @@ commas. Sizes take `KB`, `MB`, `GB` (powers of 1000) and `KiB`, `MiB`, `GiB` (po
 Without a `[listener.*]` section mast listens for MQTT on 1883 and for WebSocket on 8083, and with a certificate
 in `[tls]` also on 8883 (MQTT) and 8084 (WebSocket). While no authentication is configured, these listen on
 127.0.0.1 and ::1 only.
+
+Keys that few installations need are in the [advanced part](#advanced-tuning).
 ";
+
+const TUNING_INTRODUCTION: &str = "
+# Advanced: tuning
+
+These keys belong to the sections above. They size buffers, caches and internal timeouts, and their defaults suit nearly all
+installations. Change one if an alarm, a log line or a page of the manual names it.
+";
+
+/// The keys that the reference lists in its advanced part, by section.
+const TUNING: &[(&str, &str)] = &[
+    ("node", "share_threads"),
+    ("auth", "denials_kept hash_cache_ttl hash_cache_entries hash_parallel hash_queue"),
+    (
+        "limits",
+        "max_connect_packet connect_timeout handshake_timeout packet_timeout accept_burst max_handshakes \
+         max_unauthenticated_percent reserved_files backlog max_filters_per_subscribe max_plus_per_filter max_match_nodes \
+         socket_buffer stall_timeout max_cert_chain max_http_header max_admin_body max_tenant_labels max_admin_connections \
+         admin_timeout max_log_text memory_refuse_percent memory_pause_percent memory_cut_percent",
+    ),
+    ("store", "segment_size checkpoint_bytes checkpoint_interval tail_ring min_age deadline"),
+    ("usage", "save_interval"),
+    ("jwt", "jwks_refresh jwks_pause"),
+    ("http_auth", "max_requests cache_entries"),
+    ("cluster", "trim_interval drain_rate lease grace"),
+];
+
+fn is_tuning(section: &SectionDef, key: &Key) -> bool {
+    TUNING.iter().any(|(name, keys)| section.path == [*name] && keys.split(' ').any(|name| name == key.name))
+}
 
 /// The whole reference in Markdown.
 pub fn reference() -> String {
     let mut out = String::from(INTRODUCTION);
+    let mut advanced = String::from(TUNING_INTRODUCTION);
     for section in SECTIONS {
-        write_section(&mut out, section);
+        let name = section.path.join(".").replace("rule.*", "rule.<number>").replace('*', "<name>");
+        // The keys that a shared connector has in common with a tenant's are listed once.
+        let keys = if section.path == ["connector", "*"] { Selector::KEYS } else { section.keys };
+        let (tuning, common): (Vec<&Key>, Vec<&Key>) = keys.iter().partition(|key| is_tuning(section, key));
+        push(&mut out, format_args!("\n## [{name}]\n\n{}\n\n", section.doc.trim()));
+        write_table(&mut out, &common);
+        if !tuning.is_empty() {
+            push(&mut out, format_args!("\nSee also its [tuning keys](#tuning-{name}).\n"));
+            push(&mut advanced, format_args!("\n## Tuning [{name}]\n\n"));
+            write_table(&mut advanced, &tuning);
+        }
     }
-    out
+    out + &advanced
 }
 
-fn write_section(out: &mut String, section: &SectionDef) {
-    let name = section.path.join(".").replace("rule.*", "rule.<number>").replace('*', "<name>");
-    push(out, format_args!("\n## [{name}]\n\n{}\n\n", section.doc.trim()));
+fn write_table(out: &mut String, keys: &[&Key]) {
     push(out, format_args!("| key | default | accepts | meaning |\n| --- | --- | --- | --- |\n"));
-    // The keys that a shared connector has in common with a tenant's are listed once.
-    let keys = if section.path == ["connector", "*"] { Selector::KEYS } else { section.keys };
     for key in keys {
         let accepts = key.kind.accepts_in_practice().replace('|', "\\|");
         push(
