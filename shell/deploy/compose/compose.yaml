@@ -2,7 +2,7 @@
 name: mast
 
 x-node: &node
-  image: ${MAST_IMAGE:-mast:0.1.4}
+  image: ${MAST_IMAGE:-mast:0.1.5}
   # No image is published: load the one from release.sh first.
   pull_policy: never
   restart: unless-stopped
