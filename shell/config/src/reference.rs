@@ -74,8 +74,8 @@ pub fn reference() -> String {
         push(&mut out, format_args!("\n## [{name}]\n\n{}\n\n", section.doc.trim()));
         write_table(&mut out, &common);
         if !tuning.is_empty() {
-            push(&mut out, format_args!("\nSee also its [tuning keys](#tuning-{name}).\n"));
-            push(&mut advanced, format_args!("\n## Tuning [{name}]\n\n"));
+            out.push_str("\nSee also its [tuning keys](#advanced-tuning).\n");
+            push(&mut advanced, format_args!("\n## [{name}]\n\n"));
             write_table(&mut advanced, &tuning);
         }
     }

@@ -62,7 +62,7 @@ impl GoAuth {
     pub fn convert(&self, plan: &Plan<'_>, plugin: &Line) -> Result<Document, &'static str> {
         if self.text("backends") != Some("postgres") || self.line("pg_register").is_some() {
             return Err(
-                "mosquitto-go-auth is converted only if PostgreSQL is its only backend, for all checks",
+                "mosquitto-go-auth is converted only with PostgreSQL as its only backend; HTTP authentication ([http_auth]) replaces most others",
             );
         }
         if self.line("pg_sslcert").is_some() {
