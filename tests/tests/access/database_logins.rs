@@ -171,3 +171,19 @@ fn a_tenant_cannot_reach_other_servers_or_redirect_a_stored_password() {
     }
     assert_eq!(api.get(path).ok()["settings"]["query"], QUERY);
 }
+
+#[test]
+fn a_self_signed_server_is_trusted_only_with_its_own_certificate() {
+    let database = with_devices();
+    let url = format!("{}?sslmode=verify-full", database.url());
+    let host = url.trim_start_matches("postgres://").split(':').next().expect("a host");
+    database.administer(&format!(
+        "COPY (SELECT WHERE false) TO PROGRAM 'openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes \
+         -keyout ../server.key -out ../server.crt -subj /CN=db -addext subjectAltName=IP:{host}'; SELECT pg_reload_conf()"
+    ));
+    let certificate = database.administer("SELECT pg_read_file('../server.crt')");
+    let trusting = |ca: &str| Broker::with(&format!("{}ca = {ca:?}", section(&url, QUERY)));
+    let broker = trusting(&certificate);
+    broker.until("the new certificate", || device(&broker, 1) == 0);
+    assert_eq!(device(&trusting(database.ca()), 1), UNAVAILABLE);
+}

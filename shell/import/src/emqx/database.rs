@@ -116,7 +116,7 @@ impl Database {
         );
         plan.document.table(TABLE, source.place()).set("query", self.select(&acl));
         source.mark_reported();
-        let note = "a client's rules are now read when it logs in, and stay until it reconnects";
+        let note = "a client's rules are now read when it logs in, and stay until it reconnects; a client with an invalid row, or with over 1,024 rules (`all` counts twice), is refused";
         plan.report.add(Outcome::Changed, source.place(), "authorization source postgresql", note);
         Ok(())
     }

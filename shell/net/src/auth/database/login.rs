@@ -12,6 +12,7 @@ use mast_core::time::Now;
 use std::sync::Arc;
 
 const POSTGRES: &str = "postgres";
+const NO_USER: &str = "no such user, or its row has expired or has no hash";
 
 /// A login, and the database that may have its user.
 pub(in crate::auth) struct DatabaseLogin<'a> {
@@ -130,7 +131,7 @@ impl LoginGate {
                 (Credential { hash: database.decoy.load_full(), ..Credential::default() }, None)
             }
             None => {
-                trail.say(POSTGRES, "no such user");
+                trail.say(POSTGRES, NO_USER);
                 return None;
             }
         };
@@ -144,7 +145,7 @@ impl LoginGate {
                 );
                 ("wrong password", Denial::BadUserNameOrPassword)
             }
-            Login::Unknown => ("no such user", Denial::BadUserNameOrPassword),
+            Login::Unknown => (NO_USER, Denial::BadUserNameOrPassword),
             Login::Busy => (HASH_QUEUE_FULL, Denial::Busy),
             Login::NotPermitted => (RATE_LIMITED, Denial::TooManyAttempts),
         };

@@ -12,16 +12,17 @@ use super::hash::StoredHash;
 use super::responses::Responses;
 use super::tenant_identity::{Egress, MAX_CONNECTION_AGE, RequestError, tls_config};
 use crate::egress::reach::Reach;
-use crate::listen::outbound::HostCheck;
+use crate::listen::outbound::{Exceptions, HostCheck, tls_config_with};
 use arc_swap::ArcSwapOption;
 use client::Client;
 use mast_base::shares::{Charge, Shares, Turns};
 use mast_base::sync::lock;
 use mast_base::task;
+use mast_base::user_file::pki::Pem;
 use mast_config::connector::Address;
 use mast_config::postgres_auth::PostgresAuth;
 use mast_config::tenant_identity::InvalidSetting;
-use rustls::ClientConfig;
+use rustls::{ClientConfig, RootCertStore};
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 use tokio::time::Instant;
@@ -95,9 +96,27 @@ impl Database {
 
     /// `None` if the URL does not require TLS.
     fn tls(&self) -> Result<Option<Arc<ClientConfig>>, InvalidSetting> {
+        if !self.address.tls {
+            return Ok(None);
+        }
+        let invalid = |error: &dyn std::fmt::Display| InvalidSetting::new("ca", error);
         let checks_host = self.address.parameter("sslmode") != Some("verify-ca");
+        let Some(ca) = &self.settings.ca else {
+            return if checks_host {
+                tls_config(None).map(Some)
+            } else {
+                Err(invalid(&"verify-ca needs it"))
+            };
+        };
+        let authorities =
+            Pem::decode(ca.as_bytes()).and_then(Pem::certificates).map_err(|error| invalid(&error))?;
+        let mut roots = RootCertStore::empty();
+        roots.add_parsable_certificates(authorities.iter().cloned());
         let check = if checks_host { HostCheck::Dialled } else { HostCheck::Off };
-        self.address.tls.then(|| tls_config(self.settings.ca.as_deref(), check)).transpose()
+        // PostgreSQL's manual creates a self-signed certificate that names the host only in its CN.
+        let exceptions = Exceptions { authorities, pinned: true, common_name: true, v1: false };
+        let config = tls_config_with(roots, (check, exceptions), None).map_err(|error| invalid(&error))?;
+        Ok(Some(Arc::new(config)))
     }
 
     /// Why the latest lookup on this node failed.

@@ -40,6 +40,11 @@ pub(super) fn parse(json: &str, name: &str, now: Wall) -> Result<Option<Row>, St
     if columns.get("tenant").is_some_and(Value::is_null) {
         return Err("the column tenant is NULL".to_owned());
     }
+    if columns.get("expires_at").is_some_and(|value| !value.is_null() && !value.is_u64()) {
+        return Err(
+            "the column expires_at must be whole seconds, as from extract(epoch FROM ...)::bigint".to_owned()
+        );
+    }
     if columns.get("expires_at").and_then(Value::as_u64).is_some_and(|seconds| seconds <= now.0 / 1000) {
         return Ok(None);
     }

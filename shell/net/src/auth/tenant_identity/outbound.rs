@@ -142,22 +142,16 @@ pub struct Endpoint {
 static SYSTEM_TLS: LazyLock<Option<Arc<ClientConfig>>> =
     LazyLock::new(|| outbound::tls_config(dial::system_roots(), HostCheck::Dialled, None).ok().map(Arc::new));
 
-pub(in crate::auth) fn tls_config(
-    ca: Option<&str>,
-    check: HostCheck,
-) -> Result<Arc<ClientConfig>, InvalidSetting> {
+pub(in crate::auth) fn tls_config(ca: Option<&str>) -> Result<Arc<ClientConfig>, InvalidSetting> {
     let invalid = |error: &dyn std::fmt::Display| InvalidSetting::new("ca", error);
     let Some(ca) = ca else {
-        if matches!(check, HostCheck::Off) {
-            return Err(invalid(&"it is required unless the host name is verified"));
-        }
         return SYSTEM_TLS.clone().ok_or_else(|| invalid(&"it is required, because the system has no CAs"));
     };
     let mut roots = RootCertStore::empty();
     for certificate in Pem::decode(ca.as_bytes()).and_then(Pem::certificates).map_err(|e| invalid(&e))? {
         roots.add(certificate).map_err(|e| invalid(&e))?;
     }
-    outbound::tls_config(roots, check, None).map(Arc::new).map_err(|e| invalid(&e))
+    outbound::tls_config(roots, HostCheck::Dialled, None).map(Arc::new).map_err(|e| invalid(&e))
 }
 
 impl Endpoint {
@@ -172,7 +166,7 @@ impl Endpoint {
         let host = uri.host().unwrap_or_default().trim_matches(['[', ']']).to_ascii_lowercase();
         let tls = if uri.scheme_str() == Some("https") {
             let name = ServerName::try_from(host.clone()).map_err(|error| InvalidSetting::new(key, error))?;
-            Some((tls_config(ca, HostCheck::Dialled)?, name))
+            Some((tls_config(ca)?, name))
         } else if ca.is_some() {
             return Err(InvalidSetting::new("ca", "it has no effect because the URL does not use TLS"));
         } else {
