@@ -48,6 +48,7 @@ def follow(guide: Guide) -> None:
     run(f"{PUBLISH} -P wrong -t allowed", BAD_PASSWORD)
     until("the refused login", lambda: "sensor" in run(guide.inline("mast logins refused")))
     until("the denied publish", lambda: "forbidden" in run(guide.inline("mast rule denied")))
+    guide.run("mast pub")
     assert mast.stop() == 0
 
     _start_service()
