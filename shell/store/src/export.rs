@@ -43,6 +43,11 @@ pub trait Export {
     /// refuses that.
     fn begin(&self) -> io::Result<()>;
 
+    /// Makes the retained messages at least as new as the sessions that were read so far.
+    fn update_retained(&self) -> io::Result<()> {
+        Ok(())
+    }
+
     /// The tenants that have sessions or retained messages, but cannot be exported because this node does not know them. A
     /// single node registers all such tenants at startup.
     fn unknown_tenants(&self) -> io::Result<Vec<String>> {

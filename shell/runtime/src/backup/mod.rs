@@ -137,6 +137,8 @@ fn write_frames(store: &StoreHandle, contents: Contents, out: &mut Writer<impl i
             Logged::Message(seq, message, only) if !sessions.needs(*seq, message, only.as_deref()) => Ok(()),
             _ => write(Frame::Logged(logged)),
         })?;
+        // A session that has published its retained will or presence must not come with the former message.
+        store.update_retained()?;
         store.retained(tenant, &mut |(seq, message)| {
             if message.is_expired(now) { Ok(()) } else { write(Frame::Retained(seq, message)) }
         })?;

@@ -107,6 +107,9 @@ impl Log {
         // Groups come first: a delivery leaves a group's cursor only after it has entered the member's.
         let mut records = self.all_keys(format!("meta.{tenant}.*.group.*")).await?;
         let sessions = Vec::from_iter(self.all_keys(format!("sessions.{tenant}.>")).await?.into_keys());
+        if sessions.is_empty() {
+            return Ok((records.into_iter().collect(), self.head()));
+        }
         let revision = step(self.state_barrier()).await?;
         for sessions in sessions.chunks(BATCH) {
             let clients = sessions.iter().filter_map(|key| std::str::from_utf8(key.split()?.2).ok());
@@ -121,8 +124,6 @@ impl Log {
         // A stored QoS 2 packet ID must not come without its message.
         step(async { outbox::sweep(self, 0, self.state_barrier().await?).await }).await?;
         step(self.barriers.wait()).await?;
-        // Nor may a session that has published its retained will or presence come with the former message.
-        step(retained::copier::copy(self)).await?;
         Ok((records.into_iter().collect(), self.head()))
     }
 
@@ -180,6 +181,11 @@ impl Export for NatsClient {
             step(log.barriers.wait()).await?;
             step(crate::log::retained::copier::copy(log)).await
         })
+    }
+
+    fn update_retained(&self) -> io::Result<()> {
+        self.run(async |log| step(async { outbox::sweep(log, 0, log.state_barrier().await?).await }).await)?;
+        self.begin()
     }
 
     fn unknown_tenants(&self) -> io::Result<Vec<String>> {
