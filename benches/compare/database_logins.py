@@ -42,7 +42,8 @@ async def measure(port: int, devices: int, restart: Callable[[], None] | None) -
     codes: Counter[int] = Counter()
     fleet = asyncio.gather(*(log_in(port, f"dev{number}", codes) for number in range(devices)))
     if restart:
-        while codes[ACCEPTED] < devices // 10 and not fleet.done():
+        # Lookups are much quicker than hashes, so they would be over if the restart came later.
+        while not codes[ACCEPTED] and not fleet.done():
             await asyncio.sleep(0.001)
         await asyncio.to_thread(restart)
     await fleet
@@ -89,7 +90,7 @@ def run(label: str, mast: Path, port: int, devices: int, server: Server) -> bool
                 codes = asyncio.run(asyncio.wait_for(measure(port, devices, interruption), RUN_TIMEOUT_S))
             counts = ", ".join(f"{count} x {code:#04x}" for code, count in sorted(codes.items()))
             print(f"{name}: {counts}, in {time.monotonic() - start:.1f} s")
-            has_passed &= codes[ACCEPTED] == devices and (interruption is not None or not codes[UNAVAILABLE])
+            has_passed &= codes[ACCEPTED] == devices and (codes[UNAVAILABLE] > 0) == (interruption is not None)
     return has_passed
 
 
