@@ -41,7 +41,7 @@ pub struct ExplainArgs {
     /// The topic; for `subscribe` the filter.
     topic: String,
     /// The client's tenant. Default: `tenants.default`.
-    #[arg(long, value_name = "NAME")]
+    #[arg(short, long, value_name = "NAME")]
     tenant: Option<String>,
     /// User name. Default: an anonymous client.
     #[arg(long, value_name = "NAME")]

@@ -100,7 +100,7 @@ fn explain_uses_the_active_rules_of_the_running_broker() {
     api.put("/api/v1/tenants/acme/rules", &rules).ok();
     api.patch("/api/v1/tenants/acme/users/ann", &json!({ "attributes": { "site": "north" } })).ok();
     let explain = |topic: &str| {
-        let args = ["authz", "explain", "--running", "publish", topic, "--tenant", "acme", "--user", "ann"];
+        let args = ["authz", "explain", "--running", "publish", topic, "-t", "acme", "--user", "ann"];
         let (success, out, _) = api.command(&args, "");
         (success, out)
     };
