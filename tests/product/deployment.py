@@ -139,6 +139,8 @@ class Deployment:
         if "services" in features:
             backends = {"bind": ["{ip}"], "port": 1884, "services": True}
             settings |= {f"listener.backends.{key}": value for key, value in backends.items()}
+        if "delays" in features:
+            settings["mqtt.emqx_prefixes"] = True
         if "one_shard" in features:
             settings["node.shards"] = 1
         if "max_age" in features:
