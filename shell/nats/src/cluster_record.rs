@@ -52,6 +52,8 @@ pub const SERVICES: u64 = 7;
 pub const SASL_EXTENSIONS: u64 = 7;
 /// The level from which every edge can read a tenant's identity part `postgres`.
 pub const DATABASE_LOGINS: u64 = 7;
+/// The level from which every edge checks a delayed publish against the rules of its publisher.
+pub const DELAYED_PUBLISHES: u64 = 7;
 /// The format level with the marker of a tenant's online restore.
 pub const ONLINE_RESTORE: u64 = 7;
 /// The format level at which rollups replace a bucket's values, instead of its subject limit.

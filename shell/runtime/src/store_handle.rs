@@ -55,6 +55,16 @@ impl StoreHandle {
         }
     }
 
+    /// Whether every node that may take over a delayed publish knows how to send it.
+    pub(crate) fn accepts_delays(&self) -> bool {
+        match self {
+            StoreHandle::Own(_) => true,
+            StoreHandle::Shared(store) => {
+                store.log().is_some_and(|log| log.supports(mast_nats::cluster_record::DELAYED_PUBLISHES))
+            }
+        }
+    }
+
     /// Whether every reader of this store understands cursor pages.
     pub(crate) fn reads_cursor_pages(&self) -> bool {
         matches!(self, StoreHandle::Shared(store) if store.log().is_some_and(|log| log.supports(mast_nats::cluster_record::LARGE_FLEETS)))

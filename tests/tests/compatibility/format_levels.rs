@@ -141,3 +141,18 @@ fn a_backup_with_a_lock_needs_level_7() {
         format!("mast restore {}/backup --force -c mast.toml --data-dir data", node.dir().display());
     assert_contains(&sh_fails(&edge, &restore), &["format level 6", "mast cluster upgrade"]);
 }
+
+#[test]
+fn a_delayed_publish_needs_level_7() {
+    let servers = Servers::start(1);
+    let mut edge = edge(&servers, "edge", 8, "max_format_level = 6\n[mqtt]\nemqx_prefixes = true");
+    assert_eq!(edge.client("app").publish("$delayed/1/lamp", "early", 1), 0x87);
+
+    replace_in_config(&edge, "max_format_level = 6", "");
+    edge.restart();
+    let mut app = edge.client("app");
+    app.subscribe("lamp", 1);
+    sh(&edge, "mast cluster upgrade");
+    edge.until("the new level", || app.publish("$delayed/1/lamp", "on", 1) == 0);
+    assert_eq!(app.message().text(), "on");
+}

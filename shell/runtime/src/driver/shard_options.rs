@@ -13,6 +13,7 @@ use std::sync::Arc;
 pub(super) struct Applied {
     settings: Arc<ShardOptions>,
     adds_origin: bool,
+    delays_publishes: bool,
     cursor_pages: bool,
     cursor_fields: bool,
     qos0_backlog_bytes: usize,
@@ -32,6 +33,7 @@ impl Driver {
     pub(super) fn apply_shard_options(&mut self) {
         let settings = self.setup.mailboxes[usize::from(self.setup.shard.0)].shard_options();
         let adds_origin = self.shard_options.adds_origin || self.store.accepts_origin();
+        let delays_publishes = self.shard_options.delays_publishes || self.store.accepts_delays();
         let cursor_pages = self.shard_options.cursor_pages || self.store.reads_cursor_pages();
         let cursor_fields = self.shard_options.cursor_fields || self.store.reads_cursor_fields();
         let timeline = self.store.timeline();
@@ -42,6 +44,7 @@ impl Driver {
             && timeline == self.shard_options.timeline
             && Arc::ptr_eq(&settings, &self.shard_options.settings)
             && adds_origin == self.shard_options.adds_origin
+            && delays_publishes == self.shard_options.delays_publishes
             && cursor_pages == self.shard_options.cursor_pages
             && cursor_fields == self.shard_options.cursor_fields
         {
@@ -50,7 +53,9 @@ impl Driver {
         let now = self.now();
         let mut options = ShardOptions::clone(&settings);
         options.check_owners();
-        options.delay_publishes();
+        if delays_publishes {
+            options.delay_publishes();
+        }
         options.route_unstored();
         options.answer_pings_early();
         options.set_qos0_backlog_bytes(qos0_backlog_bytes);
@@ -63,6 +68,7 @@ impl Driver {
         self.shard_options = Applied {
             settings,
             adds_origin,
+            delays_publishes,
             cursor_pages,
             cursor_fields,
             qos0_backlog_bytes,
