@@ -13,9 +13,14 @@ const LISTENERS: &str = "[listener.main]\nbind = [\"{ip}\"]\nport = 1883\n\
 fn the_broker_selects_the_subprotocol_mqtt() {
     covers!["MQTT-6.0.0-3", "MQTT-6.0.0-4", "v311:MQTT-6.0.0-3", "v311:MQTT-6.0.0-4"];
     let broker = Broker::with(LISTENERS);
-    for (offer, chosen) in
-        [("mqtt", Some("mqtt")), ("mqttv3.1, mqtt", Some("mqtt")), ("foo, mqtt", Some("mqtt")), ("foo", None)]
-    {
+    for (offer, chosen) in [
+        ("mqtt", Some("mqtt")),
+        ("mqttv3.1, mqtt", Some("mqtt")),
+        ("foo, mqtt", Some("mqtt")),
+        ("mqtt-v3.1.1", Some("mqtt-v3.1.1")),
+        ("mqtt-v5, mqtt", Some("mqtt")),
+        ("foo", None),
+    ] {
         let mut tcp = ws::tcp(broker.at(8083));
         let head = ws::upgrade(&mut tcp, "/mqtt", &format!("Sec-WebSocket-Protocol: {offer}\r\n"));
         match chosen {

@@ -26,7 +26,8 @@ pub enum Upgrade {
 }
 
 /// The subprotocols, in order of preference: a client that offers `mqtt` always gets it [MQTT-6.0.0-4].
-const SUBPROTOCOLS: [&str; 2] = ["mqtt", "mqttv3.1"];
+/// The last three are for clients that were written for EMQX.
+const SUBPROTOCOLS: [&str; 5] = ["mqtt", "mqttv3.1", "mqtt-v5", "mqtt-v3.1.1", "mqtt-v3"];
 /// Appended to the client's key before it is hashed (RFC 6455, 1.3).
 const ACCEPT_SUFFIX: &[u8] = b"258EAFA5-E914-47DA-95CA-C5AB0DC85B11";
 pub(super) const MAX_HEADERS: usize = 64;
