@@ -63,6 +63,7 @@ fn etc_supplies_the_files_at_their_default_paths() {
 fn the_report_names_the_cause() {
     let broker = prepare(BUILT_IN, ACL);
     broker.write("users.csv", "user_id,password\nann,ann-pw\n");
+    broker.write("headless.csv", "ann,ann-pw,,true\n");
     for (settings, cause) in [
         ("", "the file is empty"),
         (
@@ -75,6 +76,8 @@ fn the_report_names_the_cause() {
         ),
         ("authentication.1 {backend = redis, precondition = a}", "redis: left out: mast cannot query it"),
         ("authentication.1 {bootstrap_file = etc/users.csv, bootstrap_type = hash}", "match bootstrap_type"),
+        ("authentication.1.bootstrap_file = etc/headless.csv", "headless.csv: the first line must be"),
+        ("authentication = [{mechanism = cinfo}]", "mast has no authenticator of this kind"),
         ("authentication.1.bootstrap_file = etc/absent.csv", "bootstrap_file: left out: ./absent.csv"),
         ("authorization.sources = [{type = file, path = data/authz/acl.conf}]", "is outside EMQX's etc"),
         ("authorization.sources = [{type = file, path = etc/../acl.conf}]", "is outside EMQX's etc"),
@@ -87,4 +90,12 @@ fn the_report_names_the_cause() {
         broker.write("more.conf", settings);
         assert_contains(&import(&broker, "emqx.conf more.conf --etc .", 3), &[cause]);
     }
+}
+
+#[test]
+fn the_report_names_the_differences_in_the_protocol() {
+    let broker = prepare("authentication = []", ACL);
+    let report = import(&broker, "emqx.conf --etc .", 0);
+    assert_contains(&report, &["invalid packets: ", "CONNACK codes: ", "overlapping subscriptions: "]);
+    assert_contains(&sh(&broker, "cat out/mast.toml"), &["payload_format_check = false"]);
 }

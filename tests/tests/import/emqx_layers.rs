@@ -47,6 +47,18 @@ fn variables_are_read_in_each_form_and_override_the_files() {
         r#"EMQX_AUTHENTICATION__1__BACKEND: built_in_database
            EMQX_AUTHENTICATION__1: '{mechanism = password_based}'
            EMQX_AUTHORIZATION__NO_MATCH: "deny""#,
+        "environment:
+           EMQX_AUTHENTICATION: | # A comment
+             [{mechanism = password_based
+
+               backend = built_in_database}]
+           EMQX_AUTHORIZATION__NO_MATCH: >-
+             deny",
+        "environment:
+           - >-
+             EMQX_AUTHENTICATION=[{mechanism =
+             password_based, backend = built_in_database}]
+           - EMQX_AUTHORIZATION__NO_MATCH=deny",
     ] {
         let mut broker = with_user("authorization.no_match = allow");
         broker.write("env", variables);
@@ -77,7 +89,10 @@ fn variables_that_cannot_be_read_fail_the_import() {
         ("EMQX_AUTHENTICATION__1__SECRET=${SECRET}", "substitutions"),
         ("EMQX_AUTHENTICATION__1__SECRET: '$SECRET'", "substitutions"),
         ("- EMQX_AUTHENTICATION__1__SECRET", "expected NAME=VALUE"),
-        ("EMQX_AUTHENTICATION: >\n  [{mechanism = jwt}]", "on the line of its name"),
+        ("EMQX_AUTHENTICATION: *anchor", "on the line of its name"),
+        ("EMQX_AUTHENTICATION: >\n  [{secret = ${SECRET}}]", "substitutions"),
+        ("EMQX_NAME: |\n  a\n  b", "ambiguous"),
+        ("EMQX_NAME: >\n    a\n  EMQX_AUTHORIZATION__NO_MATCH: deny", "indented as far"),
         ("EMQX_AUTHENTICATION='[\n{mechanism = jwt}]'", "must be complete"),
         ("EMQX_AUTHENTICATION__2__MECHANISM=jwt", "earlier elements are missing"),
         ("EMQX_AUTHENTICATION__ENABLE=false", "EMQX ignores it"),

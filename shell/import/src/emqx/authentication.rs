@@ -80,10 +80,11 @@ pub(super) fn convert(
                 has_ended = node.text("on_missing_jwt") == Some("deny");
                 jwt::convert(plan, node).map(|()| "jwt")
             }
-            _ => {
+            ("password_based", "built_in_database" | "postgresql" | "http") | ("jwt", _) => {
                 Err("only one authenticator of each kind is converted, and PostgreSQL only right after the built-in database"
                     .into())
             }
+            _ => Err("mast has no authenticator of this kind".into()),
         };
         match converted {
             Ok(name) => {

@@ -43,6 +43,8 @@ const NUMBERS: [(&str, &str); 3] = [
 pub(super) fn convert(plan: &mut Plan<'_>, config: &Node) {
     let mqtt = plan.document.table("mqtt", config.get("mqtt").unwrap_or(config).place());
     mqtt.set("emqx_prefixes", true);
+    // EMQX passes such payloads on.
+    mqtt.set("payload_format_check", false);
     for (from, to) in FLAGS {
         if let Some(value) = config.flag(from) {
             mqtt.set(to, value);
@@ -155,6 +157,21 @@ fn report_differences(plan: &mut Plan<'_>, config: &Node) {
         "sessions",
         "a client ID whose session belongs to another user is refused, and so is a CONNECT whose will is denied",
     );
+    note(
+        "invalid packets",
+        "mast disconnects a client for packets that EMQX accepts without strict_mode, such as a password without a user name \
+         in MQTT 3.x, a control character in a topic, packet ID 0 or wrong flags",
+    );
+    note(
+        "packet limits",
+        "by default, a topic has at most 4 KiB, a filter 16 levels with +, and a packet 64 user properties of 8 KiB in all",
+    );
+    note(
+        "CONNACK codes",
+        "an unknown or denied user gets 0x86 (4), missing credentials 0x87 (5), and an outage of the authenticator 0x88 (3)",
+    );
+    note("overlapping subscriptions", "a client gets one copy of a message, instead of one for each filter");
+    note("$SYS", "no client may publish there, whatever the rules say");
     note("ACL placeholders", "a user name or client ID with /, + or # matches no allow rule that inserts it");
     note(
         "REST API",

@@ -256,7 +256,8 @@ impl<'a> Bootstrap<'a> {
             return Ok(());
         }
         let place = Place::file(&path);
-        let Some(file) = plan.checked(&place, "users", user_file::parse(&text)) else { return Ok(()) };
+        // EMQX also starts if it cannot read this file.
+        let file = user_file::parse(&text).map_err(|problem| format!("{place}: {problem}"))?;
         if file.has_foreign_header {
             return Err("EMQX cannot read its header; pass it with --users to import it anyway".into());
         }

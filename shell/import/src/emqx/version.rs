@@ -21,7 +21,9 @@ impl FromStr for Version {
         let digits = text.split(['-', '+']).next().unwrap_or_default();
         let parts: Option<Vec<u16>> = digits.split('.').map(|part| part.parse().ok()).collect();
         let Some(&[major, minor, patch]) = parts.as_deref() else {
-            return Err("expected a version such as 5.8.9");
+            return Err(
+                "expected a version such as 5.8.9, with all three numbers; `emqx ctl broker` prints it",
+            );
         };
         if !matches!((major, minor), (5, 0..=10) | (6, 0..=3)) {
             return Err("only the access control of EMQX 5.0 to 6.3 is known");

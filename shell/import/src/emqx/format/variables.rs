@@ -35,20 +35,85 @@ pub fn is_variable(text: &str) -> bool {
 /// EMQX's variables, in the order of their lines.
 pub fn parse(text: &str, file: &Place) -> Result<Vec<Variable>, SyntaxError> {
     let mut variables = Vec::new();
-    for (line, content) in (1..).zip(text.lines()) {
-        let content = content.trim();
+    let mut lines = (1..).zip(text.lines()).peekable();
+    while let Some((line, indented)) = lines.next() {
+        let content = indented.trim();
         if content.is_empty() || content.starts_with('#') || content == "environment:" {
             continue;
         }
-        let found = variable(content, &file.at(line)).map_err(|problem| SyntaxError { line, problem })?;
-        variables.extend(found);
+        let assigned = match Block::start(content) {
+            Some(block) => {
+                let is_inside = |(_, next): &(usize, &str)| {
+                    next.trim().is_empty() || indentation(next) > indentation(indented)
+                };
+                block.assignment(std::iter::from_fn(|| lines.next_if(is_inside)).map(|(_, next)| next))
+            }
+            None => assignment(content),
+        };
+        let found = assigned.and_then(|(name, text)| variable(name, &text, &file.at(line)));
+        variables.extend(found.map_err(|problem| SyntaxError { line, problem })?);
     }
     Ok(variables)
 }
 
+fn indentation(line: &str) -> usize {
+    line.len() - line.trim_start_matches(' ').len()
+}
+
+/// A YAML block scalar: a value on the indented lines after `|` or `>`.
+struct Block<'a> {
+    /// `None` in a list, where the value starts with the name.
+    name: Option<&'a str>,
+    is_folded: bool,
+}
+
+impl<'a> Block<'a> {
+    fn start(line: &'a str) -> Option<Block<'a>> {
+        let (name, indicator) = match line.strip_prefix("- ") {
+            Some(indicator) => (None, indicator),
+            None => {
+                let (name, rest) = split_name(line).ok()?;
+                (Some(name), rest.strip_prefix(": ")?)
+            }
+        };
+        match indicator.split(" #").next()?.trim() {
+            ">" | ">-" | ">+" => Some(Block { name, is_folded: true }),
+            "|" | "|-" | "|+" => Some(Block { name, is_folded: false }),
+            _ => None,
+        }
+    }
+
+    fn assignment(self, lines: impl Iterator<Item = &'a str>) -> Result<(String, String), &'static str> {
+        let mut text = String::new();
+        let mut margin = None;
+        // Folding joins only adjacent lines that both start at the margin.
+        let mut may_join = false;
+        for line in lines {
+            if line.trim().is_empty() {
+                may_join = false;
+                continue;
+            }
+            let margin = *margin.get_or_insert_with(|| indentation(line));
+            if indentation(line) < margin {
+                return Err("each line of the value must be indented as far as its first");
+            }
+            let is_at_margin = self.is_folded && indentation(line) == margin;
+            if !text.is_empty() {
+                text.push(if may_join && is_at_margin { ' ' } else { '\n' });
+            }
+            text.push_str(&line[margin..]);
+            may_join = is_at_margin;
+        }
+        let text = without_substitutions(&text)?;
+        match self.name {
+            Some(name) => Ok((name.to_owned(), text)),
+            None => list_item(&text),
+        }
+    }
+}
+
 /// `None` for a variable of another program.
-fn variable(line: &str, place: &Place) -> Result<Option<Variable>, &'static str> {
-    let (name, text) = assignment(line)?;
+fn variable(name: String, text: &str, place: &Place) -> Result<Option<Variable>, &'static str> {
     let Some(keys) = name.strip_prefix(PREFIX) else {
         let is_foreign = !name.contains(char::is_lowercase) && !text.contains(PREFIX);
         return if is_foreign { Ok(None) } else { Err(NO_ASSIGNMENT) };
@@ -60,16 +125,14 @@ fn variable(line: &str, place: &Place) -> Result<Option<Variable>, &'static str>
     if path.len() > MAX_DEPTH {
         return Err(TOO_DEEP);
     }
-    let value = setting(&text, place)?;
+    let value = setting(text, place)?;
     Ok(Some(Variable { name, path, value }))
 }
 
 /// The name, and the value as the process would receive it.
 fn assignment(line: &str) -> Result<(String, String), &'static str> {
     if let Some(item) = line.strip_prefix("- ") {
-        let item = compose_value(item.trim_start())?;
-        let (name, rest) = split_name(&item)?;
-        return Ok((name.to_owned(), rest.strip_prefix('=').ok_or(NO_ASSIGNMENT)?.to_owned()));
+        return list_item(&compose_value(item.trim_start())?);
     }
     let (name, rest) = split_name(line.trim_start_matches("export ").trim_start())?;
     let value = match rest.strip_prefix(": ") {
@@ -79,6 +142,11 @@ fn assignment(line: &str) -> Result<(String, String), &'static str> {
     Ok((name.to_owned(), value))
 }
 
+fn list_item(item: &str) -> Result<(String, String), &'static str> {
+    let (name, rest) = split_name(item)?;
+    Ok((name.to_owned(), rest.strip_prefix('=').ok_or(NO_ASSIGNMENT)?.to_owned()))
+}
+
 fn split_name(text: &str) -> Result<(&str, &str), &'static str> {
     match text.find(|c: char| !c.is_ascii_alphanumeric() && !"_-".contains(c)) {
         Some(end) if end > 0 => Ok(text.split_at(end)),
@@ -86,12 +154,15 @@ fn split_name(text: &str) -> Result<(&str, &str), &'static str> {
     }
 }
 
-/// Compose substitutes variables even within single quotes, and reads `$$` as `$`.
 fn compose_value(text: &str) -> Result<String, &'static str> {
     if text.starts_with(['|', '>', '*', '&', '!', '#']) {
         return Err("write the value itself, on the line of its name");
     }
-    let value = unquote(text)?;
+    without_substitutions(&unquote(text)?)
+}
+
+/// Compose substitutes variables even within single quotes, and reads `$$` as `$`.
+fn without_substitutions(value: &str) -> Result<String, &'static str> {
     if value.split("$$").any(has_substitution) { Err(SUBSTITUTION) } else { Ok(value.replace("$$", "$")) }
 }
 
@@ -138,7 +209,7 @@ fn setting(text: &str, place: &Place) -> Result<Node, &'static str> {
         if text.parse::<std::net::SocketAddr>().is_err() {
             return Err("the value is not valid HOCON, or continues on the next line");
         }
-    } else if text.contains(['#', '\'']) || text.contains(&format!(" {PREFIX}")) {
+    } else if text.contains(['#', '\'', '\n']) || text.contains(&format!(" {PREFIX}")) {
         return Err("the value is ambiguous; write it as NAME='\"VALUE\"', with one variable on a line");
     }
     Ok(Node::new(place.clone(), Value::Text(text.to_owned())))
