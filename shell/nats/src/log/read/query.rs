@@ -72,11 +72,10 @@ impl Log {
         read: Read,
         scope: BacklogScope,
     ) {
-        let result = self
-            .queries
-            .progress
-            .limit(on_behalf_of(bulk_reader(&read), self.respond(shard, read, scope)))
-            .await;
+        let reader = bulk_reader(&read);
+        // Each wrapper would otherwise reserve room for further copies of this large future.
+        let response = Box::pin(self.respond(shard, read, scope));
+        let result = self.queries.progress.limit(on_behalf_of(reader, response)).await;
         if let Err(error @ ApiError::Refused { .. }) = &result {
             mast_base::warn!(%error, "store: a read failed");
         }
@@ -169,7 +168,7 @@ impl Log {
             }
             Query::Owned { node, after } => sessions::owned(self, shard, node, after).await?,
             Query::Retained { tenant, filter, after } => {
-                let read = retained_pages::read(self, tenant, &filter, after);
+                let read = Box::pin(retained_pages::read(self, tenant, &filter, after));
                 if searches::is_search(&filter)
                     && !self.state.is_paced()
                     && lock(&self.catalog.tenants).are_several()
