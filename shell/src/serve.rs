@@ -137,7 +137,10 @@ pub fn run<E: Engine + Send + 'static>(
     log_panics();
     let prepared = Prepared::load(config)?;
     process::limit_resources();
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .on_thread_park(mast_obs::reclaim::release_memory_if_due)
+        .enable_all()
+        .build()?;
     mast_base::ticks::align();
     let served = runtime.block_on(async {
         let mut host = ProcessHost { sources, log, signals: Signals::new()? };

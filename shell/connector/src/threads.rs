@@ -1,27 +1,13 @@
 //! The runtime of one broker's connectors. It has its own threads, so that a large backlog does not delay logins.
 
-use std::cell::Cell;
+use mast_obs::reclaim::release_memory_if_due;
 use std::io;
 use std::sync::{Mutex, PoisonError};
-use std::time::Duration;
 use tokio::runtime::{Builder, Handle, Runtime};
-use tokio::time::Instant;
 
 /// The number of threads.
 pub(super) fn count() -> usize {
     std::thread::available_parallelism().map_or(1, usize::from).div_ceil(4)
-}
-
-/// Memory that a thread has freed after a burst returns to the system only through that thread.
-fn release_memory_if_due() {
-    const INTERVAL: Duration = Duration::from_secs(5);
-    thread_local! {
-        static RELEASED_AT: Cell<Instant> = Cell::new(Instant::now());
-    }
-    if RELEASED_AT.get().elapsed() >= INTERVAL {
-        RELEASED_AT.set(Instant::now());
-        mast_obs::reclaim::release_free_memory();
-    }
 }
 
 /// The threads start with the first connector.

@@ -141,6 +141,7 @@ impl NatsStore {
         let threads = Builder::new_multi_thread()
             .worker_threads(thread_count())
             .thread_name("mast-nats")
+            .on_thread_park(mast_obs::reclaim::release_memory_if_due)
             .enable_all()
             .build();
         let runtime = threads.map_err(NatsError::Thread)?;

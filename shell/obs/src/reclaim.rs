@@ -4,7 +4,10 @@
 // Linked even if the program uses another allocator; mimalloc then has nothing to release.
 use mimalloc as _;
 use rustix::mm::{Advice, madvise};
+use std::cell::Cell;
 use std::ffi::{c_int, c_long};
+use std::time::Duration;
+use tokio::time::Instant;
 
 #[cfg(target_os = "linux")]
 const DISCARD: Advice = Advice::LinuxDontNeed;
@@ -18,6 +21,18 @@ pub fn release_free_memory() {
     }
     // SAFETY: it takes no pointer and may be called at any time, on any thread.
     unsafe { mi_collect(true) }
+}
+
+/// For a runtime's `on_thread_park`. Memory that a thread has freed after a burst returns to the system only through that thread.
+pub fn release_memory_if_due() {
+    const INTERVAL: Duration = Duration::from_secs(5);
+    thread_local! {
+        static RELEASED_AT: Cell<Instant> = Cell::new(Instant::now());
+    }
+    if RELEASED_AT.get().elapsed() >= INTERVAL {
+        RELEASED_AT.set(Instant::now());
+        release_free_memory();
+    }
 }
 
 /// With a small budget, makes the allocator return freed pages at once, unless `MIMALLOC_PURGE_DELAY` is set. Otherwise it

@@ -7,6 +7,9 @@ const MIN_RELEASED_SLOTS: usize = 256;
 pub(super) struct Leftovers {
     slot_capacity: usize,
     is_due: bool,
+    /// The connections that have arrived since the last check, and in the checks before it without a pause.
+    recent_arrivals: usize,
+    burst_arrivals: usize,
 }
 
 impl Leftovers {
@@ -24,9 +27,17 @@ impl Leftovers {
         self.is_due = true;
     }
 
-    /// Whether anything was noted since the last call.
+    pub const fn note_arrivals(&mut self, count: usize) {
+        self.recent_arrivals += count;
+    }
+
+    /// Whether anything was noted since the last call, or a burst of connections that was large for this shard has ended.
     pub fn take_due(&mut self) -> bool {
-        std::mem::take(&mut self.is_due)
+        let recent = std::mem::take(&mut self.recent_arrivals);
+        self.burst_arrivals = self.burst_arrivals.saturating_add(recent);
+        let large = MIN_RELEASED_SLOTS.max(self.slot_capacity / 4);
+        let has_burst_ended = recent == 0 && std::mem::take(&mut self.burst_arrivals) >= large;
+        std::mem::take(&mut self.is_due) || has_burst_ended
     }
 }
 
@@ -35,7 +46,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn memory_is_released_only_after_growth_or_a_sweep() {
+    fn memory_is_released_after_growth_or_a_sweep() {
         let mut leftovers = Leftovers::default();
         assert!(!leftovers.note_slots(MIN_RELEASED_SLOTS));
         assert!(!leftovers.take_due());
@@ -45,5 +56,18 @@ mod tests {
         assert!(!leftovers.take_due());
         leftovers.note_sweep();
         assert!(leftovers.take_due());
+    }
+
+    #[test]
+    fn memory_is_released_once_after_a_burst_of_connections() {
+        let mut leftovers = Leftovers::default();
+        let mut is_due_after = |arrivals| {
+            leftovers.note_arrivals(arrivals);
+            leftovers.take_due()
+        };
+        assert_eq!(
+            [200, 0, 200, 200, 0, 0].map(&mut is_due_after),
+            [false, false, false, false, true, false]
+        );
     }
 }

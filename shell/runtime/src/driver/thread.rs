@@ -478,6 +478,7 @@ fn handle_messages(driver: &mut Driver, mail: &mut Vec<Entry>) -> Vec<ConnId> {
         }
     }
     driver.run(now);
+    driver.leftovers.note_arrivals(arrived.len());
     if driver.leftovers.note_slots(driver.slots.capacity()) {
         release_free_memory();
     }

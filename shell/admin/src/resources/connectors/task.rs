@@ -83,7 +83,7 @@ pub(super) fn spawn(
         .map_err(|error| status.stop(Some((format!("cannot start a thread: {error}"), admin.now()))))
         .ok()?;
     let (admin, target, status) = (Arc::clone(admin), Arc::clone(target), Arc::clone(status));
-    Some(runtime.spawn(async move {
+    Some(mast_base::task::spawn_on(&runtime, async move {
         let mut new_session = false;
         let error = run(&admin, tenant, &target, &status, &reports, &mut new_session).await;
         // A tenant is not kept closed by a connector that the rules exclude from it. The connector's alarm reports that.
@@ -91,8 +91,14 @@ pub(super) fn spawn(
             reports.note(&admin, &target, Work::Subscribed);
         }
         let start = &reports.start;
-        let moved = [Reason::SESSION_TAKEN_OVER, Reason::USE_ANOTHER_SERVER, Reason::SERVER_MOVED, Reason::SERVER_SHUTTING_DOWN];
-        let taken_over = matches!(&error, LinkError::Session(SessionError::Closed(reason)) if moved.contains(reason));
+        let moved = [
+            Reason::SESSION_TAKEN_OVER,
+            Reason::USE_ANOTHER_SERVER,
+            Reason::SERVER_MOVED,
+            Reason::SERVER_SHUTTING_DOWN,
+        ];
+        let taken_over =
+            matches!(&error, LinkError::Session(SessionError::Closed(reason)) if moved.contains(reason));
         let text = error.to_string();
         if !taken_over && status.snapshot().last_error.is_none_or(|(last, _)| last != text) {
             mast_base::warn!(tenant = target.tenant, connector = target.connector.name, %error, "connector interrupted; restarting it");
