@@ -34,6 +34,8 @@ const MATCH_ONE_BY_ONE: usize = 16;
 /// stores QoS 0.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ShardOptions {
+    /// See [`ShardOptions::list_refused_filters`].
+    lists_refused_filters: Added<bool, 46>,
     /// See [`ShardOptions::delay_publishes`].
     delays_publishes: Added<bool, 45>,
     /// See [`ShardOptions::route_unstored`].
@@ -74,7 +76,7 @@ pub struct ShardOptions {
     presence: BTreeMap<TenantId, bool>,
 }
 
-crate::field::fields! { ShardOptions { delays_publishes, routes_unstored, answers_pings_early, spared_backlog_bytes, loaders, receipts, cursor_fields, emqx_prefixes, erasure_numbers, history_qos0, history_gaps, history_starts, checks_owners, qos0_backlog_bytes, erasures, services, sparkplug, cursor_pages, timeline, identities, adds_origin, hides_usernames, stored_qos0, declared, presence } }
+crate::field::fields! { ShardOptions { lists_refused_filters, delays_publishes, routes_unstored, answers_pings_early, spared_backlog_bytes, loaders, receipts, cursor_fields, emqx_prefixes, erasure_numbers, history_qos0, history_gaps, history_starts, checks_owners, qos0_backlog_bytes, erasures, services, sparkplug, cursor_pages, timeline, identities, adds_origin, hides_usernames, stored_qos0, declared, presence } }
 
 impl ShardOptions {
     /// Makes ages follow steady time. Set it before the first record is restored.
@@ -142,6 +144,16 @@ impl ShardOptions {
         } else {
             (0, topic)
         }
+    }
+
+    /// Lists the filters that limits refuse among the denials.
+    #[doc(hidden)]
+    pub fn list_refused_filters(&mut self) {
+        *self.lists_refused_filters = true;
+    }
+
+    pub(crate) fn lists_refused_filters(&self) -> bool {
+        *self.lists_refused_filters
     }
 
     /// Makes a PINGREQ overtake the packets that wait for an authorization service.

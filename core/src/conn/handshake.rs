@@ -327,8 +327,10 @@ impl Handshake {
             return violation(Reason::QUOTA_EXCEEDED, "too many user properties", "");
         }
         let Some(will) = &connect.will else { return Ok(()) };
-        if let Err(error) = crate::topic::check_name(will.topic, &settings.topic_limits) {
-            return violation(Reason::TOPIC_NAME_INVALID, error.why(), "MQTT-3.1.3-11");
+        if crate::topic::check_name(will.topic, &settings.topic_limits).is_err() {
+            let why = "the will's topic is empty, has a wildcard or a control character, or exceeds \
+                       mqtt.max_topic_bytes or mqtt.max_topic_levels";
+            return violation(Reason::TOPIC_NAME_INVALID, why, "MQTT-3.1.3-11");
         }
         if let Some(response) = will.props.response_topic()
             && let Err(error) = crate::topic::check_name(response, &settings.topic_limits)

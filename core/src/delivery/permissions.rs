@@ -161,6 +161,18 @@ pub(crate) fn note_denial(
     topic: &str,
     verdict: Verdict,
 ) {
+    note_attempt(cx, requester, access, topic, verdict, None);
+}
+
+/// Like [`note_denial`]. A `cause` replaces the description of the verdict.
+pub(crate) fn note_attempt(
+    cx: &mut Context,
+    requester: Requester<'_>,
+    access: Access,
+    topic: &str,
+    verdict: Verdict,
+    cause: Option<&str>,
+) {
     let (tenant, client_id) = match requester {
         Requester::Connecting(tenant, client_id) => (tenant, client_id),
         Requester::Session(id) => {
@@ -186,7 +198,9 @@ pub(crate) fn note_denial(
     let Some(tenant) = cx.tenants.get_mut(tenant.0 as usize) else { return };
     let denials = tenant.denials.get_or_insert_with(|| Box::new(Denials::new(seed)));
     let attempt = Attempt { client_id, access, topic, verdict };
-    denials.note(max_entries, now, &attempt, rules, || policy.reason(verdict));
+    denials.note(max_entries, now, &attempt, rules, || {
+        cause.map_or_else(|| policy.reason(verdict), String::from)
+    });
 }
 
 /// Describes the rule behind a denial.

@@ -31,6 +31,7 @@ mod presence;
 mod publish;
 pub(crate) mod publish_checks;
 mod receive;
+mod refused_filters;
 mod repeats;
 mod replay;
 mod restore;

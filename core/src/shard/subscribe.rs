@@ -22,6 +22,7 @@ use crate::retained::scan::ScanRequest;
 use crate::session::feed::Source;
 use crate::session::{Sub, SubKey, Subscription};
 use crate::shard::Shard;
+use crate::shard::refused_filters;
 use crate::shard::replay::{Resolved, Warning};
 use crate::shard::suback::{FilterWrite, PendingSubAck, RequestKind};
 use crate::store::key::Space;
@@ -126,11 +127,16 @@ impl Shard {
             }
             let code = if batch.ack.codes.len() >= self.cx.clients.settings.max_filters_per_subscribe as usize
             {
+                refused_filters::note(&mut self.cx, session, filter, Reason::QUOTA_EXCEEDED, "");
                 Reason::QUOTA_EXCEEDED
             } else {
                 match self.resolve_replay(id, session, filter, since.map(|(_, start)| start)) {
                     Resolved::Ordinary => {
-                        self.subscribe_one(id, session, filter, options, sub_id, &mut batch)
+                        let code = self.subscribe_one(id, session, filter, options, sub_id, &mut batch);
+                        if code.is_error() {
+                            refused_filters::note(&mut self.cx, session, filter, code, &batch.ack.why);
+                        }
+                        code
                     }
                     Resolved::Replay(stored, warning) => {
                         self.ended_replays.end_one(&mut self.cx);

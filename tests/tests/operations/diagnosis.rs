@@ -78,3 +78,28 @@ fn a_full_window_is_named_with_its_setting() {
         assert_contains(&page(), &["mqtt.max_inflight"]);
     }
 }
+
+#[test]
+fn the_limit_that_refuses_a_filter_or_a_topic_is_named() {
+    let broker = Broker::with("[tenant.default.limits]\nwildcards = false\nsubscriptions_per_client = 1");
+    let api = Api::bootstrap(&broker);
+    let expect = |client: &str, text: &str| {
+        broker.until(text, || api.run(&["device", client, "-t", "default"]).contains(text));
+    };
+    let deep = "a/".repeat(150);
+    let long = "a".repeat(5000);
+    let mut reader = broker.client("reader");
+    reader.subscribe("first", 1);
+    for (filter, limit) in [
+        (&*deep, "mqtt.max_topic_levels"),
+        (&*long, "mqtt.max_topic_bytes"),
+        ("a/#", "limit wildcards"),
+        ("second", "limit subscriptions_per_client"),
+    ] {
+        reader.subscribe(filter, 1);
+        expect("reader", limit);
+    }
+    let mut writer = broker.client("writer");
+    writer.publish(&deep, "x", 0);
+    expect("writer", "mqtt.max_topic_levels");
+}

@@ -46,6 +46,13 @@ impl Findings {
         if last.is_none() && session.is_none() {
             return self.add("never_seen", "This client ID has not been seen recently; check its spelling, its tenant and the refused logins");
         }
+        if last.is_some_and(|event| event.detail.contains(Reason::TOPIC_NAME_INVALID.name())) {
+            self.add(
+                "disconnects",
+                "It published to a topic that has a wildcard or a control character, or that exceeds mqtt.max_topic_bytes, \
+                 mqtt.max_topic_levels or its tenant's limit topic_bytes or topic_levels",
+            );
+        }
         let since =
             last.map(|event| format!(" since {} ({})", rfc3339(event.at), event.detail)).unwrap_or_default();
         let messages = match session {
