@@ -18,6 +18,8 @@ use mast_store::release::Holder;
 
 /// A limit or the disk raises an alarm at this fraction of its capacity.
 const NEARLY_FULL: f64 = 0.9;
+const LOOKUP_FAILED: &str =
+    "the latest lookup in the login database failed, so its users may be unable to log in";
 
 pub(super) fn of_tenant(
     kind: &str,
@@ -95,6 +97,9 @@ pub(super) fn node_alarms(admin: &Admin) -> Vec<Alarm> {
     }
     if let Some(cause) = admin.services.group_failure() {
         raise("service", true, format!("{cause}; a new tenant stays closed until that succeeds"));
+    }
+    if let Some(cause) = admin.control.auth.database().and_then(|database| database.failure()) {
+        raise("login_database", true, format!("{LOOKUP_FAILED}: {cause}"));
     }
     if let Some(cause) = admin.erasures.failure() {
         raise("erasure", true, format!("erased data is still on the disk: {cause}"));
@@ -199,9 +204,24 @@ fn authorization_alarms(admin: &Admin, only: Option<&str>) -> Vec<Alarm> {
     alarms.collect()
 }
 
+fn login_database_alarms(admin: &Admin, only: Option<&str>) -> Vec<Alarm> {
+    let mut failures = admin.control.auth.identities().database_failures();
+    failures.retain(|(tenant, _)| only.is_none_or(|only| only == tenant));
+    let alarms = failures.into_iter().map(|(tenant, cause)| {
+        of_tenant("login_database", true, (&tenant, tenant.clone()), format!("{LOOKUP_FAILED}: {cause}"))
+    });
+    alarms.collect()
+}
+
 /// The alarms of one tenant or of all, except for those of their limits.
 pub(super) fn tenant_alarms(admin: &Admin, only: Option<&str>) -> Vec<Alarm> {
-    [connector_alarms(admin, only), storage_alarms(admin, only), authorization_alarms(admin, only)].concat()
+    [
+        connector_alarms(admin, only),
+        storage_alarms(admin, only),
+        authorization_alarms(admin, only),
+        login_database_alarms(admin, only),
+    ]
+    .concat()
 }
 
 /// None unless the caller is global and the broker is a cluster.

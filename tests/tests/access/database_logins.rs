@@ -81,8 +81,12 @@ fn an_outage_is_not_a_wrong_password_and_uses_up_no_attempts() {
         assert_eq!(device(&broker, number), UNAVAILABLE);
     }
     broker.until("the cause", || broker.log().contains("failed to look a user up in PostgreSQL"));
+    let has_alarm =
+        || Api::bootstrap(&broker).get("/api/v1/alarms").ok().to_string().contains("login_database");
+    assert!(has_alarm());
     database.launch();
     assert_eq!(device(&broker, 31), 0);
+    assert!(!has_alarm());
     // The idle connection is now dead.
     database.kill();
     database.launch();
@@ -134,6 +138,7 @@ fn a_query_that_is_slow_wrong_or_writes_admits_nobody_and_names_the_cause() {
         assert_eq!(login(&broker, "default:dev1", "dev1-pw"), UNAVAILABLE, "{query}");
         let warnings = api.get("/api/v1/tenants/default/identity/postgres").ok()["warnings"].to_string();
         assert!(cause.split('|').any(|text| warnings.contains(text)), "{query}: {warnings}");
+        assert!(api.for_tenant("default").get("/api/v1/alarms").ok().to_string().contains("login_database"));
     }
     assert_eq!(database.sql("SELECT count(*) FROM devices"), "300");
 }

@@ -230,6 +230,13 @@ impl TenantIdentities {
         self.read().tenants.iter().filter_map(failure).collect()
     }
 
+    /// The tenants whose latest lookup in their login database on this node failed, each with the cause.
+    pub fn database_failures(&self) -> Vec<(String, Arc<String>)> {
+        let failure =
+            |(name, tenant): (&String, &Tenant)| Some((name.clone(), tenant.database.as_ref()?.failure()?));
+        self.read().tenants.iter().filter_map(failure).collect()
+    }
+
     /// An active part.
     pub fn get(&self, tenant: &str, part: Part) -> Option<Prepared> {
         let directory = self.read();
