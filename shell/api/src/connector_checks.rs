@@ -14,7 +14,7 @@ use mast_admin::objects::connectors::ConnectorObject;
 use mast_admin::resources::connectors::dead_letters::collector_id;
 use mast_admin::resources::connectors::{client_id, identity_prefix, require_local_support};
 use mast_base::model::problem::Problem;
-use mast_config::connector::{Connector, ConnectorType};
+use mast_config::connector::{Address, Connector, ConnectorType};
 use mast_connector::{State, Target, chat, preview, side_queue};
 use mast_core::ask::inspect::{Inspected, Inspection};
 use mast_core::ask::{Answer, Ask};
@@ -270,12 +270,24 @@ async fn test_connector(
     Names((tenant, name)): Names<(String, String)>,
     Params(sample): Params<Sample>,
 ) -> Result<Response, Problem> {
-    let state = super::connectors::state_of(&caller, &tenant, &name).await?;
+    let (state, error) = super::connectors::state_of(&caller, &tenant, &name).await?;
     check_connector(&caller, &tenant, &name)?;
     let found = caller.admin.connectors.list(|connector| connector.is(&tenant, &name)).pop();
     let (target, _) = found.ok_or_else(|| Problem::missing("connector on this edge"))?;
     let is_logged_in = target.connector.kind.definition().is_bridge && state == State::Connected;
-    test(&caller, target, sample, is_logged_in).await
+    // A login does not show whether a broker takes messages, but the running connector does.
+    let is_broker = matches!(target.connector.kind, ConnectorType::Mqtt | ConnectorType::Nats);
+    let authority = target.connector.addresses.first().map(Address::authority).unwrap_or_default();
+    let mut result = test(&caller, target, sample, is_logged_in).await?;
+    if let Some(error) = error
+        && is_broker
+        && result.ok
+    {
+        let error = format!("the login works, but the connector has not recovered from: {error}");
+        result.ok = false;
+        result.addresses.push(AddressTest { address: authority, error: Some(error) });
+    }
+    Ok(answer(200, &result))
 }
 
 /// Tests a shared connector's target from this node, in the same way as that of a tenant's connector.
@@ -291,7 +303,7 @@ async fn test_shared_connector(
     let SharedSample { tenant, topic, payload } = query;
     let tenant = SampleTenant { tenant }.resolve(&caller)?;
     let target = Arc::new(definition.pool().target_of(&tenant, 0, false));
-    test(&caller, target, Sample { topic, payload }, false).await
+    Ok(answer(200, &test(&caller, target, Sample { topic, payload }, false).await?))
 }
 
 /// With `is_logged_in`, it does not contact the target.
@@ -300,7 +312,7 @@ async fn test(
     target: Arc<Target>,
     sample: Sample,
     is_logged_in: bool,
-) -> Result<Response, Problem> {
+) -> Result<ConnectorTest, Problem> {
     let tenant = target.tenant.clone();
     let name = target.connector.name.clone();
     if sample.topic.as_ref().is_some_and(|topic| target.connector.routes.to_remote(topic).is_none()) {
@@ -342,5 +354,5 @@ async fn test(
     });
     let addresses = Vec::from_iter(addresses);
     let ok = addresses.iter().all(|address| address.error.is_none());
-    Ok(answer(200, &ConnectorTest { ok, sent_message, addresses }))
+    Ok(ConnectorTest { ok, sent_message, addresses })
 }

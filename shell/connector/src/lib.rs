@@ -273,7 +273,7 @@ impl Target {
             ConnectorType::Postgres => postgres::test(self, account, address, sample).await,
             #[cfg(not(feature = "postgres"))]
             ConnectorType::Postgres => Err(Failure::new(NO_POSTGRES)),
-            ConnectorType::Nats => nats::test(self, account, address).await,
+            ConnectorType::Nats => nats::test(self, account, address, sample).await,
             ConnectorType::Local => Ok(()),
         }
     }

@@ -132,3 +132,20 @@ fn requests_outgrow_the_default_window_while_influxdb_acknowledges_slowly() {
     assert_eq!(sizes.iter().sum::<usize>(), 8000);
     assert!(sizes.iter().any(|points| *points > 1000), "{sizes:?}");
 }
+
+#[test]
+fn a_test_fails_without_a_stream_or_a_database_login_and_while_a_broker_refuses_messages() {
+    let servers = Servers::start(1);
+    let (broker, api) = started(json!({ "url": servers.urls(), "jetstream": true, "topics": ["t"] }));
+    assert_contains(&sh_fails(&broker, "mast connector test c --topic t"), &["no stream has the subject t"]);
+    sh(&broker, "mast connector test c");
+    broker.client("").publish("t", "1", 1);
+    broker.until("the error", || api.get(PATH).ok()["state"] == "retrying");
+    broker.until("the failed test", || {
+        try_sh(&broker, "mast connector test c").1.contains("has not recovered")
+    });
+
+    let server = Server::start(|_| Response::with(401, ""));
+    sh(&broker, &format!("mast connector create rows url={} format=jsoneachrow topics=r", server.url("/")));
+    assert_contains(&sh_fails(&broker, "mast connector test rows"), &["401"]);
+}

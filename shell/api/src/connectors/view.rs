@@ -200,8 +200,15 @@ pub(crate) async fn backlog_of(caller: &Caller, tenant: &str, name: &str) -> Res
     Ok(one(caller, tenant, name, false).await?.activity.backlog)
 }
 
-pub(crate) async fn state_of(caller: &Caller, tenant: &str, name: &str) -> Result<State, Problem> {
-    Ok(one(caller, tenant, name, false).await?.activity.state)
+/// A connector's state, and its last error while it is retrying or rejecting.
+pub(crate) async fn state_of(
+    caller: &Caller,
+    tenant: &str,
+    name: &str,
+) -> Result<(State, Option<String>), Problem> {
+    let activity = one(caller, tenant, name, false).await?.activity;
+    let is_failing = activity.state == State::Retrying || activity.rejecting;
+    Ok((activity.state, if is_failing { activity.last_error } else { None }))
 }
 
 pub(super) async fn one(

@@ -100,19 +100,20 @@ impl Webhook {
         Sender { target, address, token, account, connection: self.idle.take() }
     }
 
-    /// Sends the sample if people read it. InfluxDB gets a request without points, which shows a wrong database or login.
+    /// Sends the sample if people read it. A database gets a request without rows, which shows a wrong name or login.
     pub async fn test(self, account: &Account, sample: Option<&Record>) -> Result<(), Failure> {
         let mut sender = self.sender(account);
-        let is_influx = sender.target.connector.keys.format == Format::Influx;
+        let format = sender.target.connector.keys.format;
+        let is_database = matches!(format, Format::Influx | Format::JsonEachRow);
         let reply = match sample {
             Some(record) if sender.target.sends_test_message() => sender.post(&[record]).await,
-            _ if is_influx => sender.post(&[]).await,
+            _ if is_database => sender.post(&[]).await,
             _ => return Ok(()),
         };
         match reply {
             Reply::Busy { reason, .. } | Reply::Failed(reason) => Err(Failure::new(reason)),
             // Some versions reject a request because it is empty.
-            _ if is_influx => Ok(()),
+            _ if is_database => Ok(()),
             Reply::Rejected(reason) | Reply::Partial { reason, .. } | Reply::Unsendable(reason) => {
                 Err(Failure::new(format!(
                     "the test message was rejected: {reason}; a chat needs the format slack, discord, teams, google_chat or ntfy"

@@ -10,7 +10,7 @@ mod subject;
 pub(super) use publisher::Publisher;
 
 use super::pacer::Pacer;
-use super::record::PROPERTY_PREFIX;
+use super::record::{PROPERTY_PREFIX, Record};
 use super::requests::{self, Records};
 use super::{Account, Failure, Link, Target};
 use async_nats::jetstream::consumer::{AckPolicy, PullConsumer, pull};
@@ -441,8 +441,12 @@ pub(super) async fn test(
     target: &Arc<Target>,
     account: &Arc<Account>,
     address: &Address,
+    sample: Option<&Record>,
 ) -> Result<(), Failure> {
     let (connection, mut reports) = Connection::open(target, account, address).await?;
+    if let Some(record) = sample.filter(|_| target.connector.keys.jetstream) {
+        connection.check_stream_for(record).await?;
+    }
     let Some(stream) = &target.connector.keys.stream else { return Ok(()) };
     let found = target.timed(connection.jetstream.get_stream(stream).map_err(Failure::new)).await;
     found.map(drop).map_err(|failure| cause_of(failure, &mut reports.ended))

@@ -12,11 +12,13 @@ use async_nats::jetstream::context::{
 use async_nats::jetstream::{self, ErrorCode};
 use futures_util::FutureExt;
 use mast_core::connector::dispatch::{Channel, Item, Reply};
+use std::time::Duration;
 
 /// A longer subject would exceed the server's default limit for a protocol line, which closes the connection.
 const MAX_SUBJECT_BYTES: usize = 3900;
 /// The client library blocks at 5,000 unacknowledged publishes.
 const MAX_DEPTH: usize = 4096;
+const STREAM_LOOKUP_TIMEOUT: Duration = Duration::from_secs(2);
 
 impl Connection {
     /// Resolves when the server has processed everything sent so far.
@@ -26,6 +28,18 @@ impl Connection {
         let announcement = self.pings.announce();
         self.client.publish(barrier::SUBJECT, "".into()).await.map_err(Failure::new)?;
         Ok(announcement.published().map(|denied| denied.map_err(guard::lost)))
+    }
+
+    /// Fails if the server says that no stream would store the record. A user who may only publish gets no answer.
+    pub(super) async fn check_stream_for(&self, record: &Record) -> Result<(), Failure> {
+        let subject = subject::of_topic(&record.topic);
+        let lookup = self.jetstream.stream_by_subject(subject.clone());
+        match tokio::time::timeout(STREAM_LOOKUP_TIMEOUT, lookup).await {
+            Ok(Err(error)) if matches!(error.kind(), GetStreamByNameErrorKind::NotFound) => {
+                Err(Failure::new(format!("no stream has the subject {subject}")))
+            }
+            _ => Ok(()),
+        }
     }
 
     /// The subject and headers of a record, or why it can never be sent.
