@@ -10,6 +10,13 @@ const LISTENERS: &str = "[listener.main]\nbind = [\"{ip}\"]\nport = 1883\n\
     [listener.ws]\nkind = \"ws\"\nbind = [\"{ip}\"]\nport = 8083\n";
 
 #[test]
+fn the_path_may_end_with_a_slash() {
+    let broker = Broker::with(LISTENERS);
+    let head = ws::upgrade(&mut ws::tcp(broker.at(8083)), "/mqtt/", "Sec-WebSocket-Protocol: mqtt\r\n");
+    assert!(head.starts_with("HTTP/1.1 101"), "{head}");
+}
+
+#[test]
 fn the_broker_selects_the_subprotocol_mqtt() {
     covers!["MQTT-6.0.0-3", "MQTT-6.0.0-4", "v311:MQTT-6.0.0-3", "v311:MQTT-6.0.0-4"];
     let broker = Broker::with(LISTENERS);

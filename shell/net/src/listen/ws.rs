@@ -70,7 +70,7 @@ fn check_request(bytes: &[u8], settings: &WsSettings) -> Upgrade {
         }
     }
     let path = parsed.path.unwrap_or("").split(['?', '#']).next().unwrap_or("");
-    if !settings.path.is_empty() && path != settings.path {
+    if !settings.path.is_empty() && path.trim_end_matches('/') != settings.path.trim_end_matches('/') {
         return refuse("404 Not Found", "no WebSocket endpoint at this path", "");
     }
     if parsed.method != Some("GET") || parsed.version != Some(1) {

@@ -64,6 +64,7 @@ fn an_invalid_upgrade_request_is_refused_with_the_matching_status() {
     let mqtt = "Sec-WebSocket-Protocol: mqtt\r\n";
     for (line, headers, expected) in [
         ("GET /other HTTP/1.1", mqtt, "404"),
+        ("GET /mqtt/x HTTP/1.1", mqtt, "404"),
         ("POST /mqtt HTTP/1.1", mqtt, "405"),
         ("GET /mqtt HTTP/1.0", mqtt, "405"),
         ("GET /mqtt HTTP/1.1", "", "400"),
