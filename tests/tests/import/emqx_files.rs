@@ -97,5 +97,18 @@ fn the_report_names_the_differences_in_the_protocol() {
     let broker = prepare("authentication = []", ACL);
     let report = import(&broker, "emqx.conf --etc .", 0);
     assert_contains(&report, &["invalid packets: ", "CONNACK codes: ", "overlapping subscriptions: "]);
-    assert_contains(&sh(&broker, "cat out/mast.toml"), &["payload_format_check = false"]);
+    let settings =
+        ["payload_format_check = false", "max_inflight = 32", "trusted_proxies = [\"127.0.0.0/8\""];
+    assert_contains(&sh(&broker, "cat out/mast.toml"), &settings);
+    assert!(!report.contains("login responses: "), "{report}");
+
+    broker.write(
+        "more.conf",
+        r#"authentication = [{mechanism = password_based, backend = http, url = "http://127.0.0.1:9/"}]"#,
+    );
+    let older = import(&broker, "emqx.conf more.conf --etc . --emqx-version 5.5.0", 0);
+    assert_contains(&older, &["login responses: ", "takeovers: ", "retry_interval: "]);
+    assert_contains(&sh(&broker, "cat out/mast.toml"), &["accept: application/json"]);
+    let newer = import(&broker, "emqx.conf --etc . --emqx-version 6.3.0", 0);
+    assert!(newer.contains("message queues: ") && !newer.contains("takeovers: "), "{newer}");
 }

@@ -6,6 +6,7 @@ use crate::report::Outcome;
 
 /// The largest packet that mast's store takes by default.
 pub(super) const MAX_PACKET_SIZE: u64 = 30 << 20;
+const DEFAULT_MAX_INFLIGHT: u16 = 32;
 /// Sections about running EMQX itself.
 const NOT_NEEDED: [&str; 13] = [
     "alarm",
@@ -50,6 +51,9 @@ pub(super) fn convert(plan: &mut Plan<'_>, config: &Node) {
             mqtt.set(to, value);
         }
     }
+    if config.get("mqtt.max_inflight").is_none() {
+        mqtt.set("max_inflight", DEFAULT_MAX_INFLIGHT);
+    }
     for (from, to) in NUMBERS {
         let Some(node) = config.get(from) else { continue };
         let number = node.scalar().and_then(|text| text.parse::<u16>().ok());
@@ -66,7 +70,6 @@ pub(super) fn convert(plan: &mut Plan<'_>, config: &Node) {
         }
     }
     convert_qos0_queueing(plan, config);
-    report_differences(plan, config);
     for (name, successor) in OBSOLETE {
         if let Some(node) = config.get(name) {
             node.mark_reported();
@@ -129,56 +132,6 @@ pub(super) fn convert(plan: &mut Plan<'_>, config: &Node) {
     }
     if config.flag("retainer.enable") == Some(false) {
         plan.report.add(Outcome::Changed, config.place(), "retainer.enable", "mast stores retained messages");
-    }
-}
-
-/// Behaviour that differs even if the files do not mention it.
-fn report_differences(plan: &mut Plan<'_>, config: &Node) {
-    let mut note =
-        |subject: &str, text: &str| plan.report.add(Outcome::Changed, config.place(), subject, text);
-    if let Some(node) = config.get("sys_topics") {
-        node.mark_reported();
-    }
-    note(
-        "$SYS/brokers",
-        "mast publishes nothing there; for clients that connect and disconnect, see docs/devices.md#presence",
-    );
-    if config.get("mqtt.max_packet_size").is_none() {
-        note("mqtt.max_packet_size", "the default is 4 MiB instead of 1 MiB");
-    }
-    if config.get("mqtt").is_none_or(|mqtt| mqtt.peek("session_expiry_interval").is_none()) {
-        note("mqtt.session_expiry_interval", "sessions of MQTT 3.x last 7 days instead of 2 hours");
-    }
-    note(
-        "MQTT 5 limits",
-        "by default, keep alive is at most 1 hour, session expiry 7 days, and a client has 16 topic aliases; see [mqtt]",
-    );
-    note(
-        "sessions",
-        "a client ID whose session belongs to another user is refused, and so is a CONNECT whose will is denied",
-    );
-    note(
-        "invalid packets",
-        "mast disconnects a client for packets that EMQX accepts without strict_mode, such as a password without a user name \
-         in MQTT 3.x, a control character in a topic, packet ID 0 or wrong flags",
-    );
-    note(
-        "packet limits",
-        "by default, a topic has at most 4 KiB, a filter 16 levels with +, and a packet 64 user properties of 8 KiB in all",
-    );
-    note(
-        "CONNACK codes",
-        "an unknown or denied user gets 0x86 (4), missing credentials 0x87 (5), and an outage of the authenticator 0x88 (3)",
-    );
-    note("overlapping subscriptions", "a client gets one copy of a message, instead of one for each filter");
-    note("$SYS", "no client may publish there, whatever the rules say");
-    note("ACL placeholders", "a user name or client ID with /, + or # matches no allow rule that inserts it");
-    note(
-        "REST API",
-        "mast has its own, so rewrite scripts that call /api/v5; what they create is only in an export",
-    );
-    if config.text("authorization.deny_action") == Some("disconnect") {
-        note("authorization.deny_action", "a client stays connected after a denied operation");
     }
 }
 

@@ -80,6 +80,7 @@ pub(super) fn header_lines(headers: &BTreeMap<String, &str>) -> Vec<String> {
 fn request(node: &Node) -> Result<Request<'_>, &'static str> {
     let url = node.text("url").ok_or("it has no URL")?;
     let mut headers = headers(node);
+    headers.entry("accept".into()).or_insert("application/json");
     let is_form = headers.remove("content-type").is_some_and(|value| value.contains("x-www-form-urlencoded"));
     let mut body = Vec::new();
     for (name, value) in node.entries("body") {
@@ -171,7 +172,7 @@ pub(super) fn authorizer(
     };
     plan.store(node.place(), &object);
     let note = "the service is stored in the data directory, so mast.toml alone does not restrict clients; a failed request \
-                never allows, whatever no_match says";
+                never allows, whatever no_match says, and disconnects the client if its retries fail too";
     plan.report.add(Outcome::Changed, node.place(), "HTTP authorization", note);
     Ok(())
 }

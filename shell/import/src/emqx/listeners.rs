@@ -96,6 +96,8 @@ pub(super) fn convert(plan: &mut Plan<'_>, config: &Node, chain: &Chain) -> bool
             plan.leave_out(node, &format!("listeners.quic.{name:.64}"), "mast does not support QUIC");
         }
     }
+    // EMQX believes every X-Forwarded-For. Clients behind a local proxy must not get the rules for the loopback address.
+    plan.document.table("auth", config.place()).set("trusted_proxies", ["127.0.0.0/8", "::1/128"]);
     // Without any, mast would open its default listeners.
     if !has_listener {
         plan.report.add(Outcome::Error, config.place(), "listeners", "none can be converted");

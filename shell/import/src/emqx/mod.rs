@@ -8,6 +8,7 @@ mod condition;
 mod conflicts;
 mod connectors;
 mod database;
+mod differences;
 mod format;
 mod global;
 mod http;
@@ -103,6 +104,7 @@ impl Import {
                 _ => Conflicts::default(),
             };
             global::convert(&mut plan, &emqx.config);
+            differences::report(&mut plan, &emqx.config, emqx.version);
             bans::convert(&mut plan, &mut emqx.tables);
             retained::convert(&mut plan, &mut emqx.tables);
             let mut database = None;

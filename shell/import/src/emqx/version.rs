@@ -37,6 +37,10 @@ impl Version {
         self.number == other.number
     }
 
+    pub(super) fn is_before(self, number: [u16; 3]) -> bool {
+        self.number < number
+    }
+
     pub(super) fn reads_base_file(self) -> bool {
         self.number >= [5, 8, 4]
     }

@@ -1,0 +1,202 @@
+//! Reports the behaviour that differs between the brokers even if no file mentions it.
+
+use super::format::node::Node;
+use super::plan::Plan;
+use super::version::Version;
+use crate::report::Outcome;
+
+/// The installations in which clients or services can notice a difference.
+#[derive(Clone, Copy)]
+enum When {
+    Always,
+    /// The configuration does not have this setting.
+    Unset(&'static str),
+    /// The version is lower, or unknown.
+    Before([u16; 3]),
+    /// The version is this or higher, or unknown.
+    Since([u16; 3]),
+    Jwt,
+    HttpLogins,
+    HttpAuthorization,
+    /// It has a rule.
+    Connectors,
+}
+
+const DIFFERENCES: &[(When, &str, &str)] = &[
+    (
+        When::Always,
+        "$SYS/brokers",
+        "mast publishes nothing there; for clients that connect and disconnect, see docs/devices.md#presence",
+    ),
+    (When::Always, "$SYS", "no client may publish to a topic that starts with it, whatever the rules say"),
+    (When::Unset("mqtt.max_packet_size"), "mqtt.max_packet_size", "the default is 4 MiB instead of 1 MiB"),
+    (
+        When::Unset("mqtt.session_expiry_interval"),
+        "mqtt.session_expiry_interval",
+        "sessions of MQTT 3.x last 7 days instead of 2 hours",
+    ),
+    (
+        When::Always,
+        "MQTT 5 limits",
+        "by default, keep alive is at most 1 hour, session expiry 7 days and a will's delay 1 day, and a client has 16 topic \
+         aliases and 64 unacknowledged publishes; see [mqtt] and [limits]",
+    ),
+    (
+        When::Always,
+        "packet limits",
+        "by default, a topic has at most 4 KiB, a filter 16 levels with +, a packet 64 user properties of 8 KiB in all, and a \
+         WebSocket request 8 KiB",
+    ),
+    (
+        When::Before([6, 3, 0]),
+        "invalid packets",
+        "mast disconnects a client for packets that EMQX accepts without strict_mode, such as a password without a user name \
+         in MQTT 3.x, a control character in a topic, packet ID 0 or wrong flags",
+    ),
+    (
+        When::Always,
+        "CONNACK codes",
+        "an unknown or denied user gets 0x86 (4), missing credentials 0x87 (5), and an outage of the authenticator 0x88 (3)",
+    ),
+    (
+        When::Always,
+        "failed logins",
+        "many of them from one address or for one user also refuse valid logins for a moment; behind a proxy, raise \
+         limits.login_rate_per_source",
+    ),
+    (
+        When::Always,
+        "keep alive",
+        "a silent client is disconnected after 1.5 times its keep alive, which can be sooner",
+    ),
+    (
+        When::Always,
+        "sessions",
+        "a client ID whose session belongs to another user is refused, and so is a CONNECT whose will is denied",
+    ),
+    (When::Before([5, 6, 0]), "takeovers", "the will of the replaced connection is published"),
+    (
+        When::Before([5, 8, 0]),
+        "retry_interval",
+        "an unacknowledged message is sent again only after a reconnect, and not every 30 s",
+    ),
+    (
+        When::Always,
+        "storage",
+        "sessions, queues, wills and retained messages survive a restart, so a PUBACK can wait for the disk; an offline \
+         session keeps 10,000 messages (offline.max_messages)",
+    ),
+    (
+        When::Always,
+        "overlapping subscriptions",
+        "a client gets one copy of a message, instead of one for each filter",
+    ),
+    (
+        When::Always,
+        "shared subscriptions",
+        "only connected members get messages, and a group has at most 1,024 members (limits.max_group_members)",
+    ),
+    (When::Always, "UNSUBSCRIBE", "it discards the messages that still wait for that filter"),
+    (
+        When::Always,
+        "retained messages",
+        "one with a Message Expiry Interval of 0 expires at once, instead of never",
+    ),
+    (When::Always, "bridges", "an MQTT 3.x client with the bridge flag does not get its own messages back"),
+    (
+        When::Always,
+        "$delayed",
+        "the rules for the final topic decide, not those for $delayed/; a delay above 4,294,967 s or a Unix time is refused",
+    ),
+    (When::Since([6, 0, 0]), "message queues", "mast has none under $q/ or $queue/NAME/; see docs/groups.md"),
+    (
+        When::Always,
+        "ACL wildcards",
+        "a subscriber does not get the denied topics within an allowed filter, and a rule for a/+ does not allow the filter a/#",
+    ),
+    (
+        When::Always,
+        "ACL placeholders",
+        "a user name or client ID with /, + or # matches no allow rule that inserts it",
+    ),
+    (
+        When::Always,
+        "TLS clients",
+        "they need TLS 1.2 or 1.3 with ECDHE and AES-GCM or ChaCha20; a client certificate must not be a CA's, use SHA-1 or \
+         have an RSA key below 2,048 bits, and one of X.509 v1 needs allow_v1_client_certs",
+    ),
+    (
+        When::Always,
+        "TLS servers",
+        "mast always verifies the certificates of services, databases and targets, so name a private CA in their settings",
+    ),
+    (
+        When::Always,
+        "WebSocket proxies",
+        "X-Forwarded-For counts only from auth.trusted_proxies, which has the loopback addresses; add a proxy on another host, \
+         or rules and services see its address",
+    ),
+    (
+        When::Always,
+        "REST API",
+        "mast has its own, so rewrite scripts that call /api/v5; what they create is only in an export. /status becomes \
+         /readyz, on loopback unless you set admin.bind",
+    ),
+    (
+        When::Jwt,
+        "tokens",
+        "one that fails verification is not passed to a later authenticator; one is refused if sub is a number, if it is an \
+         ID or refresh token, or if its RSA key has under 2,048 bits; its client is disconnected when it expires",
+    ),
+    (When::Jwt, "the ACL of a token", CREDENTIAL_ACL),
+    (When::HttpLogins, "the ACL of a login response", CREDENTIAL_ACL),
+    (
+        When::HttpLogins,
+        "login responses",
+        "acl and expire_at always apply; one above 64 KiB, or whose clientid_override names another ID, refuses the client",
+    ),
+    (
+        When::HttpAuthorization,
+        "authorization requests",
+        "mast waits 5 s for a response instead of 30 s, and replaces a user name above 256 bytes",
+    ),
+    (
+        When::Connectors,
+        "connectors",
+        "a failed request is repeated and its backlog is stored, so a target can get duplicates and old messages; a webhook \
+         gets one request at a time for each topic, and 4 in all unless you raise concurrency",
+    ),
+];
+
+const CREDENTIAL_ACL: &str = "one with over 1,024 topics or a condition such as ipaddr refuses the client; a wider filter is \
+                              granted, and gets only the allowed topics";
+
+pub(super) fn report(plan: &mut Plan<'_>, config: &Node, version: Option<Version>) {
+    // Reading the original would hide its settings from the list of those that were not converted.
+    let copy = config.clone();
+    let has = |path: &str, key: &str, value: &str| {
+        copy.items(path).iter().any(|node| node.is_enabled() && node.text(key) == Some(value))
+    };
+    for &(when, subject, note) in DIFFERENCES {
+        let applies = match when {
+            When::Always => true,
+            When::Unset(path) => copy.get(path).is_none(),
+            When::Before(number) => version.is_none_or(|version| version.is_before(number)),
+            When::Since(number) => version.is_none_or(|version| !version.is_before(number)),
+            When::Jwt => has("authentication", "mechanism", "jwt"),
+            When::HttpLogins => has("authentication", "backend", "http"),
+            When::HttpAuthorization => has("authorization.sources", "type", "http"),
+            When::Connectors => !copy.entries("rule_engine.rules").is_empty(),
+        };
+        if applies {
+            plan.report.add(Outcome::Changed, config.place(), subject, note);
+        }
+    }
+    if let Some(node) = config.get("sys_topics") {
+        node.mark_reported();
+    }
+    if config.text("authorization.deny_action") == Some("disconnect") {
+        let note = "a client stays connected after a denied operation";
+        plan.report.add(Outcome::Changed, config.place(), "authorization.deny_action", note);
+    }
+}
