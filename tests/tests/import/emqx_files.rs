@@ -112,3 +112,18 @@ fn the_report_names_the_differences_in_the_protocol() {
     let newer = import(&broker, "emqx.conf --etc . --emqx-version 6.3.0", 0);
     assert!(newer.contains("message queues: ") && !newer.contains("takeovers: "), "{newer}");
 }
+
+#[test]
+fn a_rule_or_a_bridge_that_would_carry_nothing_needs_a_decision() {
+    let broker =
+        prepare("authentication = []", r#"{allow, all, publish, ["a/${client_attrs.site}"]}. {deny, all}."#);
+    broker.write(
+        "more.conf",
+        r#"mqtt {client_attrs_init = [{expression = clientid, set_as_attr = site}], max_qos_allowed = 1}
+           bridges.webhook.w {url = "http://127.0.0.1:9/", local_topic = "t/#"}"#,
+    );
+    assert_contains(
+        &import(&broker, "emqx.conf more.conf --etc .", 3),
+        &["only client_attrs_init sets", "its local_topic are not sent", "granted the QoS that it requests"],
+    );
+}

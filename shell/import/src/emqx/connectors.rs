@@ -127,6 +127,12 @@ pub(super) fn convert(plan: &mut Plan<'_>, config: &Node) {
         for (kind, _) in config.entries(section) {
             for (name, node) in config.entries(&format!("{section}.{kind}")) {
                 let is_used = used.contains(&(current_type(kind), name));
+                if node.is_enabled() && node.text("local_topic").is_some() {
+                    let note =
+                        "the messages of its local_topic are not sent; create a connector with that filter";
+                    let subject = format!("{section}.{kind:.64}.{name:.64}");
+                    plan.report.add(Outcome::Decision, node.place(), &subject, note);
+                }
                 if node.is_enabled() && !is_used {
                     let is_converted_type =
                         ["http", "kafka_producer", "pgsql", "timescale"].contains(&current_type(kind));

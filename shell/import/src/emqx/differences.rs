@@ -11,6 +11,8 @@ enum When {
     Always,
     /// The configuration does not have this setting.
     Unset(&'static str),
+    /// The configuration has this setting.
+    Set(&'static str),
     /// The version is lower, or unknown.
     Before([u16; 3]),
     /// The version is this or higher, or unknown.
@@ -95,6 +97,11 @@ const DIFFERENCES: &[(When, &str, &str)] = &[
         When::Always,
         "shared subscriptions",
         "only connected members get messages, and a group has at most 1,024 members (limits.max_group_members)",
+    ),
+    (
+        When::Set("mqtt.max_qos_allowed"),
+        "mqtt.max_qos_allowed",
+        "it limits publishes, but a subscription is granted the QoS that it requests",
     ),
     (When::Always, "UNSUBSCRIBE", "it discards the messages that still wait for that filter"),
     (
@@ -181,6 +188,7 @@ pub(super) fn report(plan: &mut Plan<'_>, config: &Node, version: Option<Version
         let applies = match when {
             When::Always => true,
             When::Unset(path) => copy.get(path).is_none(),
+            When::Set(path) => copy.get(path).is_some(),
             When::Before(number) => version.is_none_or(|version| version.is_before(number)),
             When::Since(number) => version.is_none_or(|version| !version.is_before(number)),
             When::Jwt => has("authentication", "mechanism", "jwt"),

@@ -168,7 +168,11 @@ impl<'a> Plan<'a> {
             }
             _ if value.starts_with('/') => value.into(),
             (None, Some(_)) => return Err(format!("{key} is in EMQX's etc directory; name that with --etc")),
-            (_, None) => return Err(format!("{key} must be an absolute path")),
+            (_, None) => {
+                return Err(format!(
+                    "{key} must be an absolute path, or in EMQX's etc directory; copy the file there, and name the copy"
+                ));
+            }
         };
         let text = self.source.text(&path).map_err(|error| format!("{key}: {}: {error}", path.display()))?;
         check(text.as_bytes())?;

@@ -267,7 +267,12 @@ impl Rule {
             || (filter.contains("${username}") && (unknown.user_names || unknown.token_user_names));
         match convert(filter) {
             Some(converted) if literal.is_some() => topics.literals.push(converted),
-            Some(converted) if self.allows => topics.filters.push(converted),
+            Some(converted) if self.allows => {
+                if unknown.attributes && filter.contains("${client_attrs.") {
+                    self.loss = Some("an attribute that only client_attrs_init sets");
+                }
+                topics.filters.push(converted);
+            }
             Some(converted) if !is_uncertain => {
                 topics.filters.push(converted);
                 for (placeholder, key) in [("${clientid}", "client_ids"), ("${username}", "users")] {
