@@ -39,7 +39,15 @@ def revoke(world, client, edge):
     only_if(client in tenant.sessions and client not in tenant.revoked)
     connection = world.clients[client].detach(is_abrupt=True)
     body = {} if client in DEVICES else {"ban_user": False}
-    response = world.api("POST", f"{TENANT}/devices/{client}/revoke", body, edge=edge)
+    response = None
+
+    def moving():
+        nonlocal response
+        status, response = world.deployment.call("POST", f"{TENANT}/devices/{client}/revoke", body, edge=edge)
+        require(status < 300 or "session is moving" in str(response), "API", response)
+        return status >= 300 and response
+
+    wait_while("stalled", moving)
     require(response["user"] == (client if client in DEVICES else None), "revocation", response)
     tenant.revoked[client] = response
     # A revocation replaces the other bans of its targets.

@@ -227,7 +227,7 @@ async fn erase(
     // The session ends first, so that the erasure covers its will, presence and disconnect event.
     let sessions = SessionRequests { caller: &caller, tenant: &tenant, tenant_id };
     let session = match &new.client {
-        Some(client) if new.dry_run => sessions.find(client).await?.is_some(),
+        Some(client) if new.dry_run => sessions.find_after_move(client).await?.is_some(),
         Some(client) => sessions.end(client).await?,
         None => false,
     };

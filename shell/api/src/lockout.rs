@@ -124,7 +124,7 @@ async fn revoke_device(
     }
     let ids = store(caller, tenant, objects).await?;
     if !is_complete {
-        let what = "the client ID is banned, but its user is not, because a shard or an edge did not respond";
+        let what = "the client ID is banned, but its user is not, because a shard or an edge did not respond, or its session is moving";
         return Err(Problem::new(503, "slow", what, "repeat the request, or ban the user yourself"));
     }
     let warning = user

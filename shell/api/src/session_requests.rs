@@ -65,7 +65,7 @@ impl SessionRequests<'_> {
     }
 
     /// Like `find`, but it waits for a stored session that no edge has at present.
-    async fn find_after_move(&self, client: &str) -> Result<Option<SessionView>, Problem> {
+    pub async fn find_after_move(&self, client: &str) -> Result<Option<SessionView>, Problem> {
         let store = self.caller.admin.control.shared_store();
         let Some(log) = store.as_ref().and_then(|store| store.log()) else { return self.find(client).await };
         for _ in 0..END_ATTEMPTS {
@@ -95,7 +95,11 @@ impl SessionRequests<'_> {
             events.extend(device.events);
         }
         events.retain(|event| event.event == "connected");
-        Ok(events.into_iter().max_by_key(|event| event.at).and_then(|event| event.user))
+        match events.into_iter().max_by_key(|event| event.at) {
+            Some(event) => Ok(event.user),
+            // After a restore or an edge's failure, only the store knows the session for a while.
+            None => Ok(self.find_after_move(client).await?.and_then(|session| session.user)),
+        }
     }
 
     /// Another client that has recently connected as this user.
