@@ -15,14 +15,16 @@ pub struct Lockout {
 }
 
 /// What a [`Lockout`] does.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum LockoutAction {
     /// Drops the will if it has a delay, and counts it.
     DiscardWill,
     /// Marks the session, so that a later user with the same name does not inherit the decisions of an authorization service.
     NoteDeletedUser,
+    /// Like `DiscardWill`, but only if the will's topic matches this filter.
+    DiscardMatchingWill(Box<str>),
 }
 
 crate::field::fields! { Lockout { tenant, client, action } }
-crate::field::variants! { LockoutAction { 0 DiscardWill, 1 NoteDeletedUser } }
+crate::field::variants! { LockoutAction { 0 DiscardWill, 1 NoteDeletedUser, 2 DiscardMatchingWill(filter) } }

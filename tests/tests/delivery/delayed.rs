@@ -101,3 +101,18 @@ fn erasing_a_device_or_deleting_its_user_discards_its_delayed_messages() {
     assert_eq!(texts(kept, 1), ["kept"]);
     kept.assert_quiet();
 }
+
+#[test]
+fn an_erasure_by_filter_discards_the_earlier_delayed_messages_that_match() {
+    for broker in node_and_cluster(PREFIXES) {
+        let mut app = broker.client("app");
+        assert_eq!(app.publish("$delayed/8/lamp/a", "erased", 1), 0);
+        assert_eq!(app.publish("$delayed/8/lamp/b", "other topic", 1), 0);
+        let erasure = json!({ "filter": "lamp/a/#" });
+        Api::bootstrap(&broker).post("/api/v1/tenants/default/erasures", &erasure).ok();
+        app.subscribe("lamp/#", 1);
+        assert_eq!(app.publish("$delayed/8/lamp/a", "later", 1), 0);
+        assert_eq!(texts(&mut app, 2), ["other topic", "later"]);
+        app.assert_quiet();
+    }
+}

@@ -4,6 +4,7 @@
 use super::shard_rpc::TimedOut;
 use crate::Admin;
 use crate::objects::bans::REVOCATION_PREFIX;
+use mast_base::model::erasure::ErasureObject;
 use mast_base::model::records::UserObject;
 use mast_config::bans::{Ban, Banned};
 use mast_core::ask::lockout::{Lockout, LockoutAction};
@@ -27,6 +28,8 @@ struct Targets {
     deleted_users: BTreeSet<String>,
     /// Restricts the lockout to the delayed publishes that were received until this time.
     delayed_until: Option<u64>,
+    /// Also selects the delayed publishes of other clients, by their topic.
+    delayed_filter: Option<Box<str>>,
 }
 
 /// Discards the delayed wills of the clients that the revocations among `bans` apply to.
@@ -69,16 +72,15 @@ pub(crate) async fn follow_users(admin: &Admin, changed: Vec<Vec<String>>) -> Re
     lock_out(admin, tenants).await
 }
 
-/// Discards the delayed publishes that a client made until its erasure was `requested`.
-pub(crate) async fn follow_erasure(
-    admin: &Admin,
-    tenant: &str,
-    client: &str,
-    requested: u64,
-) -> Result<(), TimedOut> {
-    let targets =
-        Targets { clients: [client.to_owned()].into(), delayed_until: Some(requested), ..Targets::default() };
-    lock_out(admin, [(tenant.to_owned(), targets)].into()).await
+/// Discards the delayed publishes that precede an erasure, and come from its client or match its filter.
+pub(crate) async fn follow_erasure(admin: &Admin, erasure: &ErasureObject) -> Result<(), TimedOut> {
+    let targets = Targets {
+        clients: erasure.client.iter().cloned().collect(),
+        delayed_until: Some(erasure.requested),
+        delayed_filter: erasure.filter.as_deref().map(Box::from),
+        ..Targets::default()
+    };
+    lock_out(admin, [(erasure.tenant.clone(), targets)].into()).await
 }
 
 async fn lock_out(admin: &Admin, tenants: BTreeMap<String, Targets>) -> Result<(), TimedOut> {
@@ -135,10 +137,15 @@ async fn requests_for(
                 }
                 let is_later =
                     targets.delayed_until.zip(session.away_since).is_some_and(|(until, at)| at.0 > until);
-                if is_target && session.will && !is_later {
-                    let action = LockoutAction::DiscardWill;
-                    requests.push((shard, Lockout { tenant, client: session.client, action }));
+                if !session.will || is_later {
+                    continue;
                 }
+                let action = match &targets.delayed_filter {
+                    _ if is_target => LockoutAction::DiscardWill,
+                    Some(filter) => LockoutAction::DiscardMatchingWill(filter.clone()),
+                    None => continue,
+                };
+                requests.push((shard, Lockout { tenant, client: session.client, action }));
             }
             from = next;
         }
