@@ -153,7 +153,9 @@ def deal(seeds, topology):
     names = generated_steps(topology)
     # Only one script pays for each of these.
     costly = ("fleet", "core_failures", "erasure_ends")
-    hands = [[name for name in names if STEPS[name].feature == feature] for feature in costly]
+    # A delay does not apply under a wrong clock. Adjacent hands go to different scripts.
+    incompatible = ("wrong_clock", "delays")
+    hands = [[name for name in names if STEPS[name].feature == feature] for feature in costly + incompatible]
     hands += [[name] for name in names if not any(name in hand for hand in hands)]
     scripts = []
     for at, seed in enumerate(seeds):
