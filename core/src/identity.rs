@@ -32,9 +32,8 @@ pub const ALARM_CLIENT: &str = "$connector//alarms/";
 /// Begins the ID of a client that publishes or receives replies for a caller of the HTTP API. Rules see the rest of the ID.
 #[doc(hidden)]
 pub const HTTP_CLIENT_PREFIX: &str = "$connector//http/";
-/// The start of the client ID of a session that holds a delayed publish. A number, `/` and the publisher's client ID follow.
-#[doc(hidden)]
-pub const DELAYED_CLIENT_PREFIX: &str = "$connector//delayed/";
+/// The start of the client ID of a session that holds a delayed publish. Some numbers, `/` and the publisher's client ID follow.
+pub(crate) const DELAYED_CLIENT_PREFIX: &str = "$connector//delayed/";
 /// Ends the reserved topic of a connector's side queue.
 pub(crate) const SIDE_QUEUE_SUFFIX: &str = "/waiting";
 

@@ -9,31 +9,24 @@ use crate::pending::ops::Op;
 use crate::persistence;
 use crate::sys::Drop;
 use crate::sys::drops::{Lost, Role};
-use crate::topic;
 use alloc::vec::Vec;
 
 pub(crate) fn run(cx: &mut Context, token: u64, request: &Lockout) {
     let answer = match &request.action {
-        LockoutAction::DiscardWill => discard_will(cx, request.tenant, &request.client, None),
-        LockoutAction::DiscardMatchingWill(filter) => {
-            discard_will(cx, request.tenant, &request.client, Some(filter))
-        }
+        LockoutAction::DiscardWill => discard_will(cx, request.tenant, &request.client),
         LockoutAction::NoteDeletedUser => note_deleted_user(cx, request.tenant, &request.client),
     };
     cx.effects.push(Effect::Answer { token, answer });
 }
 
 /// A will without a delay stays, because it reports the end of the connection when that happens.
-fn discard_will(cx: &mut Context, tenant: TenantId, client: &str, filter: Option<&str>) -> Answer {
+fn discard_will(cx: &mut Context, tenant: TenantId, client: &str) -> Answer {
     let now = cx.clients.now;
     let hold_secs = cx.will_hold_secs();
     let Some(id) = cx.tenants.client(tenant, client) else { return Answer::Missing };
     let Some(session) = cx.clients.session(id) else { return Answer::Missing };
     if session.is_busy() {
         return Answer::Busy;
-    }
-    if filter.zip(session.will()).is_some_and(|(filter, will)| !topic::matches(filter, &will.topic)) {
-        return Answer::Done;
     }
     let has_delay = session.will().is_some_and(|will| will.delay_secs > 0);
     if !has_delay && !session.awaits_redirect(hold_secs, now) {

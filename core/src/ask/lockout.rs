@@ -22,9 +22,7 @@ pub enum LockoutAction {
     DiscardWill,
     /// Marks the session, so that a later user with the same name does not inherit the decisions of an authorization service.
     NoteDeletedUser,
-    /// Like `DiscardWill`, but only if the will's topic matches this filter.
-    DiscardMatchingWill(Box<str>),
 }
 
 crate::field::fields! { Lockout { tenant, client, action } }
-crate::field::variants! { LockoutAction { 0 DiscardWill, 1 NoteDeletedUser, 2 DiscardMatchingWill(filter) } }
+crate::field::variants! { LockoutAction { 0 DiscardWill, 1 NoteDeletedUser } }

@@ -4,18 +4,20 @@
 use crate::codec::Publish;
 use crate::conn::acks::AckState;
 use crate::delivery::permissions;
-use crate::identity::DELAYED_CLIENT_PREFIX;
-use crate::ids::{ConnId, SessionId, SessionUid, TenantId};
+use crate::erasure::Erasure;
+use crate::ids::{ConnId, SessionId, SessionUid};
 use crate::pending::ops::Op;
 use crate::persistence;
 use crate::session::deadlines::Due;
+use crate::session::holder::{self, Holder, is_holder};
 use crate::session::will::{Will, cap_expiry};
 use crate::session::{Login, Session};
 use crate::shard::Shard;
 use crate::shard::publish::ack_kind;
 use crate::store::port::{CommitResult, Refusal};
 use crate::store::position::Seq;
-use crate::sys::Refused;
+use crate::sys::drops::{Lost, Role};
+use crate::sys::{Drop, Refused};
 use crate::tenant::limits::Row;
 use crate::tenant::mount::{Content, MountedMessage};
 use crate::time::Mono;
@@ -25,8 +27,6 @@ use alloc::vec::Vec;
 
 /// A holder's client ID contains its publisher's, and has to fit into a key.
 const MAX_CLIENT_ID_BYTES: usize = 4096;
-/// Each attempt finds a client ID of this shard with the probability of one in the number of shards.
-const ATTEMPTS_PER_SHARD: usize = 32;
 /// Covers the rounding of a session's remaining time.
 const MARGIN_MS: u64 = 2;
 
@@ -99,7 +99,14 @@ fn add_holder(
     let (tenant, publisher_id) = session.client_key();
     let principal = session.principal().map(Box::<str>::from);
     let claims = session.claims().clone();
-    let client_id = holder_id(shard, tenant, &publisher_id);
+    let start = shard.delayed.next(now.mono);
+    let name = Holder {
+        publisher: &publisher_id,
+        due: now.wall.after_secs(delay_secs.into()),
+        serial: start,
+        erasure_number: shard.cx.options.erasure_number(tenant),
+    };
+    let client_id = name.client_id(shard.cx.rng.next_u64());
     let mut props = Vec::new();
     publish.props.forwardable(&mut props);
     let will = Will {
@@ -130,21 +137,50 @@ fn add_holder(
     holder.begin_record_write();
     let holder = shard.add_session(holder);
     shard.quotas.charge(&mut shard.cx, tenant, Row::PersistentSessions, 1);
-    let due = shard.delayed.next(now.mono).after_millis(u64::from(delay_secs) * 1000 + MARGIN_MS);
+    let due = start.after_millis(u64::from(delay_secs) * 1000 + MARGIN_MS);
     shard.deadlines.set_exactly(holder, Due::End, due);
     Some(holder)
 }
 
-/// A new client ID that belongs on this shard.
-fn holder_id(shard: &mut Shard, tenant: TenantId, publisher: &str) -> alloc::string::String {
-    let mut attempts_left = ATTEMPTS_PER_SHARD * usize::from(shard.cx.shards);
-    loop {
-        let client_id = alloc::format!("{DELAYED_CLIENT_PREFIX}{:016x}/{publisher}", shard.cx.rng.next_u64());
-        shard.cx.meter.charge(1);
-        attempts_left -= 1;
-        if attempts_left == 0 || shard.cx.shard_for(tenant, &client_id) == shard.cx.me {
-            return client_id;
-        }
+/// Schedules a session that was loaded from the store, if it is a holder. A restart loads them in the order of their client IDs,
+/// so overdue messages stay in order too.
+pub(super) fn resume(shard: &mut Shard, id: SessionId) {
+    let now = shard.cx.clients.now;
+    let Some(session) = shard.cx.clients.session(id).filter(|session| is_holder(session.client_id())) else {
+        return;
+    };
+    let tenant = session.tenant();
+    let left = session.offline_millis_left(session.expiry_secs(), 0, now);
+    let due = shard.delayed.next(now.mono).after_millis(left + MARGIN_MS);
+    shard.deadlines.set_exactly(id, Due::End, due);
+    let erasures = shard.cx.options.erasures(tenant).cloned().unwrap_or_default();
+    erase(shard, id, &erasures);
+}
+
+/// Discards a holder's message if one of `erasures` covers it. Other sessions stay as they are.
+pub(super) fn erase(shard: &mut Shard, id: SessionId, erasures: &[Erasure]) {
+    let Some(session) = shard.cx.clients.session(id).filter(|session| is_holder(session.client_id())) else {
+        return;
+    };
+    if let (Some(will), Some(away)) = (session.will(), session.away())
+        && holder::is_erased(erasures, session.client_id(), &will.topic, away.since)
+        && let Some(will) = session.take_will()
+    {
+        let lost = Lost::packet(&will.topic, will.qos, &will.payload);
+        shard.cx.clients.dropped_of(id, Role::Publisher, Drop::NotAuthorized, &lost);
+    }
+    end_if_empty(shard, id);
+}
+
+/// Whether a session is a holder whose message was discarded.
+pub(super) fn is_empty_holder(session: &Session) -> bool {
+    is_holder(session.client_id()) && session.will().is_none()
+}
+
+/// Ends such a holder early, which frees its place in the tenant's limit.
+pub(super) fn end_if_empty(shard: &mut Shard, id: SessionId) {
+    if shard.cx.clients.session(id).is_some_and(|session| is_empty_holder(session)) {
+        shard.deadlines.set_exactly(id, Due::End, shard.cx.clients.now.mono);
     }
 }
 

@@ -3,7 +3,7 @@
 use crate::delivery::permissions;
 use crate::erasure::erase;
 use crate::options::ShardOptions;
-use crate::shard::Shard;
+use crate::shard::{Shard, delayed};
 use alloc::vec::Vec;
 
 /// Runs when an erasure begins, and again when it ends, because messages are read from the store until it has blanked them.
@@ -22,6 +22,7 @@ pub(super) fn follow_options(shard: &mut Shard, former: &ShardOptions) {
         for message in session.window_mut().bodies_mut() {
             erase(erasures, message);
         }
+        delayed::erase(shard, id, erasures);
     }
     shard.groups.erase(&changed);
     permissions::refresh_tenants(&mut shard.cx, |tenant| changed.contains_key(&tenant));

@@ -16,7 +16,7 @@ use crate::session::deadlines::Due;
 use crate::session::record::inbound_tail;
 use crate::session::will::Will;
 use crate::session::{Session, Sub, SubKey};
-use crate::shard::{Shard, unstored};
+use crate::shard::{Shard, delayed, unstored};
 use crate::store::key::{Key, Space};
 use crate::store::port::{CommitResult, Durability, Expect, Refusal, Write};
 use crate::store::position::Seq;
@@ -191,7 +191,8 @@ impl Shard {
         if session.expiry_secs() == u32::MAX || session.conn().is_some() || session.presence().is_owed() {
             return;
         }
-        let left = session.offline_millis_left(session.expiry_secs(), hold_secs, now);
+        let expiry_secs = if delayed::is_empty_holder(session) { 0 } else { session.expiry_secs() };
+        let left = session.offline_millis_left(expiry_secs, hold_secs, now);
         if session.is_busy() || left > 0 {
             // Too early (the client reconnected and left again), or a write is in flight.
             self.deadlines.set(id, Due::End, now.mono.after_millis(left.max(100)));

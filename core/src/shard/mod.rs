@@ -243,6 +243,9 @@ impl Shard {
             Event::Lockout { token, request } => {
                 self.set_time(now);
                 crate::admin::lockout::run(&mut self.cx, token, &request);
+                if let Some(id) = self.cx.tenants.client(request.tenant, &request.client) {
+                    delayed::end_if_empty(self, id);
+                }
                 self.finish_input();
             }
             Event::ListedUser(conn) => self.owner_checks.note_listed(conn),

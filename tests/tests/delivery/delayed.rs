@@ -52,6 +52,56 @@ fn a_delayed_message_survives_a_crash_and_arrives_once() {
 }
 
 #[test]
+fn messages_that_fall_due_while_a_node_is_down_keep_their_order() {
+    let mut broker = Broker::prepared();
+    broker.configure(PREFIXES);
+    use_fake_clock(&mut broker);
+    broker.launch();
+    subscribe_and_leave(&broker, "lamp", "lamp/#");
+    let mut app = broker.client("app");
+    for first in [20, 0] {
+        let topic = format!("$delayed/{}/lamp/a", 600 + first);
+        publish_many(&mut app, 20, |number, id| publish(&topic, id, &(first + number).to_string()));
+    }
+    broker.kill();
+    set_clock(&broker, 1200);
+    broker.configure(&format!("{PREFIXES}[node]\nshards = 5"));
+    broker.launch();
+    let mut lamp = Connect::v5("lamp").persistent().open(&broker);
+    assert_eq!(texts(&mut lamp, 40), Vec::from_iter((0..40).map(|number| number.to_string())));
+}
+
+#[test]
+fn an_erasure_reaches_the_delayed_messages_of_a_dead_edge() {
+    let servers = Servers::start(1);
+    let more = format!("lease = '5s'\nmax_bytes = '64MiB'\n{PREFIXES}");
+    let [survivor, mut victim] = ["a", "b"].map(|name| edge(&servers, name, 8, &more));
+    let api = Api::bootstrap(&survivor);
+    let mut lamp = Connect::v5("lamp").persistent().open(&survivor);
+    lamp.subscribe("lamp/#", 1);
+    let mut app = victim.client("app");
+    assert_eq!(app.publish("$delayed/9/lamp/a", "erased", 1), 0);
+    assert_eq!(app.publish("$delayed/11/lamp/b", "kept", 1), 0);
+    victim.kill();
+    api.post("/api/v1/tenants/default/erasures", &json!({ "filter": "lamp/a" })).ok();
+    assert_eq!(texts(&mut lamp, 1), ["kept"]);
+    lamp.assert_quiet();
+}
+
+#[test]
+fn discarded_messages_make_room_in_the_tenants_limit() {
+    let broker = Broker::with(&format!(
+        "{PREFIXES}[node]\nshards = 1\n[tenant.default.limits]\npersistent_sessions = 1"
+    ));
+    assert_eq!(broker.client("revoked").publish("$delayed/3600/lamp", "x", 1), 0);
+    for (command, next) in [("mast revoke revoked", "erased"), ("mast erase --client erased", "last")] {
+        assert_eq!(broker.client(next).publish("$delayed/3600/lamp", "x", 1), 0x97);
+        sh(&broker, command);
+        broker.until("room", || broker.client(next).publish("$delayed/3600/lamp", "x", 1) == 0);
+    }
+}
+
+#[test]
 fn another_edge_publishes_the_delayed_message_of_a_dead_one() {
     let servers = Servers::start(1);
     let more = format!("lease = '5s'\nmax_bytes = '64MiB'\n{PREFIXES}");

@@ -147,6 +147,36 @@ fn a_filter_erases_a_published_will_from_the_journal_and_keeps_a_pending_one() {
 }
 
 #[test]
+fn a_clients_delayed_publish_leaves_the_files_after_the_clock_was_set_back() {
+    let mut broker = Broker::prepared();
+    broker.configure("[mqtt]\nemqx_prefixes = true");
+    use_fake_clock(&mut broker);
+    set_clock(&broker, 600);
+    broker.launch();
+    let api = Api::bootstrap(&broker);
+    // Compaction would remove a segment that holds little else.
+    subscribe_and_leave(&broker, "offline", "other");
+    let mut device = broker.client("gone");
+    let mut writer = broker.client("");
+    for _ in 0..10 {
+        writer.publish("other", "x".repeat(900_000).as_str(), 1);
+    }
+    assert_eq!(device.publish("$delayed/3600/lamp", MARKER, 1), 0);
+    set_clock(&broker, 0);
+    broker.until("the step", || broker.log().contains("the system clock was set"));
+    let result = api.post(&format!("{BASE}/erasures"), &json!({ "client": "gone" })).ok();
+    assert_eq!(broker.client("gone").retain("$delayed/3700/lamp", "later", 1), 0);
+    wait_until_finished(&api, &result);
+    assert_eq!(files_with_marker(&broker), "");
+    broker.kill();
+    set_clock(&broker, 7200);
+    broker.launch();
+    let mut lamp = broker.client("lamp");
+    lamp.subscribe("lamp", 1);
+    assert_eq!(next_text(&mut lamp), "later");
+}
+
+#[test]
 fn erased_data_is_unreadable_at_once() {
     for broker in node_and_cluster("") {
         let api = Api::bootstrap(&broker);

@@ -25,7 +25,7 @@ use crate::session::record::{
 use crate::session::retained_summary::{Summary, summaries};
 use crate::session::window::{Inflight, Stage};
 use crate::session::{ClientKey, Session, Subscription};
-use crate::shard::Shard;
+use crate::shard::{Shard, delayed};
 use crate::store::key::{Key, Space};
 use crate::store::port::{CommittedRecord, Expect, Restored, Write};
 use crate::store::position::{EMBEDDED, Position, Seq};
@@ -553,6 +553,7 @@ impl Shard {
         self.expiry.schedule(tenant, self.cx.clients.now.wall);
         self.schedule_deadlines(id);
         self.schedule_remaining_expiry(id);
+        delayed::resume(self, id);
         offline::watch_backlog(&mut self.cx, id);
         self.cx.clients.sessions.may_rest(id.idx);
     }

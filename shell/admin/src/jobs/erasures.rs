@@ -284,9 +284,6 @@ impl Resource for ErasureObject {
                 admin.connectors.erase(tenant, &object.erasure());
                 admin.past_alarms.erase_errors(tenant);
                 admin.control.auth.activity().erase(id, client.as_deref(), filter.as_deref());
-                if admin.control.config().settings().topic_prefixes.emqx_prefixes {
-                    crate::node::lockout::follow_erasure(admin, object).await.map_err(|_| Problem::slow())?;
-                }
             }
         }
         if cause != Cause::Startup {

@@ -4,12 +4,11 @@
 use super::shard_rpc::TimedOut;
 use crate::Admin;
 use crate::objects::bans::REVOCATION_PREFIX;
-use mast_base::model::erasure::ErasureObject;
 use mast_base::model::records::UserObject;
 use mast_config::bans::{Ban, Banned};
 use mast_core::ask::lockout::{Lockout, LockoutAction};
 use mast_core::ask::{Answer, Ask, SessionFilter};
-use mast_core::identity::{DELAYED_CLIENT_PREFIX, publisher_of};
+use mast_core::identity::publisher_of;
 use mast_core::ids::ShardIx;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -26,10 +25,6 @@ struct Targets {
     users: BTreeSet<String>,
     /// A subset of `users`.
     deleted_users: BTreeSet<String>,
-    /// Restricts the lockout to the delayed publishes that were received until this time.
-    delayed_until: Option<u64>,
-    /// Also selects the delayed publishes of other clients, by their topic.
-    delayed_filter: Option<Box<str>>,
 }
 
 /// Discards the delayed wills of the clients that the revocations among `bans` apply to.
@@ -72,17 +67,6 @@ pub(crate) async fn follow_users(admin: &Admin, changed: Vec<Vec<String>>) -> Re
     lock_out(admin, tenants).await
 }
 
-/// Discards the delayed publishes that precede an erasure, and come from its client or match its filter.
-pub(crate) async fn follow_erasure(admin: &Admin, erasure: &ErasureObject) -> Result<(), TimedOut> {
-    let targets = Targets {
-        clients: erasure.client.iter().cloned().collect(),
-        delayed_until: Some(erasure.requested),
-        delayed_filter: erasure.filter.as_deref().map(Box::from),
-        ..Targets::default()
-    };
-    lock_out(admin, [(erasure.tenant.clone(), targets)].into()).await
-}
-
 async fn lock_out(admin: &Admin, tenants: BTreeMap<String, Targets>) -> Result<(), TimedOut> {
     let mut requests = Vec::<(ShardIx, Lockout)>::new();
     for (name, targets) in tenants {
@@ -117,9 +101,6 @@ async fn requests_for(
     if targets.clients.is_empty() && targets.users.len() == 1 {
         filter.user = targets.users.first().map(|user| Box::from(user.as_str()));
     }
-    if targets.delayed_until.is_some() {
-        filter.client_prefix = DELAYED_CLIENT_PREFIX.into();
-    }
     for shard in 0..admin.shard_rpc().shards() {
         let shard = ShardIx(shard);
         let mut from = Some(0);
@@ -135,17 +116,10 @@ async fn requests_for(
                     let action = LockoutAction::NoteDeletedUser;
                     requests.push((shard, Lockout { tenant, client: session.client.clone(), action }));
                 }
-                let is_later =
-                    targets.delayed_until.zip(session.away_since).is_some_and(|(until, at)| at.0 > until);
-                if !session.will || is_later {
-                    continue;
+                if is_target && session.will {
+                    let action = LockoutAction::DiscardWill;
+                    requests.push((shard, Lockout { tenant, client: session.client, action }));
                 }
-                let action = match &targets.delayed_filter {
-                    _ if is_target => LockoutAction::DiscardWill,
-                    Some(filter) => LockoutAction::DiscardMatchingWill(filter.clone()),
-                    None => continue,
-                };
-                requests.push((shard, Lockout { tenant, client: session.client, action }));
             }
             from = next;
         }
