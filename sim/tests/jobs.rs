@@ -46,7 +46,8 @@ fn every_injected_bug_is_found() {
             Bug::DeletionSkipsErasures | Bug::RestartSkipsRetained | Bug::FailedRoundFinishes => {
                 (Job::Tenants, "erased from the disk")
             }
-            Bug::RestartNotAnnounced | Bug::TakenConnectorReclaimed => (Job::Ownership, "stable owner"),
+            Bug::RestartNotAnnounced => (Job::Ownership, "stable owner"),
+            Bug::ClaimAnnouncedLate | Bug::TakenConnectorReclaimed => (Job::Ownership, "one claim"),
             Bug::CutOffEdgeDelivers => (Job::Ownership, "cut-off edge"),
             Bug::ClearedBeforePublished | Bug::RestartSkipsOpenAlarms => (Job::Alarms, "last event"),
             Bug::RestoreSkipsDeletion

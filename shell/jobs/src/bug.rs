@@ -25,6 +25,8 @@ pub enum Bug {
     FailedRoundFinishes,
     /// An edge does not announce a connector while it restarts it.
     RestartNotAnnounced,
+    /// An edge announces a connector that it has claimed only with its next regular announcement.
+    ClaimAnnouncedLate,
     /// An edge claims a connector back as soon as another has taken it over.
     TakenConnectorReclaimed,
     /// An edge that is cut off keeps its connectors running.
@@ -46,7 +48,7 @@ pub enum Bug {
 }
 
 impl Bug {
-    pub const ALL: [Bug; 16] = [
+    pub const ALL: [Bug; 17] = [
         Bug::SilentEdgesNotFenced,
         Bug::LateEdgeKeepsSessions,
         Bug::StaleEdgePurges,
@@ -54,6 +56,7 @@ impl Bug {
         Bug::RestartSkipsRetained,
         Bug::FailedRoundFinishes,
         Bug::RestartNotAnnounced,
+        Bug::ClaimAnnouncedLate,
         Bug::TakenConnectorReclaimed,
         Bug::CutOffEdgeDelivers,
         Bug::ClearedBeforePublished,

@@ -1,8 +1,8 @@
 //! Decides which connectors run on this node.
 //!
 //! In a cluster, the edge that holds a connector's session owns it, and a session takeover settles competing claims. The owner
-//! announces its connectors every second. Another edge claims one after it has not heard of it for a while. Nothing is stored,
-//! so an edge that starts first asks the others what they run.
+//! announces its connectors every second. Another edge claims one after it has not heard of it for a while, and announces that
+//! at once, because each takeover can repeat messages. Nothing is stored, so an edge that starts first asks the others what they run.
 
 use crate::bug::Bug;
 use mast_core::time::Mono;
@@ -15,8 +15,8 @@ pub const ANNOUNCE_INTERVAL: Duration = Duration::from_secs(1);
 const OWNER_TIMEOUT: Duration = Duration::from_secs(4);
 /// Each edge adds its own delay to that, which spreads the connectors over the edges.
 const MAX_DELAY_MS: u32 = 2000;
-/// How long an owner announces a connector that it is restarting. After that, another edge may try.
-const RESTART_TIMEOUT: Duration = Duration::from_secs(12);
+/// How long an edge announces a connector that it has claimed or is restarting. After that, another edge may try.
+const START_TIMEOUT: Duration = Duration::from_secs(12);
 
 /// How far the task of a connector has come.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -31,6 +31,8 @@ pub enum Progress {
     Failed,
     /// Another edge has taken the session over.
     TakenOver,
+    /// This node does not serve its tenant, for example during a restore.
+    Unserved,
 }
 
 #[derive(Clone, Debug)]
@@ -68,7 +70,11 @@ pub enum Action<N> {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum State {
-    Standby { claim_at: Mono },
+    Standby {
+        claim_at: Mono,
+    },
+    /// It starts again at the next tick. That is not a claim, so an edge on which it keeps failing does not hold the others off.
+    Stopped,
     Running(Progress),
 }
 
@@ -78,29 +84,33 @@ struct Connector {
     /// How long this node waits for another owner.
     timeout: Duration,
     /// Keeps the connector on its edge while it resumes its session, which can take longer than [`OWNER_TIMEOUT`].
-    restart_deadline: Option<Mono>,
+    start_deadline: Option<Mono>,
+    /// Another edge has announced it since its task started or last delivered, so a retry would take it from that edge.
+    has_other_owner: bool,
 }
 
 impl Connector {
     /// Postpones this node's claim, because another edge may own the connector.
     const fn defer(&mut self, now: Mono) {
-        if let State::Standby { claim_at } = &mut self.state {
-            *claim_at = now.after(self.timeout);
+        if !matches!(self.state, State::Running(_)) {
+            self.state = State::Standby { claim_at: now.after(self.timeout) };
         }
     }
 
     /// Returns false if it was not running. If another edge has taken it over, this node leaves it to that edge.
     fn stop(&mut self, now: Mono, is_cluster: bool) -> bool {
         let State::Running(progress) = self.state else { return false };
-        self.state = State::Standby { claim_at: now };
+        self.state = State::Stopped;
         match progress {
             Progress::Delivering | Progress::Interrupted => {
-                self.restart_deadline = Some(now.after(RESTART_TIMEOUT));
+                self.start_deadline = Some(now.after(START_TIMEOUT));
             }
             Progress::Starting => {}
-            Progress::Failed | Progress::TakenOver => self.restart_deadline = None,
+            Progress::Failed | Progress::TakenOver | Progress::Unserved => self.start_deadline = None,
         }
-        if progress == Progress::TakenOver && is_cluster && !Bug::TakenConnectorReclaimed.is_injected() {
+        let is_left_to_others =
+            self.has_other_owner || matches!(progress, Progress::TakenOver | Progress::Unserved);
+        if is_left_to_others && is_cluster && !Bug::TakenConnectorReclaimed.is_injected() {
             self.defer(now);
         }
         true
@@ -110,9 +120,9 @@ impl Connector {
         match self.state {
             State::Running(Progress::Delivering) => true,
             State::Running(Progress::Starting) if !Bug::RestartNotAnnounced.is_injected() => {
-                self.restart_deadline.is_some_and(|deadline| now < deadline)
+                self.start_deadline.is_some_and(|deadline| now < deadline)
             }
-            State::Running(_) | State::Standby { .. } => false,
+            State::Running(_) | State::Standby { .. } | State::Stopped => false,
         }
     }
 }
@@ -123,11 +133,13 @@ pub struct Ownership<N> {
     connectors: BTreeMap<N, Connector>,
     is_cluster: bool,
     is_ready: bool,
+    /// This node has become the owner of a connector since [`Ownership::take_news`].
+    has_news: bool,
 }
 
 impl<N: Clone + Ord> Ownership<N> {
     pub const fn new(is_cluster: bool) -> Ownership<N> {
-        Ownership { connectors: BTreeMap::new(), is_cluster, is_ready: false }
+        Ownership { connectors: BTreeMap::new(), is_cluster, is_ready: false, has_news: false }
     }
 
     /// The connectors that were started and not stopped.
@@ -143,14 +155,23 @@ impl<N: Clone + Ord> Ownership<N> {
         owned.map(|(name, _)| name.clone()).collect()
     }
 
+    /// Whether the next announcement must not wait for [`ANNOUNCE_INTERVAL`].
+    pub fn take_news(&mut self) -> bool {
+        std::mem::take(&mut self.has_news) && !Bug::ClaimAnnouncedLate.is_injected()
+    }
+
     pub fn handle(&mut self, now: Mono, event: Event<N>) -> Vec<Action<N>> {
         let mut actions = Vec::new();
         match event {
             Event::Added { name, spread, claim } => {
                 let timeout = OWNER_TIMEOUT + Duration::from_millis((spread % MAX_DELAY_MS).into());
                 let claim_at = if claim { now } else { now.after(timeout) };
-                let connector =
-                    Connector { state: State::Standby { claim_at }, timeout, restart_deadline: None };
+                let connector = Connector {
+                    state: State::Standby { claim_at },
+                    timeout,
+                    start_deadline: None,
+                    has_other_owner: false,
+                };
                 let former = self.connectors.insert(name, connector);
                 debug_assert!(former.is_none(), "a connector is added once");
             }
@@ -166,12 +187,17 @@ impl<N: Clone + Ord> Ownership<N> {
                 }
             }
             Event::Progressed(name, progress) => {
-                if let Some(Connector { state: State::Running(known), .. }) = self.connectors.get_mut(&name) {
-                    *known = progress;
+                if let Some(connector) = self.connectors.get_mut(&name)
+                    && matches!(connector.state, State::Running(_))
+                {
+                    self.has_news |= progress == Progress::Delivering && !connector.is_owned(now);
+                    connector.has_other_owner &= progress != Progress::Delivering;
+                    connector.state = State::Running(progress);
                 }
             }
             Event::Announced(name) => {
                 if let Some(connector) = self.connectors.get_mut(&name) {
+                    connector.has_other_owner = !connector.is_owned(now);
                     connector.defer(now);
                 }
             }
@@ -185,14 +211,20 @@ impl<N: Clone + Ord> Ownership<N> {
                     connector.defer(now);
                 }
             }
+            Event::Tick { .. } if !self.is_ready => {}
             Event::Tick { .. } => {
                 for (name, connector) in &mut self.connectors {
-                    if self.is_ready
-                        && matches!(connector.state, State::Standby { claim_at } if claim_at <= now)
-                    {
-                        connector.state = State::Running(Progress::Starting);
-                        actions.push(Action::Start(name.clone()));
+                    match connector.state {
+                        State::Standby { claim_at } if claim_at <= now => {
+                            connector.start_deadline = Some(now.after(START_TIMEOUT));
+                            self.has_news = true;
+                        }
+                        State::Stopped => {}
+                        State::Standby { .. } | State::Running(_) => continue,
                     }
+                    connector.has_other_owner = false;
+                    connector.state = State::Running(Progress::Starting);
+                    actions.push(Action::Start(name.clone()));
                 }
             }
         }
@@ -229,18 +261,43 @@ mod tests {
         assert_eq!(ownership.handle(later, Event::Changed(1)), [Action::Stop(1)]);
         assert_eq!(ownership.handle(later, TICK), [Action::Start(1)]);
         assert_eq!(ownership.owned(later), [1]);
-        assert!(ownership.owned(START.after(RESTART_TIMEOUT)).is_empty());
+        assert!(ownership.owned(START.after(START_TIMEOUT)).is_empty());
     }
 
     #[test]
-    fn a_takeover_or_a_failure_ends_a_restart() {
-        for end in [Progress::TakenOver, Progress::Failed] {
+    fn a_retry_after_a_failure_is_announced_only_once_it_delivers() {
+        let mut ownership = restarting();
+        ownership.take_news();
+        ownership.handle(START, Event::Progressed(1, Progress::Failed));
+        ownership.handle(START, Event::Ended(1));
+        assert_eq!(ownership.handle(START, TICK), [Action::Start(1)]);
+        assert!(ownership.owned(START).is_empty() && !ownership.take_news());
+        ownership.handle(START, Event::Progressed(1, Progress::Delivering));
+        assert!(ownership.owned(START) == [1] && ownership.take_news());
+    }
+
+    #[test]
+    fn a_connector_that_has_failed_is_left_to_an_edge_that_announces_it() {
+        let mut ownership = restarting();
+        ownership.handle(START, Event::Progressed(1, Progress::Failed));
+        ownership.handle(START, Event::Announced(1));
+        assert_eq!(ownership.handle(START, Event::Ended(1)), [Action::Stop(1)]);
+        assert_eq!(ownership.handle(START, TICK), []);
+    }
+
+    #[test]
+    fn a_connector_that_was_taken_over_or_is_not_served_waits_for_a_claim_which_is_announced_at_once() {
+        for end in [Progress::TakenOver, Progress::Unserved] {
             let mut ownership = restarting();
+            ownership.take_news();
             ownership.handle(START, Event::Progressed(1, end));
-            assert!(ownership.owned(START).is_empty());
-            ownership.handle(START, Event::Claimed(1));
-            assert_eq!(ownership.handle(START, TICK), [Action::Start(1)]);
-            assert!(ownership.owned(START).is_empty());
+            ownership.handle(START, Event::Ended(1));
+            assert_eq!(ownership.handle(START, TICK), []);
+            let later = START.after(OWNER_TIMEOUT);
+            assert!(ownership.owned(later).is_empty() && !ownership.take_news());
+            assert_eq!(ownership.handle(later, TICK), [Action::Start(1)]);
+            assert!(ownership.owned(later) == [1] && ownership.take_news());
+            assert!(ownership.owned(later.after(START_TIMEOUT)).is_empty());
         }
     }
 }

@@ -4,6 +4,7 @@
 //! | --- | --- |
 //! | one owner | At rest, each connector runs on exactly one edge, with its latest settings |
 //! | stable owner | Without faults, no edge takes a connector from another, even while that restarts it |
+//! | one claim | Once a fault is over, no edge starts a connector that another has claimed |
 //! | cut-off edge | An edge that knows that it is cut off runs no connector |
 
 use super::cluster::{Cluster, Model};
@@ -18,6 +19,8 @@ const DETECTION_TIME: u64 = 3000;
 const MAX_RESUME_TIME: u64 = 9000;
 /// Competing claims have been settled this long after a fault.
 const SETTLING_TIME: u64 = 30_000;
+/// The edges have heard of each other's claims this long after a fault. That is less than they wait for a silent owner.
+const RECOVERY_TIME: u64 = 3000;
 /// The pause between a task's failure and its end.
 const FAILURE_PAUSE: u64 = 1000;
 
@@ -33,6 +36,8 @@ struct Edge {
     /// The settings of each connector, as this edge knows them.
     versions: BTreeMap<u8, u64>,
     tasks: BTreeMap<u8, Task>,
+    /// The connectors that it owned at its last tick.
+    owned: Vec<u8>,
     last_connected: u64,
 }
 
@@ -76,6 +81,13 @@ impl Connectors {
     }
 
     fn start_task(&mut self, node: usize, name: u8) {
+        let is_owner = |edge: &Option<Edge>| edge.as_ref().is_some_and(|edge| edge.owned.contains(&name));
+        if !is_owner(&self.edges[node])
+            && let Some(owner) = self.edges.iter().position(is_owner)
+            && !self.cluster.was_disturbed_within(RECOVERY_TIME)
+        {
+            self.cluster.fail("one claim", format!("edge {node} started connector {name} of edge {owner}"));
+        }
         self.last_task += 1;
         let number = self.last_task;
         let edge = self.edge(node);
@@ -170,9 +182,11 @@ impl Connectors {
             self.cluster.fail("cut-off edge", format!("edge {node} still runs a connector"));
         }
         let mono = self.cluster.mono();
-        if round.is_multiple_of(ANNOUNCE_INTERVAL.as_millis() as u64 / TICK)
-            && !self.edge(node).ownership.owned(mono).is_empty()
-        {
+        let edge = self.edge(node);
+        edge.owned = edge.ownership.owned(mono);
+        let is_due =
+            edge.ownership.take_news() || round.is_multiple_of(ANNOUNCE_INTERVAL.as_millis() as u64 / TICK);
+        if is_due && !edge.owned.is_empty() {
             self.announce(node);
         }
         self.cluster.on_node(node, TICK, move |model| model.supervise(node, round + 1));
@@ -189,6 +203,7 @@ impl Model for Connectors {
             ownership: Ownership::new(!self.cluster.is_single_node()),
             versions: BTreeMap::new(),
             tasks: BTreeMap::new(),
+            owned: Vec::new(),
             last_connected: self.cluster.now,
         });
         self.follow_store(node);

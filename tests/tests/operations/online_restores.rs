@@ -103,6 +103,8 @@ fn everything_comes_back(first: &Broker, node: &Broker) {
     assert_contains(&sh_fails(first, RESTORE), &["acme already has data", "--force"]);
     writer.ping();
     assert_contains(&sh(first, &format!("{RESTORE} --force")), &["restored the tenant acme"]);
+    let connector = api.get("/api/v1/tenants/acme/connectors/copy").ok();
+    assert_ne!(connector["state"], "standby", "{connector}");
     writer.expect_end(0x98);
     neighbour.publish("to/0", "after", 1);
     assert_eq!(texts(&mut bob("device0").persistent().open(node), 2), ["before", "after"]);

@@ -504,11 +504,12 @@ impl Job {
         self.commit(batch).await
     }
 
-    /// Gives the open tenant what its plan, the shared connectors, the services and the configuration have gained since the
-    /// backup. Background jobs continue after a failure, so it returns warnings.
+    /// Starts the open tenant's connectors, and gives it what its plan, the shared connectors, the services and the configuration
+    /// have gained since the backup. Background jobs continue after a failure, so it returns warnings.
     async fn finish(&self) -> Vec<String> {
         let admin = &self.admin;
         let tenant = &self.request.tenant;
+        admin.connectors.claim_restored(admin, tenant).await;
         let results = [
             plans::copies::roll_out(admin, std::slice::from_ref(tenant)).await,
             membership::settle(admin, membership::Scope::Tenant(tenant)).await,

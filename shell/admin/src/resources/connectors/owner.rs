@@ -49,7 +49,7 @@ impl Entry {
     }
 
     fn progress(&self) -> Progress {
-        let Some(running) = &self.running else { return Progress::Failed };
+        let Some(running) = &self.running else { return Progress::Unserved };
         match &*running.start.borrow() {
             Start::Standby => Progress::TakenOver,
             Start::Failed { .. } => Progress::Failed,
@@ -105,6 +105,12 @@ impl Table {
         self.report(admin, events);
         let is_cut_off = admin.is_shared() && !admin.control.store().health().writable;
         self.handle(admin, Event::Tick { is_cut_off });
+    }
+
+    /// The connectors that run here, if the other edges have to hear of them now.
+    fn take_announcement(&mut self, admin: &Admin, is_interval_over: bool) -> Option<Vec<ConnectorName>> {
+        let is_due = self.ownership.take_news() || is_interval_over;
+        is_due.then(|| self.ownership.owned(admin.clock.mono())).filter(|owned| !owned.is_empty())
     }
 }
 
@@ -280,6 +286,22 @@ impl Connectors {
         lock(&self.table).update(admin, [Event::Claimed(name.clone())]);
     }
 
+    /// Starts the connectors of a tenant that has just been restored, which no edge runs, and waits until they have subscribed.
+    pub(crate) async fn claim_restored(&self, admin: &Arc<Admin>, tenant: &str) {
+        let owned = {
+            let mut table = lock(&self.table);
+            let idle =
+                table.entries.iter().filter(|(name, entry)| name.tenant == tenant && entry.running.is_none());
+            let claims = Vec::from_iter(idle.map(|(name, _)| Event::Claimed(name.clone())));
+            table.update(admin, claims);
+            table.take_announcement(admin, false)
+        };
+        if let Some(owned) = owned {
+            self.announce(admin, owned).await;
+        }
+        self.ready(|name| name.tenant == tenant).await;
+    }
+
     /// Makes a tenant's connectors forget the messages that `erasure` covers, and their last error, which can quote one.
     pub(crate) fn erase(&self, tenant: &str, erasure: &Erasure) {
         if let Some(resources) = self.resources.get() {
@@ -325,9 +347,9 @@ pub async fn supervise(admin: Arc<Admin>) {
         let owned = {
             let mut table = lock(&admin.connectors.table);
             table.update(&admin, []);
-            table.ownership.owned(admin.clock.mono())
+            table.take_announcement(&admin, round == 0)
         };
-        if round == 0 && !owned.is_empty() {
+        if let Some(owned) = owned {
             admin.connectors.announce(&admin, owned).await;
         }
     }
