@@ -302,7 +302,8 @@ fn a_tls_listener_keeps_its_certificates() {
         &import(&broker, "emqx.conf --acl acl.conf", 3),
         &["listeners.ssl.default: left out", "--etc"],
     );
-    import_and_start(&mut broker, "--acl acl.conf --etc .", 0);
+    // In EMQX, a client of the TCP listener could call itself dev too.
+    assert_contains(&import_and_start(&mut broker, "--acl acl.conf --etc .", 3), &["open decisions: 1"]);
     let publish = "mast pub -V mqttv5 -h $HOST -p 25103 --cafile ca.pem -q 1 -m x -t a";
     sh(&broker, &format!("{publish} --cert cert.pem --key key.pem && ! {publish}"));
 }

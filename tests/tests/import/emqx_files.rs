@@ -107,10 +107,23 @@ fn the_report_names_the_differences_in_the_protocol() {
         r#"authentication = [{mechanism = password_based, backend = http, url = "http://127.0.0.1:9/"}]"#,
     );
     let older = import(&broker, "emqx.conf more.conf --etc . --emqx-version 5.5.0", 0);
-    assert_contains(&older, &["login responses: ", "takeovers: ", "retry_interval: "]);
+    assert_contains(&older, &["login responses: ", "login requests: ", "takeovers: ", "retry_interval: "]);
     assert_contains(&sh(&broker, "cat out/mast.toml"), &["accept: application/json"]);
     let newer = import(&broker, "emqx.conf --etc . --emqx-version 6.3.0", 0);
     assert!(newer.contains("message queues: ") && !newer.contains("takeovers: "), "{newer}");
+}
+
+#[test]
+fn a_grant_to_a_user_name_that_nobody_verifies_needs_a_decision() {
+    for (rule, exit_code) in [
+        (r#"{allow, {user, "ann"}, publish, ["a"]}"#, 3),
+        (r#"{allow, all, publish, ["a/${username}"]}"#, 3),
+        (r#"{allow, {username, {re, "^dashboard$"}}, subscribe, ["$SYS/#"]}"#, 0),
+    ] {
+        let broker = prepare("authentication = []", &format!("{rule}. {{deny, all}}."));
+        let report = import(&broker, "emqx.conf --etc .", exit_code);
+        assert_eq!(report.contains("allows less than in EMQX"), exit_code == 3, "{report}");
+    }
 }
 
 #[test]

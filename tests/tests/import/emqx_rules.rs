@@ -46,6 +46,30 @@ fn select_all_sends_the_members_of_emqx_and_the_report_names_the_others() {
 }
 
 #[test]
+fn a_kafka_key_is_converted_or_its_change_is_named() {
+    for (key, exit_code, setting, note) in [
+        ("${well}", 0, "key_level = 2", "key_level also counts"),
+        ("${.clientid}", 0, "kafka_topic", "key is now the MQTT topic"),
+        ("${payload.site}", 3, "kafka_topic", "adapt consumers that use the key"),
+    ] {
+        let broker = prepare("", "{allow, all}.");
+        let parameters = json!({ "topic": "readings", "message": { "key": key } });
+        let sql = "SELECT nth(2, split(topic, '/')) AS well, payload, topic FROM 's/#'";
+        let settings = json!({
+            "connectors": { "kafka_producer": { "bus": { "bootstrap_hosts": "127.0.0.1:9" } } },
+            "actions": { "kafka_producer": { "out": { "connector": "bus", "parameters": parameters } } },
+            "rule_engine": { "rules": { "a": { "sql": sql, "actions": ["kafka_producer:out"] } } },
+        });
+        broker.write("base.hocon", &settings.to_string());
+        assert_contains(
+            &import(&broker, &format!("emqx.conf {OPEN}"), exit_code),
+            &[note, "fields of rules: "],
+        );
+        assert_contains(&sh(&broker, "cat out/mast.toml"), &[setting]);
+    }
+}
+
+#[test]
 fn a_json_template_is_filled_in_even_if_a_member_is_missing() {
     let sql = "SELECT payload.a.b AS b, nth(2, tokens(topic, '/')) as device, now_timestamp() as at, payload, topic FROM 't/#'";
     let template =
@@ -140,6 +164,12 @@ fn the_report_names_what_differs_for_http_services_and_mqtt_defaults() {
     );
     assert_contains(
         &import(&prepare(&settings, ""), &format!("emqx.conf {OPEN}"), 0),
-        &["without a user name is refused", "stored in the data directory", "16 topic aliases", "/api/v5"],
+        &[
+            "without a user name is refused",
+            "stored in the data directory",
+            "authorization responses: ",
+            "16 topic aliases",
+            "/api/v5",
+        ],
     );
 }

@@ -2,7 +2,7 @@
 
 use super::format::node::Node;
 use super::plan::Plan;
-use super::query::{MISSING_FIELDS, Query};
+use super::query::{MISSING_FIELDS, Query, level_of};
 use super::republish::Republishers;
 use super::{TENANT, http, template};
 use crate::document::{Document, Section};
@@ -19,6 +19,28 @@ const OTHER_EVENTS: &str = "it reads events, of which only connects, disconnects
     for a webhook or Kafka; see docs/connectors.md#client-events and docs/devices.md#presence";
 const SENDS_EVENTS: &str = "its target gets mast's client events, with type, client_id, time and address in place of \
     event, clientid, timestamp and peername; see docs/connectors.md#client-events";
+const OTHER_KEY: &str = "; a record's key is now the MQTT topic, and decides its partition, so adapt consumers that use the key, \
+    or select a level of the topic with key_level";
+
+/// The key of a Kafka action's records.
+enum Key {
+    Topic,
+    /// A level of the topic, from 1.
+    Level(u16),
+    /// The client ID, which EMQX uses unless the operator has chosen a key.
+    Default,
+    Other,
+}
+
+impl Key {
+    fn of(query: &Query<'_>, template: Option<&str>) -> Key {
+        let Some(template) = template.filter(|text| *text != "${.clientid}") else { return Key::Default };
+        match query.resolve(template) {
+            Some(field) if field == "topic" => Key::Topic,
+            field => field.as_deref().and_then(level_of).map_or(Key::Other, Key::Level),
+        }
+    }
+}
 
 /// The parts of an action's settings. In a bridge of EMQX 5.0 to 5.3, they are one object.
 struct Target<'a> {
@@ -255,16 +277,32 @@ impl Target<'_> {
             set_login(login, table)?;
         }
         let body = Body::of(query, self.parameters.text("message.value"))?;
+        let key = Key::of(query, self.parameters.text("message.key"));
         let has_topic = query.fields().iter().any(|(_, value)| value == "topic");
-        let reveals_topic = matches!(body, Body::Fields { .. }) && !has_topic;
-        let outcome = body.set(table, "json", "a record's key is now the MQTT topic");
+        let reveals_topic =
+            matches!(body, Body::Fields { .. }) && !has_topic && !matches!(key, Key::Level(_));
+        let (mut outcome, mut note) =
+            body.set(table, "json", "check its records with `mast connector preview`");
         if reveals_topic {
             table.set("enabled", false);
-            let note =
-                "disabled, because a record's key would be the MQTT topic, which the rule does not select";
-            return Ok((Outcome::Decision, note.to_owned()));
+            outcome = Outcome::Decision;
+            note = "disabled, because the rule does not select the MQTT topic".to_owned();
         }
-        Ok(outcome)
+        match key {
+            Key::Topic => {}
+            Key::Default | Key::Other if query.reads_events() => note += "; a record's key is the client ID",
+            Key::Level(level) => {
+                table.set("key_level", level);
+                note +=
+                    "; key_level also counts empty levels, and a topic without that level is the key itself";
+            }
+            Key::Default => note += OTHER_KEY,
+            Key::Other => {
+                outcome = Outcome::Decision;
+                note += OTHER_KEY;
+            }
+        }
+        Ok((outcome, note))
     }
 
     fn postgres(&self, query: &Query<'_>, table: &mut Section) -> Result<&'static str, String> {

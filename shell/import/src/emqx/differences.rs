@@ -160,7 +160,19 @@ const DIFFERENCES: &[(When, &str, &str)] = &[
     (
         When::HttpLogins,
         "login responses",
-        "acl and expire_at always apply; one above 64 KiB, or whose clientid_override names another ID, refuses the client",
+        "acl and expire_at always apply; one above 64 KiB, or whose clientid_override names another ID, refuses the client; \
+         `allow` counts with any 2xx status and content type, and with an expire_at of null",
+    ),
+    (
+        When::HttpLogins,
+        "login requests",
+        "mast assigns a client ID only after the login, so the service gets an empty one from a client that sends none",
+    ),
+    (
+        When::HttpAuthorization,
+        "authorization responses",
+        "`allow` counts with any 2xx status and content type; a 4xx status other than 408 and 429 denies, whatever no_match \
+         and later sources say; any other status, and a body without a result, such as {}, is a failed request instead of `ignore`",
     ),
     (
         When::HttpAuthorization,
@@ -172,6 +184,12 @@ const DIFFERENCES: &[(When, &str, &str)] = &[
         "connectors",
         "a failed request is repeated and its backlog is stored, so a target can get duplicates and old messages; a webhook \
          gets one request at a time for each topic, and 4 in all unless you raise concurrency",
+    ),
+    (
+        When::Connectors,
+        "fields of rules",
+        "username is missing for a client on a listener without authentication, so targets get `undefined` or NULL; a number \
+         that is selected from a payload is written anew, so 1.0 becomes 1 and one above 2^64 is rounded",
     ),
 ];
 

@@ -144,7 +144,8 @@ pub(super) fn authorizer(
         plan.report.add(Outcome::Changed, node.place(), "body", note);
     }
     if (unknown.user_names || unknown.token_user_names) && request.has_placeholder("username") {
-        return Err("it decides by user names that no authenticator verifies".into());
+        return Err("it decides by user names that no authenticator verifies; turn authentication on for every listener, and check a \
+                    token's user name with verify_claims".into());
     }
     if unknown.attributes && request.has_placeholder("client_attrs") {
         return Err("it decides by attributes, and client_attrs_init is not converted".into());

@@ -18,6 +18,7 @@ const FIELDS: [(&str, &str); 10] = [
     ("flags", FLAGS),
 ];
 const FLAGS: &str = "{\"dup\": false, \"retain\": retain}";
+const FILLED_LEVELS: &str = "levels.filter(level, level != \"\")";
 /// How the result of `SELECT *` differs from EMQX's.
 pub(super) const MISSING_FIELDS: &str = "the body lacks peerhost, peername, node, pub_props, client_attrs and metadata, its qos is 1 for 2, and its id has another form";
 /// EMQX's event topics, in the old and the new spelling, each with mast's event.
@@ -107,8 +108,12 @@ fn expression(field: &str) -> Option<String> {
 fn topic_level(call: &str) -> Option<String> {
     let (number, list) = call.strip_prefix("nth(")?.split_once(',')?;
     let index = number.parse::<u16>().ok()?.checked_sub(1)?;
-    matches!(list, "tokens(topic,'/'))" | "split(topic,'/'))")
-        .then(|| format!("levels.filter(level, level != \"\")[{index}]"))
+    matches!(list, "tokens(topic,'/'))" | "split(topic,'/'))").then(|| format!("{FILLED_LEVELS}[{index}]"))
+}
+
+/// The level of the topic, from 1, that an expression selects.
+pub(super) fn level_of(expression: &str) -> Option<u16> {
+    expression.strip_prefix(FILLED_LEVELS)?.trim_matches(['[', ']']).parse::<u16>().ok()?.checked_add(1)
 }
 
 fn selected_fields(list: &str) -> Option<Vec<(&str, String)>> {

@@ -16,6 +16,8 @@ const MAX_ALTERNATIVES: usize = 16;
 const MAX_DOLLAR_LEVELS: usize = 16;
 const INVALID_ACTION: &str = "the action must be publish, subscribe or all, optionally with qos and retain";
 
+const UNVERIFIED_NAMES: &str = "user names on a listener without authentication";
+
 /// Patterns for the names that EMQX inserts into a topic as several levels or as a wildcard.
 const SPECIAL_NAMES: [&str; 3] = ["*/*", "*+*", "*#*"];
 
@@ -42,6 +44,10 @@ struct Topics {
 }
 
 impl Topics {
+    fn are_all_under_sys(&self) -> bool {
+        self.filters.iter().chain(&self.literals).all(|topic| topic.starts_with("$SYS/"))
+    }
+
     fn has_root_wildcard(&self) -> bool {
         self.filters.iter().any(|filter| filter == "#")
     }
@@ -100,6 +106,10 @@ impl Rule {
             for topic in parts.topics {
                 rule.add_topic(&mut topics, topic, unknown)
                     .ok_or("a topic must be a string, or {eq, STRING}")?;
+            }
+            // The default ACL grants these to a user name, and mast lacks EMQX's topics there anyway.
+            if rule.allows && topics.are_all_under_sys() {
+                rule.loss.take_if(|loss| *loss == UNVERIFIED_NAMES);
             }
             if !topics.has_unknown_start {
                 rule.topics = Some(topics);
@@ -164,9 +174,11 @@ impl Rule {
             _ => term.text().map(|text| Pattern { is_exact: !text.contains('*'), text })?,
         };
         let mut patterns = vec![escape(&text).filter(|text| !text.is_empty())?];
-        if is_unknown && !self.allows {
-            self.loss = Some("user names on a listener without authentication");
-            patterns.push(String::new());
+        if is_unknown {
+            self.loss = Some(UNVERIFIED_NAMES);
+            if !self.allows {
+                patterns.push(String::new());
+            }
         }
         let clients = Clients::from([(key, patterns)]);
         Some(if is_exact {
@@ -270,6 +282,8 @@ impl Rule {
             Some(converted) if self.allows => {
                 if unknown.attributes && filter.contains("${client_attrs.") {
                     self.loss = Some("an attribute that only client_attrs_init sets");
+                } else if unknown.user_names && filter.contains("${username}") {
+                    self.loss = Some(UNVERIFIED_NAMES);
                 }
                 topics.filters.push(converted);
             }
