@@ -189,12 +189,14 @@ const DIFFERENCES: &[(When, &str, &str)] = &[
         When::Connectors,
         "fields of rules",
         "username is missing for a client on a listener without authentication, so targets get `undefined` or NULL; a number \
-         that is selected from a payload is written anew, so 1.0 becomes 1 and one above 2^64 is rounded",
+         that is selected from a payload is written anew, so 1.0 becomes 1 and one above 2^64 is rounded; a message becomes a dead \
+         letter if a field or template needs its payload as JSON, and it is not",
     ),
 ];
 
-const CREDENTIAL_ACL: &str = "one with over 1,024 topics or a condition such as ipaddr refuses the client; a wider filter is \
-                              granted, and gets only the allowed topics";
+const CREDENTIAL_ACL: &str = "one with over 1,024 topics or a condition such as ipaddr refuses the client; a wider filter \
+                              such as # is granted even if a later rule denies that filter, and gets every topic that this ACL \
+                              or a later rule allows";
 
 pub(super) fn report(plan: &mut Plan<'_>, config: &Node, version: Option<Version>) {
     // Reading the original would hide its settings from the list of those that were not converted.

@@ -124,8 +124,8 @@ pub(super) fn authenticator(plan: &mut Plan<'_>, node: &Node) -> Result<(), Stri
         table.set_path("ca_file", &plan.pem_file(ssl, "cacertfile")?);
     }
     plan.document.append(document.validated()?);
-    let note = "a client without a user name is refused, as is one with a value above 1,024 bytes in client_attrs; the \
-                attribute `tenant` must name a tenant of mast";
+    let note = "a client without a user name is refused, with 0x88 (3) if the service allows it, as is one with a value \
+                above 1,024 bytes in client_attrs; the attribute `tenant` must name a tenant of mast";
     plan.report.add(Outcome::Changed, node.place(), "HTTP logins", note);
     Ok(())
 }

@@ -53,7 +53,7 @@ pub(super) fn convert(plan: &mut Plan<'_>, node: &Node) -> Result<(), String> {
         Outcome::Changed,
         node.place(),
         "tokens",
-        format!("they need the claim {user:.64}, which is the user name"),
+        format!("they need the claim {user:.64}, which is the user name; if yours lack it, name another in jwt.user_claim"),
     );
     Ok(())
 }
