@@ -22,6 +22,8 @@ pub(crate) enum AckState {
     TooLargeToStore,
     /// The tenant is above its share of the memory budget.
     OverMemoryShare,
+    /// A delayed publish would exceed the tenant's limit on persistent sessions.
+    TooManyDelayed,
     /// No reason code can report the outcome, so the connection closes in place of this acknowledgement.
     Disconnect(Reason),
 }
@@ -103,6 +105,7 @@ impl AckQueue {
             | AckState::Denied(_)
             | AckState::StoreFull
             | AckState::TooLargeToStore
+            | AckState::TooManyDelayed
             | AckState::OverMemoryShare => self.waiting.pop_front(),
         }
     }

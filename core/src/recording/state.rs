@@ -101,7 +101,7 @@ variants! {
     AckKind { 0 PubAck, 1 PubRec, 2 PubRel, 3 PubComp }
     AckState {
         0 Waiting, 1 Ready(reason), 2 Refused(why), 3 Denied(verdict), 4 StoreFull, 5 TooLargeToStore, 6 OverMemoryShare,
-        7 Disconnect(reason)
+        7 Disconnect(reason), 8 TooManyDelayed
     }
     Access { 0 Publish, 1 Receive, 2 Subscribe }
     Layer { 0 Open, 1 Reserved, 2 Node, 3 Tenant, 4 List, 5 Superuser, 6 NoRule, 7 Credential, 8 Listener }

@@ -347,6 +347,10 @@ impl Shard {
                 self.put_quota_ack(id, kind, packet_id, why);
             }
             AckState::OverMemoryShare => self.put_quota_ack(id, kind, packet_id, OVER_SHARE),
+            AckState::TooManyDelayed => {
+                let why = "a delayed publish counts as a session, and the tenant has reached its limit persistent_sessions";
+                self.put_quota_ack(id, kind, packet_id, why);
+            }
             AckState::TooLargeToStore => {
                 self.put_quota_ack(
                     id,

@@ -63,7 +63,7 @@ pub(super) fn accept(
     } else if shard.cx.restrictions.of(tenant).is_some_and(|restriction| restriction.retained) {
         Some(AckState::OverMemoryShare)
     } else if !shard.quotas.acquire_local(&shard.cx.tenants, tenant, Row::PersistentSessions) {
-        Some(AckState::Refused(Refused::OfflineFull))
+        Some(AckState::TooManyDelayed)
     } else {
         None
     };

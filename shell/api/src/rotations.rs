@@ -9,6 +9,7 @@ use mast_admin::Admin;
 use mast_admin::objects::rotations::RotationObject;
 use mast_base::model::problem::Problem;
 use mast_core::ask::{Answer, Ask, SessionFilter};
+use mast_core::identity::publisher_of;
 use mast_core::ids::{ShardIx, TenantId};
 use mast_nats::cluster_record::LARGE_FLEETS;
 use mast_net::auth::rotations::listed_id;
@@ -182,7 +183,9 @@ async fn add_earlier_sessions(
                 return Err(Problem::slow());
             };
             next_page = next;
-            for session in sessions.iter().map(|session| super::sessions::view(admin, session, "")) {
+            // A delayed publish never logs in.
+            let clients = sessions.iter().filter(|session| publisher_of(&session.client) == &*session.client);
+            for session in clients.map(|session| super::sessions::view(admin, session, "")) {
                 let at = session
                     .connection
                     .map(|connection| connection.since)

@@ -6,12 +6,15 @@ use super::sessions::{self, SessionQuery, SessionView};
 use super::wire::{Caller, Names, Page, escape};
 use axum::http::Method;
 use mast_base::model::problem::Problem;
+use mast_core::identity::publisher_of;
 use mast_core::ids::TenantId;
 use serde::de::DeserializeOwned;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
 const MAX_RECENT_CLIENTS: usize = 50;
+/// One client can have many sessions, because each of its delayed publishes is one.
+const SESSIONS_PER_PAGE: usize = 250;
 const END_ATTEMPTS: usize = 20;
 const END_PAUSE: Duration = Duration::from_millis(100);
 
@@ -116,7 +119,9 @@ impl SessionRequests<'_> {
             devices::add_found(&mut found, part);
         }
         for other in found.items {
-            if other.client != client && self.user_of(&other.client).await?.as_deref() == Some(user) {
+            if publisher_of(&other.client) != client
+                && self.user_of(&other.client).await?.as_deref() == Some(user)
+            {
                 return Ok(Some(other.client));
             }
         }
@@ -127,11 +132,21 @@ impl SessionRequests<'_> {
     async fn sessions_on(&self, node: &str, user: &str, after: Option<String>) -> Option<Page<SessionView>> {
         if self.caller.admin.edge.get().is_none_or(|edge| edge.members.me.name == node) {
             let user = Some(user.to_owned());
-            let query = SessionQuery { limit: Some(2), after, client_prefix: None, user, connected: None };
+            let query = SessionQuery {
+                limit: Some(SESSIONS_PER_PAGE),
+                after,
+                client_prefix: None,
+                user,
+                connected: None,
+            };
             return sessions::local_page(self.caller, self.tenant_id, query).await.ok();
         }
         let after = after.map(|after| format!("&after={}", escape(&after))).unwrap_or_default();
-        let uri = format!("/api/v1/tenants/{}/sessions?limit=2&user={}{after}", self.tenant, escape(user));
+        let uri = format!(
+            "/api/v1/tenants/{}/sessions?limit={SESSIONS_PER_PAGE}&user={}{after}",
+            self.tenant,
+            escape(user)
+        );
         nodes::body_of(&nodes::ask_edge(self.caller, node, uri).await?)
     }
 
@@ -147,7 +162,7 @@ impl SessionRequests<'_> {
             let mut after = None;
             while clients.len() < 2 {
                 let page = self.sessions_on(&node, user, after).await.ok_or_else(unavailable)?;
-                clients.extend(page.items.into_iter().map(|session| session.client));
+                clients.extend(page.items.iter().map(|session| publisher_of(&session.client).to_owned()));
                 let Some(next) = page.next else { break };
                 after = Some(next);
             }

@@ -1,6 +1,7 @@
 //! Publishes to `$delayed/SECONDS/TOPIC`.
 
 use crate::support::*;
+use mast_core::codec::PacketType;
 use mast_tests::nats::Servers;
 use mast_tests::{Api, Broker, Client, Connect};
 use serde_json::json;
@@ -132,6 +133,11 @@ fn the_rules_for_the_real_topic_and_the_tenants_limit_apply() {
     assert_eq!(app.publish("$delayed/1/own/app", "allowed", 1), 0);
     assert_eq!(texts(&mut app, 1), ["allowed"]);
     assert_eq!([0; 3].map(|_| app.publish("$delayed/3600/own/app", "x", 1)), [0, 0, 0x97]);
+    app.send_bytes(&publish("$delayed/3600/own/app", 9, "x"));
+    assert_contains(
+        app.expect(PacketType::PubAck).props().reason_string().unwrap_or_default(),
+        &["persistent_sessions"],
+    );
 }
 
 #[test]
@@ -164,5 +170,22 @@ fn an_erasure_by_filter_discards_the_earlier_delayed_messages_that_match() {
         assert_eq!(app.publish("$delayed/8/lamp/a", "later", 1), 0);
         assert_eq!(texts(&mut app, 2), ["other topic", "later"]);
         app.assert_quiet();
+    }
+}
+
+#[test]
+fn a_delayed_message_counts_as_its_publisher_when_a_user_is_revoked_or_rotated() {
+    for broker in node_and_cluster(PREFIXES) {
+        sh(&broker, "for name in own shared; do echo pw | mast user create $name; done");
+        for (client, user) in [("own", "own"), ("first", "shared"), ("second", "shared")] {
+            let mut client = Connect::v5(client).login(user, "pw").open(&broker);
+            publish_many(&mut client, 300, |_, id| publish("$delayed/3600/lamp", id, "off"));
+        }
+        sh(&broker, "echo new | mast user rotate own");
+        let rotations = Api::bootstrap(&broker).get("/api/v1/tenants/default/rotations").text;
+        assert!(rotations.contains("own") && !rotations.contains("delayed"), "{rotations}");
+        assert_contains(&sh_fails(&broker, "mast revoke first"), &["also serves the client \"second\""]);
+        sh(&broker, "mast revoke own");
+        assert_ne!(login(&broker, "own", "new"), 0);
     }
 }

@@ -148,10 +148,10 @@ pub fn erase(args: EraseArgs) -> Result<(), Failure> {
     let result: ErasureResult = parse(&result)?;
     let minutes = result.leaves_disk_in_seconds.div_ceil(60);
     let mut text = if args.dry_run {
-        format!("This would erase {matches}, and any copies in queues and dead letters.\n")
+        format!("This would erase {matches}, and any copies in queues, dead letters and delayed publishes.\n")
     } else if is_empty {
         format!(
-            "Nothing matched {selection}: {matches}. Any copies in queues and dead letters are erased, but not counted.\n"
+            "Nothing matched {selection}: {matches}. Any copies in queues, dead letters and delayed publishes are erased, but not counted.\n"
         )
     } else {
         format!(
