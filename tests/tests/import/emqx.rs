@@ -479,7 +479,7 @@ fn a_listener_on_all_ipv6_addresses_also_serves_ipv4_unless_another_one_does() {
          listeners.tcp.six.bind = \"[::]:25111\"",
         "",
     );
-    import(&broker, "emqx.conf default.tar.gz", 0);
+    assert_eq!(import(&broker, "emqx.conf default.tar.gz", 0).matches("as ::ffff:ADDRESS").count(), 1);
     let hosts = |name: &str| {
         sh(&broker, &format!("grep -A 9 -F '[listener.tcp_{name}]' out/mast.toml | grep -m 1 ^bind"))
     };

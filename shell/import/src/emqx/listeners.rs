@@ -246,6 +246,9 @@ impl Listener<'_> {
         // EMQX's socket for `[::]` also accepts IPv4, and mast's does not. If IPv4 is taken, the host must have turned that off.
         if address.ip() == Ipv6Addr::UNSPECIFIED && !self.ipv4_ports.contains(&address.port()) {
             hosts.push(Ipv4Addr::UNSPECIFIED.to_string());
+            let note = "EMQX saw an IPv4 client of this listener as ::ffff:ADDRESS; rules, bans and services now get its IPv4 \
+                        address, so a rule for 127.0.0.1 starts to apply";
+            plan.report.add(Outcome::Changed, node.place(), "bind", note);
         }
         let mut document = Document::default();
         let table = document.table(&self.table, node.place());

@@ -250,7 +250,9 @@ impl<'a> Bootstrap<'a> {
         let (path, text) = match plan.read_from_etc(setting) {
             Ok(found) => found,
             Err(_) if setting == DEFAULT_BOOTSTRAP_FILE => return Ok(()),
-            Err(reason) => return Err(format!("{reason}, or pass the file with --users")),
+            Err(reason) => {
+                return Err(format!("{reason}, or pass the file with --users, under the same name"));
+            }
         };
         if text.trim().is_empty() {
             return Ok(());
