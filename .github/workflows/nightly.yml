@@ -49,7 +49,7 @@ jobs:
         with:
           go-version: stable
           cache: false
-      - run: apt-get -qq update && apt-get -qq install -y python3 libfaketime
+      - run: apt-get -qq update && apt-get -qq install -y python3 libfaketime postgresql
       - run: cargo build --locked --bin mast
       - run: bash tests/counterparts/nats-server.sh
       - name: Run seeds that no earlier night has run

@@ -172,8 +172,11 @@ def subscribe_partly_denied(world, by, key, edge):
             reason = connection.subscribe(prefix + topic, 0)
         expected = NOT_AUTHORIZED if world.is_denied(client, topic) else 0
         require(reason == expected, "authorization", f"SUBACK {reason:#x} for {prefix}{topic}")
-    # A publish does not overtake a subscription that waits for its decision.
-    connection.send(mqtt.subscribe_packet("echo", 0) + mqtt.publish_packet("echo", "own", 0, 0))
+    # A publish does not overtake a subscription that waits for its decision. A PINGREQ overtakes both.
+    with world.decisions:
+        connection.send(mqtt.subscribe_packet("echo", 0) + mqtt.publish_packet("echo", "own", 0, 0))
+        if world.tenant.authorization and client != SUPERUSER:
+            connection.ping()
     wait_while("order", lambda: not connection.deliveries and "a publish has missed the preceding subscription")
     connection.close()
 

@@ -7,6 +7,7 @@ import alarm_steps  # noqa: F401 (registers its steps)
 import apply_steps  # noqa: F401 (registers its steps)
 import clock_steps  # noqa: F401 (registers its steps)
 import core_steps  # noqa: F401 (registers its steps)
+import database_steps  # noqa: F401 (registers its steps)
 import delay_steps  # noqa: F401 (registers its steps)
 import enrollment_steps  # noqa: F401 (registers its steps)
 import erase_steps  # noqa: F401 (registers its steps)
@@ -72,6 +73,7 @@ INSERTED_FEATURES = {
     "sharing": 0.3,
     "services": 0.2,
     "delays": 0.15,
+    "database": 0.1,
 }
 INSERTED_STEPS = 2
 # These put an inserted feature to use at the start.

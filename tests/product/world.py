@@ -91,6 +91,8 @@ class World:
         self.authorization_requests = set()
         # Per client, the filter of the topics that the service denies.
         self.denied = {}
+        # While a step holds this, the service does not respond.
+        self.decisions = threading.Lock()
         self.has_raised_alarm = False
         self.has_rewound = False
         # From then on, the broker's receive times cannot be compared with `marks`.
@@ -260,7 +262,8 @@ class World:
         settings = self.tenant.authorization
         if settings and settings.is_slow and random.random() < 0.15:
             time.sleep(0.02)
-        return not self.is_denied(client, request["topic"])
+        with self.decisions:
+            return not self.is_denied(client, request["topic"])
 
     @contextlib.contextmanager
     def authorizing(self, client, action, topics):
