@@ -9,20 +9,22 @@
 
 use std::{
     net::Ipv4Addr,
-    path::{Path, PathBuf},
+    path::PathBuf,
     process::{Child, Command},
     sync::{
         Mutex, OnceLock, PoisonError,
         atomic::{AtomicBool, AtomicU32, Ordering},
     },
-    time::{Duration, Instant},
+    time::{Duration, Instant, SystemTime},
 };
+
+use tempfile::TempDir;
 
 use crate::broker::DEADLINE;
 
 /// The environment variable that enables this mode.
 const MODE_VAR: &str = "MAST_TWO_TENANTS";
-/// The environment variable that passes the rendezvous directory to the second process.
+/// The environment variable that passes the prefix of the rendezvous directories to the second process.
 const RENDEZVOUS_VAR: &str = "MAST_TWIN_PLACE";
 
 /// This process's role in the test.
@@ -41,11 +43,19 @@ pub enum Role {
 pub struct Rendezvous {
     rendezvous_dir: PathBuf,
     next_step: AtomicU32,
+    /// Deletes the directory with the first process's broker.
+    _owned: Option<TempDir>,
 }
 
 impl Rendezvous {
-    fn at(rendezvous_dir: PathBuf) -> Rendezvous {
-        Rendezvous { rendezvous_dir, next_step: AtomicU32::new(0) }
+    fn create(name: &str) -> Rendezvous {
+        let dir = tempfile::Builder::new().prefix(name).rand_bytes(0).tempdir().expect("a directory");
+        Rendezvous { _owned: Some(dir), ..Rendezvous::join(name) }
+    }
+
+    fn join(name: &str) -> Rendezvous {
+        let rendezvous_dir = std::env::temp_dir().join(name);
+        Rendezvous { rendezvous_dir, next_step: AtomicU32::new(0), _owned: None }
     }
 }
 
@@ -60,10 +70,10 @@ pub struct BrokerInfo {
     pub second_ip: Ipv4Addr,
 }
 
-/// The second process and the rendezvous directory.
+/// The second process and the prefix of the rendezvous directories.
 struct SecondProcess {
     child: Child,
-    rendezvous_dir: tempfile::TempDir,
+    prefix: String,
 }
 
 static SECOND_PROCESS: OnceLock<Mutex<SecondProcess>> = OnceLock::new();
@@ -81,14 +91,14 @@ fn test_name() -> String {
 
 fn second_process() -> &'static Mutex<SecondProcess> {
     SECOND_PROCESS.get_or_init(|| {
-        let rendezvous_dir =
-            tempfile::Builder::new().prefix("mast-twin-").tempdir().expect("a temporary directory");
+        let time = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_nanos();
+        let prefix = format!("mast-twin-{}-{time}", std::process::id());
         let child = Command::new(std::env::current_exe().expect("the test has a path"))
             .args([&test_name(), "--exact", "--nocapture"])
-            .env(RENDEZVOUS_VAR, rendezvous_dir.path())
+            .env(RENDEZVOUS_VAR, &prefix)
             .spawn()
             .expect("the test runs a second time");
-        Mutex::new(SecondProcess { child, rendezvous_dir })
+        Mutex::new(SecondProcess { child, prefix })
     })
 }
 
@@ -103,17 +113,14 @@ pub fn runs_once(why: &str) {
 
 /// Determines this process's role for the test's broker with index `number`, and starts the second process if needed.
 pub fn choose_role(number: u32, second_ip: impl FnOnce() -> Ipv4Addr) -> Role {
-    if let Some(rendezvous_dir) = std::env::var_os(RENDEZVOUS_VAR) {
-        let rendezvous_dir = Path::new(&rendezvous_dir).join(number.to_string());
-        return Role::Second(Rendezvous::at(rendezvous_dir));
+    if let Ok(prefix) = std::env::var(RENDEZVOUS_VAR) {
+        return Role::Second(Rendezvous::join(&format!("{prefix}-{number}")));
     }
     if std::env::var_os(MODE_VAR).is_none() || RUNS_ONCE.load(Ordering::Relaxed) {
         return Role::Single;
     }
     let process = second_process().lock().unwrap_or_else(PoisonError::into_inner);
-    let rendezvous_dir = process.rendezvous_dir.path().join(number.to_string());
-    std::fs::create_dir(&rendezvous_dir).expect("a rendezvous directory");
-    Role::First(Rendezvous::at(rendezvous_dir), second_ip())
+    Role::First(Rendezvous::create(&format!("{}-{number}", process.prefix)), second_ip())
 }
 
 /// Returns whether the second process has exited successfully. Panics if it has failed.
