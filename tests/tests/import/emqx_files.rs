@@ -140,3 +140,35 @@ fn a_rule_or_a_bridge_that_would_carry_nothing_needs_a_decision() {
         &["only client_attrs_init sets", "its local_topic are not sent", "granted the QoS that it requests"],
     );
 }
+
+#[test]
+fn certificates_are_found_beside_etc() {
+    let broker = prepare("", ACL);
+    sh(
+        &broker,
+        "mkdir -p etc data/certs; mv acl.conf emqx.conf etc; openssl req -x509 -newkey ec -nodes -subj /CN=broker \
+         -pkeyopt ec_paramgen_curve:P-256 -keyout data/certs/key-1 -out data/certs/cert-1",
+    );
+    for root in ["", "./", "/opt/emqx/"] {
+        let files = format!(r#"certfile = "{root}data/certs/cert-1", keyfile = "{root}data/certs/key-1""#);
+        broker.write("tls.conf", &format!("listeners.ssl.default.ssl_options {{{files}}}"));
+        for etc in ["etc", "etc/", "$PWD/etc"] {
+            import(&broker, &format!("etc/emqx.conf tls.conf --etc {etc}"), 0);
+            sh(&broker, r#"grep -F "$PWD/data/certs/cert-1" out/mast.toml"#);
+        }
+        sh(&broker, "cd etc; mast import emqx emqx.conf ../tls.conf --etc . --dry-run");
+        let report = import(&broker, "etc/emqx.conf tls.conf --acl etc/acl.conf", 3);
+        assert_contains(&report, &["listeners.ssl.default: left out: certfile"]);
+    }
+}
+
+#[test]
+fn the_report_says_when_rules_get_a_tokens_user_instead_of_the_one_in_connect() {
+    for (claims, is_reported) in [("{}", true), (r#"{name = "${username}"}"#, false)] {
+        let secret = "x".repeat(32);
+        let jwt =
+            format!("mechanism = jwt, algorithm = hmac-based, secret = {secret}, verify_claims = {claims}");
+        let report = import(&prepare(&format!("authentication = [{{{jwt}}}]"), ACL), "emqx.conf --etc .", 0);
+        assert_eq!(report.contains("the user name sent with a token: "), is_reported, "{report}");
+    }
+}

@@ -63,7 +63,7 @@ fn a_kafka_key_is_converted_or_its_change_is_named() {
         broker.write("base.hocon", &settings.to_string());
         assert_contains(
             &import(&broker, &format!("emqx.conf {OPEN}"), exit_code),
-            &[note, "fields of rules: "],
+            &[note, "fields of rules: ", "JSON templates: ", "Java's default partitioner"],
         );
         assert_contains(&sh(&broker, "cat out/mast.toml"), &[setting]);
     }
@@ -141,10 +141,14 @@ fn harmless_settings_get_notes_instead_of_decisions() {
         "{allow, all}.",
     );
     broker.write("env", "EMQX_API_URL=http://emqx\nEMQX_LOADED_PLUGINS=emqx_dashboard\n");
-    assert_contains(
-        &import(&broker, &format!("emqx.conf env {OPEN}"), 0),
-        &["docs/devices.md#presence", "stays connected", "api_url"],
+    broker.write(
+        "more.conf",
+        "bridges.mqtt.hub.enable = false\nmqtt {max_qos_allowed = 2, session_expiry_interval = 0s}",
     );
+    let report = import(&broker, &format!("emqx.conf more.conf env {OPEN}"), 0);
+    assert_contains(&report, &["docs/devices.md#presence", "stays connected", "api_url", "sys_topics: "]);
+    assert_contains(&report, &["bridges.mqtt.hub: disabled", "sessions of MQTT 3.x last 7 days"]);
+    assert!(!report.contains("max_qos_allowed"), "{report}");
 }
 
 #[test]
@@ -168,6 +172,7 @@ fn the_report_names_what_differs_for_http_services_and_mqtt_defaults() {
             "without a user name is refused",
             "stored in the data directory",
             "authorization responses: ",
+            "long user names: ",
             "16 topic aliases",
             "/api/v5",
         ],

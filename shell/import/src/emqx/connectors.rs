@@ -21,6 +21,8 @@ const SENDS_EVENTS: &str = "its target gets mast's client events, with type, cli
     event, clientid, timestamp and peername; see docs/connectors.md#client-events";
 const OTHER_KEY: &str = "; a record's key is now the MQTT topic, and decides its partition, so adapt consumers that use the key, \
     or select a level of the topic with key_level";
+const OTHER_PARTITIONS: &str = "; keys map to partitions as in Java's default partitioner, which EMQX does not use, so let \
+    consumers finish EMQX's records first if they rely on the order per key";
 
 /// The key of a Kafka action's records.
 enum Key {
@@ -149,17 +151,23 @@ pub(super) fn convert(plan: &mut Plan<'_>, config: &Node) {
         for (kind, _) in config.entries(section) {
             for (name, node) in config.entries(&format!("{section}.{kind}")) {
                 let is_used = used.contains(&(current_type(kind), name));
-                if node.is_enabled() && node.text("local_topic").is_some() {
+                let subject = format!("{section}.{kind:.64}.{name:.64}");
+                if !node.is_enabled() {
+                    if !is_used {
+                        plan.report.add(Outcome::NotNeeded, node.place(), &subject, "disabled");
+                    }
+                    continue;
+                }
+                if node.text("local_topic").is_some() {
                     let note =
                         "the messages of its local_topic are not sent; create a connector with that filter";
-                    let subject = format!("{section}.{kind:.64}.{name:.64}");
                     plan.report.add(Outcome::Decision, node.place(), &subject, note);
                 }
-                if node.is_enabled() && !is_used {
+                if !is_used {
                     let is_converted_type =
                         ["http", "kafka_producer", "pgsql", "timescale"].contains(&current_type(kind));
                     let reason = if is_converted_type { "no enabled rule feeds it" } else { OTHER_TYPE };
-                    plan.leave_out(node, &format!("{section}.{kind:.64}.{name:.64}"), reason);
+                    plan.leave_out(node, &subject, reason);
                 }
             }
         }
@@ -302,7 +310,7 @@ impl Target<'_> {
                 note += OTHER_KEY;
             }
         }
-        Ok((outcome, note))
+        Ok((outcome, note + OTHER_PARTITIONS))
     }
 
     fn postgres(&self, query: &Query<'_>, table: &mut Section) -> Result<&'static str, String> {

@@ -11,8 +11,8 @@ enum When {
     Always,
     /// The configuration does not have this setting.
     Unset(&'static str),
-    /// The configuration has this setting.
-    Set(&'static str),
+    /// The configuration has this setting, with another value than this.
+    Differs(&'static str, &'static str),
     /// The version is lower, or unknown.
     Before([u16; 3]),
     /// The version is this or higher, or unknown.
@@ -33,9 +33,9 @@ const DIFFERENCES: &[(When, &str, &str)] = &[
     (When::Always, "$SYS", "no client may publish to a topic that starts with it, whatever the rules say"),
     (When::Unset("mqtt.max_packet_size"), "mqtt.max_packet_size", "the default is 4 MiB instead of 1 MiB"),
     (
-        When::Unset("mqtt.session_expiry_interval"),
+        When::Always,
         "mqtt.session_expiry_interval",
-        "sessions of MQTT 3.x last 7 days instead of 2 hours",
+        "sessions of MQTT 3.x last 7 days (mqtt.session_expiry_max) instead of this interval, which is 2 hours by default",
     ),
     (
         When::Always,
@@ -99,7 +99,7 @@ const DIFFERENCES: &[(When, &str, &str)] = &[
         "only connected members get messages, and a group has at most 1,024 members (limits.max_group_members)",
     ),
     (
-        When::Set("mqtt.max_qos_allowed"),
+        When::Differs("mqtt.max_qos_allowed", "2"),
         "mqtt.max_qos_allowed",
         "it limits publishes, but a subscription is granted the QoS that it requests",
     ),
@@ -169,16 +169,18 @@ const DIFFERENCES: &[(When, &str, &str)] = &[
         "mast assigns a client ID only after the login, so the service gets an empty one from a client that sends none",
     ),
     (
+        When::HttpLogins,
+        "long user names",
+        "one above 256 bytes is replaced after the login, so rules, bans and targets get $subject:SUB if it is a JWT, or else \
+         $client:CLIENT_ID",
+    ),
+    (
         When::HttpAuthorization,
         "authorization responses",
         "`allow` counts with any 2xx status and content type; a 4xx status other than 408 and 429 denies, whatever no_match \
          and later sources say; any other status, and a body without a result, such as {}, is a failed request instead of `ignore`",
     ),
-    (
-        When::HttpAuthorization,
-        "authorization requests",
-        "mast waits 5 s for a response instead of 30 s, and replaces a user name above 256 bytes",
-    ),
+    (When::HttpAuthorization, "authorization requests", "mast waits 5 s for a response instead of 30 s"),
     (
         When::Connectors,
         "connectors",
@@ -191,6 +193,12 @@ const DIFFERENCES: &[(When, &str, &str)] = &[
         "username is missing for a client on a listener without authentication, so targets get `undefined` or NULL; a number \
          that is selected from a payload is written anew, so 1.0 becomes 1 and one above 2^64 is rounded; a message becomes a dead \
          letter if a field or template needs its payload as JSON, and it is not",
+    ),
+    (
+        When::Connectors,
+        "JSON templates",
+        "mast inserts values instead of their text, so a string stays a string even if its placeholder has no quotes, as for \
+         \"21.5\"; quotes in a value are escaped, and members can change their order",
     ),
 ];
 
@@ -208,7 +216,7 @@ pub(super) fn report(plan: &mut Plan<'_>, config: &Node, version: Option<Version
         let applies = match when {
             When::Always => true,
             When::Unset(path) => copy.get(path).is_none(),
-            When::Set(path) => copy.get(path).is_some(),
+            When::Differs(path, default) => copy.text(path).is_some_and(|value| value != default),
             When::Before(number) => version.is_none_or(|version| version.is_before(number)),
             When::Since(number) => version.is_none_or(|version| !version.is_before(number)),
             When::Jwt => has("authentication", "mechanism", "jwt"),
@@ -222,6 +230,7 @@ pub(super) fn report(plan: &mut Plan<'_>, config: &Node, version: Option<Version
     }
     if let Some(node) = config.get("sys_topics") {
         node.mark_reported();
+        plan.report.add(Outcome::Changed, node.place(), "sys_topics", "not converted; see $SYS/brokers");
     }
     if config.text("authorization.deny_action") == Some("disconnect") {
         let note = "a client stays connected after a denied operation";

@@ -47,6 +47,9 @@ pub(super) fn convert(plan: &mut Plan<'_>, node: &Node) -> Result<(), String> {
     plan.document.append(document.validated()?);
     if !is_bound {
         plan.note_unbound_tokens();
+        let note = "mast ignores it, so rules, their ${username} and targets get the token's sub instead; check your ACL if \
+                    the two differ";
+        plan.report.add(Outcome::Changed, node.place(), "the user name sent with a token", note);
     }
     let user = checks.get("user_claim").unwrap_or(&"sub");
     plan.report.add(

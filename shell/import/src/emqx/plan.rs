@@ -16,6 +16,8 @@ use std::path::{Component, Path, PathBuf};
 /// The ways in which a configuration names EMQX's `etc` directory.
 pub(super) const ETC_PREFIXES: [&str; 5] =
     ["${EMQX_ETC_DIR}/", "etc/", "./etc/", "/etc/emqx/", "/opt/emqx/etc/"];
+/// EMQX's root directory in its container image, which the host usually lacks.
+const CONTAINER_ROOT: &str = "/opt/emqx/";
 
 pub(super) struct PemSetting {
     pub text: String,
@@ -161,22 +163,36 @@ impl<'a> Plan<'a> {
             check(value.as_bytes())?;
             return Ok(PemSetting { text: value.to_owned(), path: None });
         }
-        let path = match (&self.inputs.etc, ETC_PREFIXES.iter().find_map(|prefix| value.strip_prefix(prefix)))
-        {
-            (Some(etc), Some(name)) => {
-                std::path::absolute(etc.join(name)).map_err(|error| format!("--etc: {error}"))?
-            }
-            _ if value.starts_with('/') => value.into(),
-            (None, Some(_)) => return Err(format!("{key} is in EMQX's etc directory; name that with --etc")),
-            (_, None) => {
-                return Err(format!(
-                    "{key} must be an absolute path, or in EMQX's etc directory; copy the file there, and name the copy"
-                ));
-            }
-        };
+        let path = self.locate(value).map_err(|problem| format!("{key} {problem}"))?;
         let text = self.source.text(&path).map_err(|error| format!("{key}: {}: {error}", path.display()))?;
         check(text.as_bytes())?;
         Ok(PemSetting { text, path: Some(path) })
+    }
+
+    /// The absolute path of the file that a setting names. An error does not quote the setting, which might be a key.
+    fn locate(&self, setting: &str) -> Result<PathBuf, String> {
+        let in_etc = ETC_PREFIXES.iter().find_map(|prefix| setting.strip_prefix(prefix));
+        let path = match (&self.inputs.etc, in_etc) {
+            (Some(etc), Some(name)) => etc.join(name),
+            _ if setting.starts_with('/') => setting
+                .strip_prefix(CONTAINER_ROOT)
+                .filter(|_| self.source.text(Path::new(setting)).is_err())
+                .and_then(|name| self.find_beside_etc(name))
+                .unwrap_or_else(|| setting.into()),
+            (None, _) => return Err("is relative to EMQX's directory; name its etc with --etc".into()),
+            (Some(_), None) => self.find_beside_etc(setting).ok_or(
+                "is not found beside EMQX's etc directory; copy the file there, or give its absolute path",
+            )?,
+        };
+        std::path::absolute(path).map_err(|error| format!("cannot be found with --etc: {error}"))
+    }
+
+    /// A readable file in EMQX's root directory, which is taken to be the parent of `--etc`.
+    fn find_beside_etc(&self, name: &str) -> Option<PathBuf> {
+        let etc = self.inputs.etc.as_ref()?;
+        let path =
+            if etc.file_name().is_some() { etc.with_file_name(name) } else { etc.join("..").join(name) };
+        self.source.text(&path).is_ok().then_some(path)
     }
 
     pub fn finish(mut self) -> Import {
