@@ -37,7 +37,7 @@ fn emqxs_authenticator_and_acl_become_one_query() {
     let mut broker = emqx::prepare(&settings, "");
     assert_contains(
         &emqx::import_and_start(&mut broker, "--emqx-version 5.8.9", 0),
-        &["read when it logs in"],
+        &["read when it logs in", "a filter that is wider than a row"],
     );
     assert!(!accepts(&broker, Connect::v5("").login("ann", "bob-pw")));
     assert!(!accepts(&broker, user("eve", "eve")));
@@ -46,6 +46,7 @@ fn emqxs_authenticator_and_acl_become_one_query() {
         "ann ann publish 1 own/ann allow
          ann ann retain 1 own/ann deny
          ann ann subscribe 1 own/bob deny
+         ann ann subscribe 1 own/+ allow
          bob bob publish 1 own/bob deny
          root root publish 1 own/bob allow",
     );
@@ -78,7 +79,7 @@ listener 25102 {address}\n"
     );
     sh(&broker, "mkdir case");
     broker.write("case/mosquitto.conf", &conf);
-    assert_contains(&cases::import_and_start(&mut broker, 0), &["[postgres_auth]"]);
+    assert_contains(&cases::import_and_start(&mut broker, 0), &["[postgres_auth]", "a wider filter"]);
     assert!(!accepts(&broker, Connect::v5("").login("ann", "root-pw")));
     assert!(!accepts(&broker, Connect::v5("")));
     assert_ne!(user("ann", "ann").attempt_on(mast_tests::ws::tcp(broker.at(25102))).1.reason(), 0);
@@ -89,6 +90,7 @@ listener 25102 {address}\n"
          ann ann publish 1 down/1 deny
          ann ann subscribe 1 down/1 allow
          ann ann subscribe 1 up/ann deny
+         ann ann subscribe 1 # allow
          root root publish 1 down/1 allow",
     );
 }

@@ -25,6 +25,7 @@ fn users_come_from_json_and_spreadsheets_and_duplicates_are_reported() {
         &import_and_start(&mut broker, "--acl acl.conf --users users.json --users users.csv", 3),
         &[
             "users: 3 ",
+            "can also log in as default:NAME",
             "users.json: user ann: a duplicate of the entry in users.csv:4",
             "users.csv:6: user cy: not a superuser",
             "user eve: left out: namespaces",

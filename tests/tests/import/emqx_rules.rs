@@ -143,12 +143,15 @@ fn harmless_settings_get_notes_instead_of_decisions() {
     broker.write("env", "EMQX_API_URL=http://emqx\nEMQX_LOADED_PLUGINS=emqx_dashboard\n");
     broker.write(
         "more.conf",
-        "bridges.mqtt.hub.enable = false\nmqtt {max_qos_allowed = 2, session_expiry_interval = 0s}",
+        "bridges.mqtt.hub.enable = false\nconnectors.http.hook.enable = false\nmqtt {max_qos_allowed = 2, session_expiry_interval = 0s}",
     );
     let report = import(&broker, &format!("emqx.conf more.conf env {OPEN}"), 0);
     assert_contains(&report, &["docs/devices.md#presence", "stays connected", "api_url", "sys_topics: "]);
     assert_contains(&report, &["bridges.mqtt.hub: disabled", "sessions of MQTT 3.x last 7 days"]);
     assert!(!report.contains("max_qos_allowed"), "{report}");
+    broker.write("running.conf", "connectors.http.other.enable = true");
+    let report = import(&broker, &format!("emqx.conf more.conf running.conf {OPEN}"), 3);
+    assert_contains(&report, &["connectors: not converted"]);
 }
 
 #[test]

@@ -147,6 +147,7 @@ pub(super) fn convert(plan: &mut Plan<'_>, config: &Node) {
             }
         }
     }
+    report_disabled_connectors(plan, config);
     for section in ["actions", "bridges"] {
         for (kind, _) in config.entries(section) {
             for (name, node) in config.entries(&format!("{section}.{kind}")) {
@@ -171,6 +172,17 @@ pub(super) fn convert(plan: &mut Plan<'_>, config: &Node) {
                 }
             }
         }
+    }
+}
+
+/// Keeps the section from needing a decision if none of its connectors runs.
+fn report_disabled_connectors(plan: &mut Plan<'_>, config: &Node) {
+    let Some(section) = config.peek("connectors") else { return };
+    // Reading the original would hide the enabled ones from the list of the settings that were not converted.
+    let copy = section.clone();
+    if copy.keys().flat_map(|kind| copy.entries(kind)).all(|(_, connector)| !connector.is_enabled()) {
+        section.mark_reported();
+        plan.report.add(Outcome::NotNeeded, section.place(), "connectors", "all are disabled");
     }
 }
 

@@ -7,6 +7,8 @@ use crate::document::Document;
 use crate::report::Outcome;
 use mast_config::postgres_auth::has_parameter;
 
+const WIDER_FILTERS: &str = "a filter that is wider than a row, such as # for own/1, is now granted, and gets every topic that a \
+    row or a later rule allows";
 const TABLE: &str = "postgres_auth";
 const STORED_HASH: &str = "coalesce(found->>'password_hash', found->>'password')";
 const SALT: &str = "convert_to(coalesce(found->>'salt', ''), 'UTF8')";
@@ -117,7 +119,9 @@ impl Database {
         plan.document.table(TABLE, source.place()).set("query", self.select(&acl));
         source.mark_reported();
         let note = "a client's rules are now read when it logs in, and stay until it reconnects; a client with an invalid row, or with over 1,024 rules (`all` counts twice), is refused";
-        plan.report.add(Outcome::Changed, source.place(), "authorization source postgresql", note);
+        for note in [note, WIDER_FILTERS] {
+            plan.report.add(Outcome::Changed, source.place(), "authorization source postgresql", note);
+        }
         Ok(())
     }
 }

@@ -17,6 +17,7 @@ enum When {
     Before([u16; 3]),
     /// The version is this or higher, or unknown.
     Since([u16; 3]),
+    StoredUsers,
     Jwt,
     HttpLogins,
     HttpAuthorization,
@@ -103,6 +104,7 @@ const DIFFERENCES: &[(When, &str, &str)] = &[
         "mqtt.max_qos_allowed",
         "it limits publishes, but a subscription is granted the QoS that it requests",
     ),
+    (When::StoredUsers, "user names", "a built-in user can also log in as default:NAME, with its password"),
     (When::Always, "UNSUBSCRIBE", "it discards the messages that still wait for that filter"),
     (
         When::Always,
@@ -219,6 +221,7 @@ pub(super) fn report(plan: &mut Plan<'_>, config: &Node, version: Option<Version
             When::Differs(path, default) => copy.text(path).is_some_and(|value| value != default),
             When::Before(number) => version.is_none_or(|version| version.is_before(number)),
             When::Since(number) => version.is_none_or(|version| !version.is_before(number)),
+            When::StoredUsers => has("authentication", "backend", "built_in_database"),
             When::Jwt => has("authentication", "mechanism", "jwt"),
             When::HttpLogins => has("authentication", "backend", "http"),
             When::HttpAuthorization => has("authorization.sources", "type", "http"),

@@ -98,7 +98,8 @@ impl GoAuth {
                 "pg_aclquery" => plan.note(
                     line,
                     Outcome::Changed,
-                    "a client's topics are now read when it logs in; it can subscribe to those returned for both 1 and 4",
+                    "a client's topics are now read when it logs in; it can subscribe to those returned for both 1 and 4, \
+                     and a wider filter such as # gets only those",
                 ),
                 "pg_sslmode" if line.word() == "require" => {
                     plan.note(line, Outcome::Changed, "mast also verifies the server's certificate");
