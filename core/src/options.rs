@@ -34,6 +34,8 @@ const MATCH_ONE_BY_ONE: usize = 16;
 /// stores QoS 0.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ShardOptions {
+    /// See [`ShardOptions::hide_tenant_deletions`].
+    hides_tenant_deletions: Added<bool, 47>,
     /// See [`ShardOptions::list_refused_filters`].
     lists_refused_filters: Added<bool, 46>,
     /// See [`ShardOptions::delay_publishes`].
@@ -76,7 +78,7 @@ pub struct ShardOptions {
     presence: BTreeMap<TenantId, bool>,
 }
 
-crate::field::fields! { ShardOptions { lists_refused_filters, delays_publishes, routes_unstored, answers_pings_early, spared_backlog_bytes, loaders, receipts, cursor_fields, emqx_prefixes, erasure_numbers, history_qos0, history_gaps, history_starts, checks_owners, qos0_backlog_bytes, erasures, services, sparkplug, cursor_pages, timeline, identities, adds_origin, hides_usernames, stored_qos0, declared, presence } }
+crate::field::fields! { ShardOptions { hides_tenant_deletions, lists_refused_filters, delays_publishes, routes_unstored, answers_pings_early, spared_backlog_bytes, loaders, receipts, cursor_fields, emqx_prefixes, erasure_numbers, history_qos0, history_gaps, history_starts, checks_owners, qos0_backlog_bytes, erasures, services, sparkplug, cursor_pages, timeline, identities, adds_origin, hides_usernames, stored_qos0, declared, presence } }
 
 impl ShardOptions {
     /// Makes ages follow steady time. Set it before the first record is restored.
@@ -144,6 +146,16 @@ impl ShardOptions {
         } else {
             (0, topic)
         }
+    }
+
+    /// Keeps the removal of a deleted tenant's retained messages from the subscribers that it still has.
+    #[doc(hidden)]
+    pub fn hide_tenant_deletions(&mut self) {
+        *self.hides_tenant_deletions = true;
+    }
+
+    pub(crate) fn hides_tenant_deletions(&self) -> bool {
+        *self.hides_tenant_deletions
     }
 
     /// Lists the filters that limits refuse among the denials.

@@ -4,6 +4,7 @@
 //! nodes.
 
 use crate::codec::Reason;
+use crate::context::Context;
 use crate::effect::Effect;
 use crate::ids::TenantId;
 use crate::peer::GroupRef;
@@ -25,6 +26,17 @@ const TOPICS_PER_STEP: usize = 1024;
 pub(super) fn retained_delete(topic: TenantTopic<'_>) -> Append {
     let message = MountedMessage::new(topic, Content::retained(&[])).to_shared();
     Append { message, partition: EMBEDDED, log: false, retain: true, spill: None }
+}
+
+/// Whether an append removes a retained message of a tenant that is being deleted. Its shards end their sessions one after
+/// another, and a remaining connector would pass the empty message on to its target.
+#[inline]
+pub(super) fn is_part_of_deletion(cx: &Context, append: &Append) -> bool {
+    append.retain
+        && !append.log
+        && append.message.payload().is_empty()
+        && cx.options.hides_tenant_deletions()
+        && cx.tenancy.registry.name(append.message.tenant).is_none()
 }
 
 impl Shard {

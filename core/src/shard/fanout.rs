@@ -18,7 +18,7 @@ use crate::route_cache::{Peers, is_same};
 use crate::session::outgoing::{Grant, Outgoing};
 use crate::session::table::SessionTable;
 use crate::session::{Sub, Target};
-use crate::shard::Shard;
+use crate::shard::{Shard, delete_tenant};
 use crate::store::notice::StoreNotice;
 use crate::store::port::Committed;
 use crate::store::position::{Partition, Seq};
@@ -499,7 +499,7 @@ impl Shard {
                 offline::count_backlogs(&mut self.cx, &mut self.quotas, &append.message, entry.seq);
                 self.expiry.note(&append.message);
             }
-            if append.spill.is_none() {
+            if append.spill.is_none() && !delete_tenant::is_part_of_deletion(&self.cx, append) {
                 let before = self.work.len();
                 let mut item =
                     Outgoing::shared(&append.message, append.log.then_some((partition, entry.seq)));

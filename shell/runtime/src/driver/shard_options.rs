@@ -56,6 +56,7 @@ impl Driver {
         if delays_publishes {
             options.delay_publishes();
         }
+        options.hide_tenant_deletions();
         options.list_refused_filters();
         options.route_unstored();
         options.answer_pings_early();
