@@ -23,6 +23,7 @@ class Job:
     environment: dict[str, str] = field(default_factory=dict)
     # A CPU-bound job waits for no clock or process, so it can yield to the other jobs. It takes no slot.
     cpu_bound: bool = False
+    # A job with 0 slots yields to those with slots. Its hang limit starts when the last of them has ended.
     slots: int = 1
     tests: int = 1
     # Whether its output is printed even if it passes.
@@ -51,6 +52,7 @@ class Process:
     def __init__(self, job: Job) -> None:
         self.job = job
         self.started = time.monotonic()
+        self.hang_limit_started = self.started
         # A pipe would stay open as long as any server that the test leaves behind.
         self.output = tempfile.TemporaryFile()  # noqa: SIM115 (poll closes it)
         self.child = subprocess.Popen(
@@ -68,6 +70,9 @@ class Process:
         if self.job.cpu_bound:
             os.nice(NICENESS)
 
+    def restart_hang_limit(self) -> None:
+        self.hang_limit_started = time.monotonic()
+
     def kill(self) -> None:
         if self.child.returncode is None:
             os.killpg(self.child.pid, signal.SIGKILL)
@@ -78,7 +83,7 @@ class Process:
         failure = None
         pid, status, usage = os.wait4(self.child.pid, os.WNOHANG)
         if pid == 0:
-            if elapsed < hang_seconds:
+            if time.monotonic() - self.hang_limit_started < hang_seconds:
                 return None
             self.kill()
             _, status, usage = os.wait4(self.child.pid, 0)
@@ -113,7 +118,10 @@ def run(jobs: list[Job], limits: Limits, report: Callable[[Result], None]) -> No
             while job := next_job():
                 running.append(Process(job))
             time.sleep(POLL_SECONDS)
+            has_jobs_with_slots = any(process.job.slots for process in running)
             for process in list(running):
+                if has_jobs_with_slots and process.job.slots == 0:
+                    process.restart_hang_limit()
                 if result := process.poll(limits.hang_seconds):
                     running.remove(process)
                     report(result)
