@@ -155,6 +155,16 @@ fn harmless_settings_get_notes_instead_of_decisions() {
 }
 
 #[test]
+fn malformed_connectors_are_not_reported_as_disabled() {
+    for (settings, exit_code) in
+        [("connectors = 5", 0), ("connectors {http = 5, mqtt.hub.enable = false}", 3)]
+    {
+        let report = import(&prepare(settings, "{allow, all}."), &format!("emqx.conf {OPEN}"), exit_code);
+        assert!(!report.contains("all are disabled"), "{report}");
+    }
+}
+
+#[test]
 fn an_authorization_service_that_asks_for_the_password_keeps_deciding() {
     let source =
         r#"{type = http, url = "http://127.0.0.1:9/", body {topic = "${topic}", password = "${password}"}}"#;

@@ -180,7 +180,13 @@ fn report_disabled_connectors(plan: &mut Plan<'_>, config: &Node) {
     let Some(section) = config.peek("connectors") else { return };
     // Reading the original would hide the enabled ones from the list of the settings that were not converted.
     let copy = section.clone();
-    if copy.keys().flat_map(|kind| copy.entries(kind)).all(|(_, connector)| !connector.is_enabled()) {
+    let kinds: Vec<&str> = copy.keys().filter(|kind| copy.peek(kind).is_some()).collect();
+    // A value that is not an object has no keys or entries either.
+    let is_disabled = |kind: &str| {
+        let connectors = copy.entries(kind);
+        !connectors.is_empty() && connectors.iter().all(|(_, connector)| !connector.is_enabled())
+    };
+    if !kinds.is_empty() && kinds.into_iter().all(is_disabled) {
         section.mark_reported();
         plan.report.add(Outcome::NotNeeded, section.place(), "connectors", "all are disabled");
     }
