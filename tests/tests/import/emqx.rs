@@ -151,9 +151,30 @@ fn bans_and_retained_messages_are_imported() {
 }
 
 #[test]
+fn a_regular_expression_that_lists_names_is_converted_exactly() {
+    let acl = r#"{deny, {client, {re, "^(old|test)-"}}, all, ["live"]}.
+        {allow, {user, {re, "^(ann|bob)$"}}, all, ["live"]}.
+        {deny, all}."#;
+    let mut broker = prepare(&format!("authentication = [{BUILT_IN}]"), acl);
+    broker.write(
+        "users.csv",
+        "user_id,password,is_superuser\nann,ann-pw,false\nbob,bob-pw,false\nbobby,bobby-pw,false\n",
+    );
+    import_and_start(&mut broker, "--acl acl.conf --users users.csv --emqx-version 5.8.9", 0);
+    assert_decisions(
+        &broker,
+        "ann   a      publish 1 live allow
+         bob   b      publish 1 live allow
+         bobby c      publish 1 live deny
+         ann   old-1  publish 1 live deny
+         bob   test-1 publish 1 live deny",
+    );
+}
+
+#[test]
 fn text_files_are_imported_and_inexact_rules_grant_less() {
     let acl = r##"{deny, {client, {re, "^test-[0-9]+$"}}, publish, ["live"]}.
-        {allow, {user, {re, "^(x|y)$"}}, all, ["#"]}.
+        {allow, {user, {re, "^(x|y)+$"}}, all, ["#"]}.
         {allow, {user, "a*"}, all, ["#"]}.
         {allow, all, all, ["secret/${cert_common_name}"]}.
         {deny, all, all, ["secret/#", "zone/${zone}/a"]}."##;
@@ -168,7 +189,10 @@ fn text_files_are_imported_and_inexact_rules_grant_less() {
         "--acl acl.conf --users plain.csv --users hashed.csv --emqx-version 5.8.9",
         3,
     );
-    assert_contains(&report, &["acl.conf:1: rule: denies more", "acl.conf:2: rule: allows less"]);
+    assert_contains(
+        &report,
+        &["acl.conf:1: rule: denies more", "acl.conf:2: rule: allows less", "; it is left out"],
+    );
     assert_decisions(
         &broker,
         "ann test-1 publish 1 live           deny

@@ -186,8 +186,20 @@ fn the_report_names_what_differs_for_http_services_and_mqtt_defaults() {
             "stored in the data directory",
             "authorization responses: ",
             "long user names: ",
+            "reserved user names: ",
+            "whatever request_timeout says",
+            "0x00 instead of 0x10",
             "16 topic aliases",
             "/api/v5",
         ],
     );
+}
+
+#[test]
+fn the_report_says_that_an_allowed_wildcard_no_longer_covers_dollar_topics() {
+    let broker = prepare("", r##"{allow, all, all, ["#"]}. {deny, all}."##);
+    for (version, differs) in [("5.8.1", true), ("5.8.2", false)] {
+        let report = import(&broker, &format!("emqx.conf --etc . --emqx-version {version}"), 0);
+        assert_eq!(report.contains("topics that start with $: "), differs, "{report}");
+    }
 }

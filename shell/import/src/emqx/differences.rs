@@ -17,6 +17,8 @@ enum When {
     Before([u16; 3]),
     /// The version is this or higher, or unknown.
     Since([u16; 3]),
+    /// A rule's leading wildcard matches topics that start with `$`, or the version is unknown.
+    WildcardsMatchDollar,
     StoredUsers,
     Jwt,
     HttpLogins,
@@ -105,6 +107,13 @@ const DIFFERENCES: &[(When, &str, &str)] = &[
         "it limits publishes, but a subscription is granted the QoS that it requests",
     ),
     (When::StoredUsers, "user names", "a built-in user can also log in as default:NAME, with its password"),
+    (
+        When::Always,
+        "reserved user names",
+        "a login as $connector, $tenant-connector or a name that starts with console: is refused, and one that starts with \
+         _enroll: is an enrollment",
+    ),
+    (When::Always, "PUBACK codes", "a message without subscribers can get 0x00 instead of 0x10"),
     (When::Always, "UNSUBSCRIBE", "it discards the messages that still wait for that filter"),
     (
         When::Always,
@@ -122,6 +131,11 @@ const DIFFERENCES: &[(When, &str, &str)] = &[
         When::Always,
         "ACL wildcards",
         "a subscriber does not get the denied topics within an allowed filter, and a rule for a/+ does not allow the filter a/#",
+    ),
+    (
+        When::WildcardsMatchDollar,
+        "topics that start with $",
+        "an allowed # or +/a does not cover them, so allow them by name; see docs/migrate-from-emqx.md#versions",
     ),
     (
         When::Always,
@@ -182,12 +196,21 @@ const DIFFERENCES: &[(When, &str, &str)] = &[
         "`allow` counts with any 2xx status and content type; a 4xx status other than 408 and 429 denies, whatever no_match \
          and later sources say; any other status, and a body without a result, such as {}, is a failed request instead of `ignore`",
     ),
-    (When::HttpAuthorization, "authorization requests", "mast waits 5 s for a response instead of 30 s"),
+    (
+        When::HttpAuthorization,
+        "authorization requests",
+        "mast waits 5 s for a response, whatever request_timeout says",
+    ),
     (
         When::Connectors,
         "connectors",
         "a failed request is repeated and its backlog is stored, so a target can get duplicates and old messages; a webhook \
          gets one request at a time for each topic, and 4 in all unless you raise concurrency",
+    ),
+    (
+        When::Connectors,
+        "requests of connectors",
+        "requests and records have further headers that start with Mast-, and a JSON body can end with a newline",
     ),
     (
         When::Connectors,
@@ -221,6 +244,7 @@ pub(super) fn report(plan: &mut Plan<'_>, config: &Node, version: Option<Version
             When::Differs(path, default) => copy.text(path).is_some_and(|value| value != default),
             When::Before(number) => version.is_none_or(|version| version.is_before(number)),
             When::Since(number) => version.is_none_or(|version| !version.is_before(number)),
+            When::WildcardsMatchDollar => version.is_none_or(Version::wildcards_match_dollar),
             When::StoredUsers => has("authentication", "backend", "built_in_database"),
             When::Jwt => has("authentication", "mechanism", "jwt"),
             When::HttpLogins => has("authentication", "backend", "http"),

@@ -141,7 +141,8 @@ impl Rule {
     /// How it differs from the original.
     pub fn difference(&self) -> Option<String> {
         let effect = if self.allows { "allows less" } else { "denies more" };
-        self.loss.map(|part| format!("{effect} than in EMQX, because mast cannot match {part}"))
+        let result = if self.clients.is_empty() { "; it is left out" } else { "" };
+        self.loss.map(|part| format!("{effect} than in EMQX, because mast cannot match {part}{result}"))
     }
 
     /// Replaces a condition that cannot be expressed. `wider` matches at least the same clients.
@@ -169,11 +170,15 @@ impl Rule {
     }
 
     fn name(&mut self, key: &'static str, term: &Term<'_>, is_unknown: bool) -> Option<Vec<Clients>> {
-        let Pattern { text, is_exact } = match term.fields() {
-            [Atom("re"), regex] => pattern::from_regex(&regex.text()?),
-            _ => term.text().map(|text| Pattern { is_exact: !text.contains('*'), text })?,
+        let alternatives = match term.fields() {
+            [Atom("re"), regex] => pattern::from_alternatives(&regex.text()?),
+            _ => vec![term.text().map(|text| Pattern { is_exact: !text.contains('*'), text })?],
         };
-        let mut patterns = vec![escape(&text).filter(|text| !text.is_empty())?];
+        let is_exact = alternatives.iter().all(|pattern| pattern.is_exact);
+        let mut patterns = Vec::new();
+        for pattern in alternatives {
+            patterns.push(escape(&pattern.text).filter(|text| !text.is_empty())?);
+        }
         if is_unknown {
             self.loss = Some(UNVERIFIED_NAMES);
             if !self.allows {
