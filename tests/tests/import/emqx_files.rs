@@ -87,6 +87,11 @@ fn the_report_names_the_cause() {
             r#"rule_engine.rules.a {sql = "SELECT * FROM '$events/message_dropped'", actions = ["http:a"]}"#,
             "it reads events",
         ),
+        (
+            r#"rule_engine.rules.a {sql = "SELECT * FROM 'a'",
+               actions = [{function = republish, args {topic = b, mqtt_properties {}, direct_dispatch = true}}]}"#,
+            "direct_dispatch is not converted",
+        ),
     ] {
         broker.write("more.conf", settings);
         assert_contains(&import(&broker, "emqx.conf more.conf --etc .", 3), &[cause]);

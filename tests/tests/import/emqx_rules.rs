@@ -191,8 +191,21 @@ fn the_report_names_what_differs_for_http_services_and_mqtt_defaults() {
             "0x00 instead of 0x10",
             "16 topic aliases",
             "/api/v5",
+            "even if the service would deny it by then",
+            "even if its client has been banned",
+            "client_attrs of a login response: a client is refused if it has more than 64",
+            "also counts the fixed header",
+            "0x87 instead of 0x8F",
         ],
     );
+}
+
+#[test]
+fn the_report_does_not_suggest_that_a_service_loses_tls() {
+    let source = r#"{type = http, url = "https://127.0.0.1:9/", ssl {enable = true, verify = verify_peer}}"#;
+    let broker = prepare(&format!("authorization.sources = [{source}]"), "");
+    let report = import(&broker, &format!("emqx.conf {OPEN}"), 0);
+    assert!(!report.contains("ssl: not converted"), "{report}");
 }
 
 #[test]

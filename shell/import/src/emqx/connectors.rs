@@ -10,7 +10,7 @@ use crate::report::Outcome;
 use std::collections::BTreeSet;
 
 const MAX_CONNECTORS: usize = 256;
-const OTHER_TYPE: &str = "only HTTP, Kafka and PostgreSQL actions are converted";
+const OTHER_TYPE: &str = "only republish, HTTP, Kafka and PostgreSQL actions are converted";
 const SENDS_METADATA: &str = "disabled, because it would also send the topic, client ID, user name and properties \
     as headers; enable it if the target may have them";
 const OTHER_TEMPLATE: &str =
@@ -247,6 +247,7 @@ fn connector(
     if let Some(ssl) = connector.get("ssl")
         && target.has_tls()
     {
+        http::accept_verification(ssl);
         for (from, to) in [("cacertfile", "ca_file"), ("certfile", "cert_file"), ("keyfile", "key_file")] {
             if ssl.text(from).is_some() {
                 table.set_path(to, &plan.pem_file(ssl, from)?);

@@ -1,6 +1,7 @@
 //! Converts a PostgreSQL authenticator, and an authorization source in the same database, to one query of `[postgres_auth]`.
 
 use super::format::node::Node;
+use super::http::accept_verification;
 use super::plan::Plan;
 use super::users::hash_format;
 use crate::document::Document;
@@ -87,6 +88,7 @@ impl Database {
             table.set("max_connections", size);
         }
         if let Some(ssl) = node.get("ssl").filter(|ssl| ssl.flag("enable") == Some(true)) {
+            accept_verification(ssl);
             if ssl.text("certfile").is_some_and(|path| !path.is_empty()) {
                 return Err("mast cannot present a client certificate to the database".into());
             }

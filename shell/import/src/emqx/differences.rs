@@ -50,7 +50,7 @@ const DIFFERENCES: &[(When, &str, &str)] = &[
         When::Always,
         "packet limits",
         "by default, a topic has at most 4 KiB, a filter 16 levels with +, a packet 64 user properties of 8 KiB in all, and a \
-         WebSocket request 8 KiB",
+         WebSocket request 8 KiB; max_packet_size also counts the fixed header of up to 5 bytes",
     ),
     (
         When::Before([6, 3, 0]),
@@ -78,6 +78,11 @@ const DIFFERENCES: &[(When, &str, &str)] = &[
         When::Always,
         "sessions",
         "a client ID whose session belongs to another user is refused, and so is a CONNECT whose will is denied",
+    ),
+    (
+        When::Always,
+        "wills",
+        "one without a Will Delay Interval is published even if its client has been banned",
     ),
     (When::Before([5, 6, 0]), "takeovers", "the will of the replaced connection is published"),
     (
@@ -126,6 +131,7 @@ const DIFFERENCES: &[(When, &str, &str)] = &[
         "$delayed",
         "the rules for the final topic decide, not those for $delayed/; a delay above 4,294,967 s or a Unix time is refused",
     ),
+    (When::Always, "$exclusive", "a subscription under it gets 0x87 instead of 0x8F"),
     (When::Since([6, 0, 0]), "message queues", "mast has none under $q/ or $queue/NAME/; see docs/groups.md"),
     (
         When::Always,
@@ -172,7 +178,9 @@ const DIFFERENCES: &[(When, &str, &str)] = &[
          ID or refresh token, or if its RSA key has under 2,048 bits; its client is disconnected when it expires",
     ),
     (When::Jwt, "the ACL of a token", CREDENTIAL_ACL),
+    (When::Jwt, "the client_attrs of a token", ATTRIBUTES),
     (When::HttpLogins, "the ACL of a login response", CREDENTIAL_ACL),
+    (When::HttpLogins, "the client_attrs of a login response", ATTRIBUTES),
     (
         When::HttpLogins,
         "login responses",
@@ -200,6 +208,11 @@ const DIFFERENCES: &[(When, &str, &str)] = &[
         When::HttpAuthorization,
         "authorization requests",
         "mast waits 5 s for a response, whatever request_timeout says",
+    ),
+    (
+        When::HttpAuthorization,
+        "authorization of wills",
+        "mast asks the service only at CONNECT, so a will is published even if the service would deny it by then",
     ),
     (
         When::Connectors,
@@ -230,6 +243,9 @@ const DIFFERENCES: &[(When, &str, &str)] = &[
 const CREDENTIAL_ACL: &str = "one with over 1,024 topics or a condition such as ipaddr refuses the client; a wider filter \
                               such as # is granted even if a later rule denies that filter, and gets every topic that this ACL \
                               or a later rule allows";
+
+const ATTRIBUTES: &str = "a client is refused if it has more than 64, or a value that is null, a list or an object, has over \
+                          1,024 bytes or contains a control character";
 
 pub(super) fn report(plan: &mut Plan<'_>, config: &Node, version: Option<Version>) {
     // Reading the original would hide its settings from the list of those that were not converted.

@@ -77,6 +77,13 @@ pub(super) fn header_lines(headers: &BTreeMap<String, &str>) -> Vec<String> {
     headers.iter().map(|(name, value)| format!("{name}: {value}")).collect()
 }
 
+/// Keeps these options out of the list of those that were not converted. The report says that mast always verifies servers.
+pub(super) fn accept_verification(ssl: &Node) {
+    for option in ["enable", "verify"].into_iter().filter_map(|key| ssl.get(key)) {
+        option.mark_reported();
+    }
+}
+
 fn request(node: &Node) -> Result<Request<'_>, &'static str> {
     let url = node.text("url").ok_or("it has no URL")?;
     let mut headers = headers(node);
@@ -92,6 +99,9 @@ fn request(node: &Node) -> Result<Request<'_>, &'static str> {
         unused.mark_reported();
     }
     let ssl = if url.starts_with("https:") { node.get("ssl") } else { None };
+    if let Some(ssl) = ssl {
+        accept_verification(ssl);
+    }
     if ssl.is_some_and(|ssl| ssl.text("certfile").is_some()) {
         return Err("mast cannot present a client certificate to the service");
     }
@@ -124,8 +134,8 @@ pub(super) fn authenticator(plan: &mut Plan<'_>, node: &Node) -> Result<(), Stri
         table.set_path("ca_file", &plan.pem_file(ssl, "cacertfile")?);
     }
     plan.document.append(document.validated()?);
-    let note = "a client without a user name is refused, with 0x88 (3) if the service allows it, as is one with a value \
-                above 1,024 bytes in client_attrs; the attribute `tenant` must name a tenant of mast";
+    let note = "a client without a user name is refused, with 0x88 (3) if the service allows it; the attribute \
+                `tenant` must name a tenant of mast";
     plan.report.add(Outcome::Changed, node.place(), "HTTP logins", note);
     Ok(())
 }

@@ -1,6 +1,7 @@
 //! Converts the JWT authenticator.
 
 use super::format::node::Node;
+use super::http::accept_verification;
 use super::plan::Plan;
 use crate::document::{Document, Section};
 use crate::report::Outcome;
@@ -90,8 +91,11 @@ fn set_key(plan: &mut Plan<'_>, node: &Node, table: &mut Section) -> Result<(), 
     if node.flag("use_jwks") == Some(true) {
         table.set("jwks_url", node.text("endpoint").ok_or("it has no endpoint")?);
         table.set("algorithms", KEY_TYPES.map(|(_, algorithms)| algorithms).concat());
-        if let Some(ssl) = node.get("ssl").filter(|ssl| ssl.text("cacertfile").is_some()) {
-            table.set_path("jwks_ca_file", &plan.pem_file(ssl, "cacertfile")?);
+        if let Some(ssl) = node.get("ssl") {
+            accept_verification(ssl);
+            if ssl.text("cacertfile").is_some() {
+                table.set_path("jwks_ca_file", &plan.pem_file(ssl, "cacertfile")?);
+            }
         }
     } else if node.text("algorithm") == Some("public-key") {
         let algorithms = algorithms_of(&plan.pem(node, "public_key")?.text);

@@ -43,10 +43,11 @@ impl Republishers {
             None | Some("${retain}") if query.field("retain").is_none() => Some(false),
             _ => return Err("its retain flag is neither a constant nor the message's".into()),
         };
-        if !action.entries("args.mqtt_properties").is_empty()
-            || action.text("args.direct_dispatch").is_some_and(|value| value != "false")
-        {
-            return Err("mqtt_properties and direct_dispatch are not converted".into());
+        if !action.entries("args.mqtt_properties").is_empty() {
+            return Err("mqtt_properties is not converted".into());
+        }
+        if action.text("args.direct_dispatch").is_some_and(|value| value != "false") {
+            return Err("direct_dispatch is not converted".into());
         }
         let mut document = Document::default();
         let table = document.table(&format!("tenant.{TENANT}.connector.{name}"), action.place());
