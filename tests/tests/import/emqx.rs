@@ -327,7 +327,10 @@ fn a_tls_listener_keeps_its_certificates() {
         &["listeners.ssl.default: left out", "--etc"],
     );
     // In EMQX, a client of the TCP listener could call itself dev too.
-    assert_contains(&import_and_start(&mut broker, "--acl acl.conf --etc .", 3), &["open decisions: 1"]);
+    assert_contains(
+        &import_and_start(&mut broker, "--acl acl.conf --etc .", 3),
+        &["open decisions: 1", "exactly one common name"],
+    );
     let publish = "mast pub -V mqttv5 -h $HOST -p 25103 --cafile ca.pem -q 1 -m x -t a";
     sh(&broker, &format!("{publish} --cert cert.pem --key key.pem && ! {publish}"));
 }

@@ -283,6 +283,9 @@ impl Listener<'_> {
             }
             if matches!(access, Access::CommonName) {
                 tls.set("username_from", "cn");
+                let note = "a client is refused unless it has a certificate with exactly one common name, of 1 to 256 bytes \
+                            without control characters";
+                plan.report.add(Outcome::Changed, node.place(), "peer_cert_as_username", note);
             }
         }
         Zone::of(self.config, node).write_rules(&mut document, &self.table, node.place());
