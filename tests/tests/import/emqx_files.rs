@@ -103,8 +103,12 @@ fn the_report_names_the_differences_in_the_protocol() {
     let broker = prepare("authentication = []", ACL);
     let report = import(&broker, "emqx.conf --etc .", 0);
     assert_contains(&report, &["invalid packets: ", "CONNACK codes: ", "overlapping subscriptions: "]);
-    let settings =
-        ["payload_format_check = false", "max_inflight = 32", "trusted_proxies = [\"127.0.0.0/8\""];
+    let settings = [
+        "payload_format_check = false",
+        "keep_alive_off = true",
+        "max_inflight = 32",
+        "trusted_proxies = [\"127.0.0.0/8\"",
+    ];
     assert_contains(&sh(&broker, "cat out/mast.toml"), &settings);
     assert!(!report.contains("login responses: "), "{report}");
 

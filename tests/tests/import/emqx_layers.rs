@@ -226,3 +226,20 @@ fn included_files_are_read_in_place() {
         assert_needs_password(&broker);
     }
 }
+
+#[test]
+fn the_defaults_that_the_dashboard_stores_are_not_a_conflict() {
+    let service = r#"mechanism = password_based, backend = http, url = "http://127.0.0.1:9/""#;
+    let broker = prepare(&format!("authentication = [{{{service}, headers.X-Key = one}}]"), NEW_ACL);
+    for (stored, exit_code) in [
+        (r#"pool_size = 8, request_timeout = 5s, ssl {enable = false, depth = 10}"#, 0),
+        (r#"headers {x-key = one, content-type = "application/json", keep-alive = "timeout=30"}"#, 0),
+        ("headers.x-key = two", 3),
+        ("headers.x-tenant = acme", 3),
+        ("ssl {enable = true, cacertfile = etc/ca.pem}", 3),
+    ] {
+        broker.write("cluster.hocon", &format!("authentication = [{{{service}, {stored}}}]"));
+        let report = import(&broker, "cluster.hocon emqx.conf --etc .", exit_code);
+        assert_eq!(report.contains("disagree"), exit_code == 3, "{report}");
+    }
+}

@@ -196,6 +196,8 @@ fn the_report_names_what_differs_for_http_services_and_mqtt_defaults() {
             "client_attrs of a login response: a client is refused if it has more than 64",
             "also counts the fixed header",
             "0x87 instead of 0x8F",
+            "such as an empty string",
+            "a subscription to it can be refused",
         ],
     );
 }

@@ -4,6 +4,7 @@
 use super::format::consult;
 use super::format::node::Node;
 use super::format::term::Term;
+use super::http;
 use super::plan::Plan;
 use crate::report::Outcome;
 
@@ -50,6 +51,11 @@ const LISTENER_SETTINGS: [Setting; 15] = [
     ("websocket.check_origin_enable", Some("true")),
     ("zone", None),
 ];
+
+/// Settings of an authenticator or source that do not affect its decisions. The dashboard stores their defaults.
+const TUNING: [&str; 4] = ["connect_timeout", "enable_pipelining", "pool_size", "request_timeout"];
+const DEFAULT_HEADERS: [(&str, &str); 3] =
+    [("accept", "application/json"), ("cache-control", "no-cache"), ("content-type", "application/json")];
 
 /// The disputed parts of authorization. Any other conflict closes the listeners.
 #[derive(Clone, Copy, Default)]
@@ -142,10 +148,22 @@ fn enabled_items<'a>(config: &'a Node, path: &str) -> Vec<&'a Node> {
     config.items(path).into_iter().filter(|node| node.is_enabled()).collect()
 }
 
-/// Whether `later` has all settings of `own`, apart from those that are `ignored`.
+/// Whether `later` has all settings of `own` that affect its decisions, apart from those that are `ignored`.
 fn is_kept(own: &Node, later: &Node, ignored: &[&str]) -> bool {
-    let mut keys = own.keys().filter(|key| !ignored.contains(key));
-    keys.all(|key| own.get(key).is_none_or(|value| value.is_kept_in(later.get(key))))
+    let mut keys = own.keys().filter(|key| !ignored.contains(key) && !TUNING.contains(key));
+    keys.all(|key| match key {
+        "headers" => are_headers_kept(own, later),
+        "ssl" if own.flag("ssl.enable") == Some(false) => later.flag("ssl.enable") != Some(true),
+        _ => own.get(key).is_none_or(|value| value.is_kept_in(later.get(key))),
+    })
+}
+
+fn are_headers_kept(own: &Node, later: &Node) -> bool {
+    let later = http::headers(later);
+    http::headers(own).iter().all(|(name, value)| match later.get(name) {
+        Some(other) => other == value,
+        None => DEFAULT_HEADERS.contains(&(name, value)),
+    })
 }
 
 fn has_other_sources(plan: &Plan<'_>, dashboard: &Node, merged: &Node) -> bool {

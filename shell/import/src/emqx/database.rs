@@ -99,6 +99,8 @@ impl Database {
         plan.document.append(document.validated()?);
         let note = "its parameters are now text, so cast a column of another type, as in id::text = $1; an outage refuses clients";
         plan.report.add(Outcome::Changed, node.place(), "query", note);
+        let note = "a user whose hash is empty or malformed gets 0x88 (3), and hexadecimal digits match in either case";
+        plan.report.add(Outcome::Changed, node.place(), "password_hash", note);
         Ok(database)
     }
 

@@ -31,7 +31,8 @@ const DIFFERENCES: &[(When, &str, &str)] = &[
     (
         When::Always,
         "$SYS/brokers",
-        "mast publishes nothing there; for clients that connect and disconnect, see docs/devices.md#presence",
+        "mast publishes nothing there, and a subscription to it can be refused; for clients that connect and disconnect, see \
+         docs/devices.md#presence",
     ),
     (When::Always, "$SYS", "no client may publish to a topic that starts with it, whatever the rules say"),
     (When::Unset("mqtt.max_packet_size"), "mqtt.max_packet_size", "the default is 4 MiB instead of 1 MiB"),
@@ -175,7 +176,12 @@ const DIFFERENCES: &[(When, &str, &str)] = &[
         When::Jwt,
         "tokens",
         "one that fails verification is not passed to a later authenticator; one is refused if sub is a number, if it is an \
-         ID or refresh token, or if its RSA key has under 2,048 bits; its client is disconnected when it expires",
+         ID, refresh or logout token of Keycloak, or if its RSA key has under 2,048 bits; its client is disconnected when it expires",
+    ),
+    (
+        When::Jwt,
+        "the audience of a token",
+        "a required aud also matches an element of a list, and the claim client_id of a token without aud",
     ),
     (When::Jwt, "the ACL of a token", CREDENTIAL_ACL),
     (When::Jwt, "the client_attrs of a token", ATTRIBUTES),
@@ -240,9 +246,9 @@ const DIFFERENCES: &[(When, &str, &str)] = &[
     ),
 ];
 
-const CREDENTIAL_ACL: &str = "one with over 1,024 topics or a condition such as ipaddr refuses the client; a wider filter \
-                              such as # is granted even if a later rule denies that filter, and gets every topic that this ACL \
-                              or a later rule allows";
+const CREDENTIAL_ACL: &str = "a malformed one, such as an empty string, refuses the client, as does one with over 1,024 topics \
+                              or a condition such as ipaddr; a wider filter such as # is granted even if a later rule denies \
+                              that filter, and gets every topic that this ACL or a later rule allows";
 
 const ATTRIBUTES: &str = "a client is refused if it has more than 64, or a value that is null, a list or an object, has over \
                           1,024 bytes or contains a control character";

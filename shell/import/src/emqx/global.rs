@@ -44,6 +44,7 @@ const NUMBERS: [(&str, &str); 3] = [
 pub(super) fn convert(plan: &mut Plan<'_>, config: &Node) {
     let mqtt = plan.document.table("mqtt", config.get("mqtt").unwrap_or(config).place());
     mqtt.set("emqx_prefixes", true);
+    mqtt.set("keep_alive_off", true);
     // EMQX passes such payloads on.
     mqtt.set("payload_format_check", false);
     for (from, to) in FLAGS {

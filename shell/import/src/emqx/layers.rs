@@ -167,9 +167,9 @@ fn sets_chain(layer: &Node) -> bool {
 
 fn merge_file(plan: &mut Plan<'_>, config: &mut Node, file: Node) {
     if sets_chain(config) && sets_chain(&file) {
-        let note =
-            "overrides that of an earlier file; passwords work only if both name the same hash settings";
-        plan.report.add(Outcome::Changed, file.place(), "authentication", note);
+        let note = "overrides that of an earlier file; built-in users can log in only if both name the same hash settings";
+        let place = file.peek("authentication").unwrap_or(&file).place();
+        plan.report.add(Outcome::Changed, place, "authentication", note);
     }
     config.merge(file);
 }
