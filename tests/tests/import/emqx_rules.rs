@@ -197,6 +197,7 @@ fn the_report_names_what_differs_for_http_services_and_mqtt_defaults() {
             "also counts the fixed header",
             "0x87 instead of 0x8F",
             "such as an empty string",
+            "whose ports you did not publish",
             "a subscription to it can be refused",
         ],
     );

@@ -118,3 +118,19 @@ fn the_security_profile_decides_its_rules() {
     assert_contains(&import_and_start(&mut hardened, "own.tar.gz env --etc .", 3), &["profile `legacy`"]);
     assert!(!accepts(&hardened, user("ann", "c")));
 }
+
+#[test]
+fn the_variables_in_etc_override_the_environment_from_version_6_3() {
+    let broker = prepare("", "{allow, all}.");
+    broker.write("env", "EMQX_SECURITY_PROFILE=legacy\n");
+    for (line, version, exit_code) in [
+        ("EMQX_SECURITY_PROFILE=hardened", "6.3.0", 3),
+        ("EMQX_SECURITY_PROFILE=hardened", "6.2.2", 0),
+        (r#"# EMQX_SECURITY_PROFILE="${EMQX_SECURITY_PROFILE:-legacy}""#, "6.3.0", 0),
+        (r#"EMQX_SECURITY_PROFILE="${EMQX_SECURITY_PROFILE:-hardened}""#, "6.3.0", 1),
+    ] {
+        broker.write("emqx.env", line);
+        let report = import(&broker, &format!("emqx.conf env --etc . --emqx-version {version}"), exit_code);
+        assert_eq!(report.contains("refuses every client"), exit_code == 3, "{report}");
+    }
+}

@@ -340,7 +340,10 @@ impl Target<'_> {
         set_login(self.connector, table)?;
         template::set_columns(query, self.parameters.text("sql").unwrap_or_default(), table)
             .ok_or("its SQL is not a plain INSERT of selected fields")?;
-        Ok("disabled, because its table needs mast's column id; see docs/postgresql.md")
+        Ok(
+            "disabled, because its table needs a column id of mast's type; see docs/postgresql.md. NOW() becomes the time at which \
+            mast received the message, which is UTC in a column without a time zone",
+        )
     }
 }
 

@@ -1,5 +1,6 @@
 //! Converts a PostgreSQL authenticator, and an authorization source in the same database, to one query of `[postgres_auth]`.
 
+use super::differences::LONG_PASSWORDS;
 use super::format::node::Node;
 use super::http::accept_verification;
 use super::plan::Plan;
@@ -100,7 +101,9 @@ impl Database {
         let note = "its parameters are now text, so cast a column of another type, as in id::text = $1; an outage refuses clients";
         plan.report.add(Outcome::Changed, node.place(), "query", note);
         let note = "a user whose hash is empty or malformed gets 0x88 (3), and hexadecimal digits match in either case";
-        plan.report.add(Outcome::Changed, node.place(), "password_hash", note);
+        for note in [note, LONG_PASSWORDS] {
+            plan.report.add(Outcome::Changed, node.place(), "password_hash", note);
+        }
         Ok(database)
     }
 

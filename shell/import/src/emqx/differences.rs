@@ -112,6 +112,7 @@ const DIFFERENCES: &[(When, &str, &str)] = &[
         "mqtt.max_qos_allowed",
         "it limits publishes, but a subscription is granted the QoS that it requests",
     ),
+    (When::StoredUsers, "bcrypt", LONG_PASSWORDS),
     (When::StoredUsers, "user names", "a built-in user can also log in as default:NAME, with its password"),
     (
         When::Always,
@@ -165,6 +166,11 @@ const DIFFERENCES: &[(When, &str, &str)] = &[
         "WebSocket proxies",
         "X-Forwarded-For counts only from auth.trusted_proxies, which has the loopback addresses; add a proxy on another host, \
          or rules and services see its address",
+    ),
+    (
+        When::Always,
+        "ports of a container",
+        "mast opens every listener of EMQX, including the default ones; remove those whose ports you did not publish",
     ),
     (
         When::Always,
@@ -234,7 +240,7 @@ const DIFFERENCES: &[(When, &str, &str)] = &[
     (
         When::Connectors,
         "fields of rules",
-        "username is missing for a client on a listener without authentication, so targets get `undefined` or NULL; a number \
+        "qos is 1 for 2; username is missing for a client on a listener without authentication, so targets get `undefined` or NULL; a number \
          that is selected from a payload is written anew, so 1.0 becomes 1 and one above 2^64 is rounded; a message becomes a dead \
          letter if a field or template needs its payload as JSON, and it is not",
     ),
@@ -249,6 +255,9 @@ const DIFFERENCES: &[(When, &str, &str)] = &[
 const CREDENTIAL_ACL: &str = "a malformed one, such as an empty string, refuses the client, as does one with over 1,024 topics \
                               or a condition such as ipaddr; a wider filter such as # is granted even if a later rule denies \
                               that filter, and gets every topic that this ACL or a later rule allows";
+
+pub(super) const LONG_PASSWORDS: &str =
+    "a password above 72 bytes never matches a bcrypt hash, whereas EMQX compares its first 72 bytes";
 
 const ATTRIBUTES: &str = "a client is refused if it has more than 64, or a value that is null, a list or an object, has over \
                           1,024 bytes or contains a control character";

@@ -133,6 +133,7 @@ impl Installation {
                 }
             }
         }
+        layers.add_boot_file(plan, version);
         let hardened = layers.take_hardened_profile();
         if let Some(place) = &hardened {
             plan.close_listeners(place, "EMQX_SECURITY_PROFILE", "only the profile `legacy` is converted");

@@ -10,12 +10,14 @@ use super::version::Version;
 use crate::report::{Outcome, Place};
 use mast_base::user_file;
 use std::collections::BTreeMap;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 pub(super) const EMPTY_FILE: &str =
     "the file is empty, so it restricts nothing; check that it was copied completely";
 /// The files that EMQX loads from its `etc` directory.
 const ETC_FILES: [&str; 2] = ["base.hocon", "emqx.conf"];
+/// The variables that EMQX's start script loads from that directory since 6.3.0. They override the environment.
+const BOOT_FILE: &str = "emqx.env";
 /// Variables for EMQX's start script, which are not settings.
 const SCRIPT_VARIABLES: [&str; 8] = [
     "EMQX_ETC_DIR",
@@ -46,6 +48,8 @@ pub(super) struct Layers {
     /// By name, which is the order in which EMQX applies them.
     variables: BTreeMap<String, Variable>,
     includes: Includes,
+    /// Set if it exists and the operator did not name it.
+    boot_file: Option<PathBuf>,
 }
 
 impl Layers {
@@ -58,17 +62,28 @@ impl Layers {
         let etc = if etc.as_os_str().is_empty() { Path::new(".") } else { etc };
         let listing = plan.source.list(etc);
         let Some(paths) = plan.checked(&Place::file(etc), "cannot be read", listing) else { return };
-        for name in ETC_FILES {
-            if named(name).is_some() {
-                continue;
-            }
-            let Some(path) = paths.iter().find(|path| path.ends_with(name)) else { continue };
-            let place = Place::file(path);
-            let bytes = plan.source.read_small(path);
-            let Some(bytes) = plan.checked(&place, "cannot be read", bytes) else { continue };
-            plan.report.add(Outcome::CarriedOver, &place, "configuration", "found in EMQX's etc directory");
-            self.add_file(plan, path, &bytes);
+        let unnamed = |name: &str| paths.iter().find(|path| path.ends_with(name) && named(name).is_none());
+        for path in ETC_FILES.into_iter().filter_map(unnamed) {
+            self.add_found_file(plan, path);
         }
+        self.boot_file = unnamed(BOOT_FILE).cloned();
+    }
+
+    /// Must follow all other files of variables, which it overrides.
+    pub fn add_boot_file(&mut self, plan: &mut Plan<'_>, version: Option<Version>) {
+        if let Some(path) = self.boot_file.take()
+            && version.is_none_or(|version| !version.is_before([6, 3, 0]))
+        {
+            self.add_found_file(plan, &path);
+        }
+    }
+
+    fn add_found_file(&mut self, plan: &mut Plan<'_>, path: &Path) {
+        let place = Place::file(path);
+        let bytes = plan.source.read_small(path);
+        let Some(bytes) = plan.checked(&place, "cannot be read", bytes) else { return };
+        plan.report.add(Outcome::CarriedOver, &place, "configuration", "found in EMQX's etc directory");
+        self.add_file(plan, path, &bytes);
     }
 
     pub fn add_export(&mut self, config: Node) {
@@ -82,7 +97,7 @@ impl Layers {
         if text.trim().is_empty() {
             plan.report.add(Outcome::Decision, &place, "configuration", EMPTY_FILE);
         }
-        if variables::is_variable_file(&text) {
+        if name == BOOT_FILE || variables::is_variable_file(&text) {
             let found = checked_syntax(plan, &place, "variables", variables::parse(&text, &place));
             for variable in found.unwrap_or_default() {
                 self.variables.insert(variable.name.clone(), variable);

@@ -84,7 +84,7 @@ pub(super) fn convert(plan: &mut Plan<'_>, config: &Node, chain: &Chain) -> bool
             let (outcome, note) = match access {
                 Access::Closed(reason) => (Outcome::Decision, format!("refuses every client: {reason}")),
                 Access::Anonymous => {
-                    (Outcome::Changed, "accepts every client, and ignores its user name".into())
+                    (Outcome::Changed, "accepts clients without a login, and ignores their user names".into())
                 }
                 Access::CommonName | Access::Chain(_) => (Outcome::CarriedOver, String::new()),
             };
