@@ -88,7 +88,10 @@ impl Fixture {
         sh(&broker, &format!("tar -xf '{}'", path(release, kind, extension)));
         let created: u64 = sh(&broker, "stat -c %Y data/bootstrap-token").trim().parse().expect("a time");
         let offset = format!("$(({} - $(date +%s)))", created + AGE_SECS);
-        sh(&broker, &format!("cc -shared -fPIC -DCLOCK_OFFSET={offset} -o clock.so '{FIXTURES}/clock.c'"));
+        sh(
+            &broker,
+            &format!("cc -std=c23 -shared -fPIC -DCLOCK_OFFSET={offset} -o clock.so '{FIXTURES}/clock.c'"),
+        );
         let library = broker.dir().join("clock.so").display().to_string();
         broker.env("LD_PRELOAD", &library);
         Fixture { broker, release, store: kind, created }
