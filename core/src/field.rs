@@ -590,11 +590,11 @@ collections! {
     Box<[T]> where T: Field;
 }
 
-impl<T: Field, const N: usize> Field for SmallVec<[T; N]> {
+impl<T: Field, const N: usize> Field for SmallVec<T, N> {
     fn put(&self, out: &mut Sink) {
         put_all(self.iter(), out);
     }
-    fn take(from: &mut Source<'_>) -> Option<SmallVec<[T; N]>> {
+    fn take(from: &mut Source<'_>) -> Option<SmallVec<T, N>> {
         let n = from.number()?;
         (0..n).map(|_| T::take(from)).collect()
     }
@@ -652,7 +652,7 @@ impl<T: Field, const N: usize> Field for [T; N] {
         self.iter().for_each(|value| value.put(out));
     }
     fn take(from: &mut Source<'_>) -> Option<[T; N]> {
-        let all: Option<SmallVec<[T; N]>> = (0..N).map(|_| T::take(from)).collect();
+        let all: Option<SmallVec<T, N>> = (0..N).map(|_| T::take(from)).collect();
         all?.into_inner().ok()
     }
 }

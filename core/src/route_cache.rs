@@ -52,7 +52,7 @@ pub(crate) struct RouteCache {
     /// The verdict depends on QoS or RETAIN, so it is valid for one publish only.
     pub per_publish: bool,
     /// The matching lists of the live index, with the index generation that they are valid for.
-    live: Option<(u64, SmallVec<[ListId; 4]>)>,
+    live: Option<(u64, SmallVec<ListId, 4>)>,
     /// Whether the durable index matches, with the index generation that this is valid for.
     durable: Option<(u64, bool)>,
     /// The other shards that may have subscribers, as of a version of their interest.
@@ -61,7 +61,7 @@ pub(crate) struct RouteCache {
 
 crate::field::fields! { RouteCache { topic, rules, serial, denied, per_publish, live, durable; peers(put_skipped, take_default) } }
 
-pub(crate) type Peers = SmallVec<[ShardIx; 8]>;
+pub(crate) type Peers = SmallVec<ShardIx, 8>;
 
 impl RouteCache {
     #[inline]
@@ -97,7 +97,7 @@ impl RouteCache {
 
     pub fn set_peers(&mut self, topic: &str, version: u64, peers: &[ShardIx]) {
         if self.rules != 0 && is_same(&self.topic, topic) {
-            self.peers = Some((version, Peers::from_slice(peers)));
+            self.peers = Some((version, Peers::from(peers)));
         }
     }
 
@@ -125,7 +125,7 @@ impl RouteCache {
     /// Caches the matching lists if `topic` is the cached topic.
     pub fn set_lists(&mut self, topic: &str, generation: u64, lists: &[ListId]) {
         if self.rules != 0 && is_same(&self.topic, topic) {
-            self.live = Some((generation, SmallVec::from_slice(lists)));
+            self.live = Some((generation, SmallVec::from(lists)));
         }
     }
 
@@ -149,7 +149,7 @@ struct Route {
     tenant: u32,
     topic: String,
     generation: u64,
-    lists: SmallVec<[ListId; 4]>,
+    lists: SmallVec<ListId, 4>,
 }
 
 crate::field::fields! { Route { tenant, topic, generation, lists } }
@@ -209,7 +209,7 @@ impl RouteTable {
             route.topic.clear();
             route.topic.push_str(topic);
             route.generation = generation;
-            route.lists = SmallVec::from_slice(lists);
+            route.lists = SmallVec::from(lists);
         }
     }
 }

@@ -193,11 +193,10 @@ impl<T: Copy> Wheel<T> {
         }
         let top = ((target ^ self.current_tick).ilog2() / SLOT_BITS) as usize;
         self.current_tick = target;
-        for level in 0..LEVELS.min(top + 1) {
+        for (level, l) in self.levels.iter_mut().enumerate().take(top + 1) {
             // Below the highest digit that changes, all slots are in the past. At that digit, only the lower
             // slots are.
             let past_slots = if level < top { u64::MAX } else { (1 << digit(target, level)) - 1 };
-            let l = &mut self.levels[level];
             let mut slots = l.occupied & past_slots;
             l.occupied &= !past_slots;
             while slots != 0 {

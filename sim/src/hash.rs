@@ -21,13 +21,11 @@ impl RunHash {
 
     /// Adds bytes to the hash.
     pub fn mix(&mut self, bytes: &[u8]) {
-        let mut chunks = bytes.chunks_exact(8);
-        for chunk in &mut chunks {
-            let mut word = [0; 8];
-            word.copy_from_slice(chunk);
-            self.number(u64::from_le_bytes(word));
+        let (words, rest) = bytes.as_chunks();
+        for word in words {
+            self.number(u64::from_le_bytes(*word));
         }
-        for byte in chunks.remainder() {
+        for byte in rest {
             self.number(u64::from(*byte));
         }
         self.number(bytes.len() as u64);

@@ -87,11 +87,10 @@ pub fn target_dir() -> PathBuf {
 /// Returns the directory with the binaries of the current cargo profile.
 fn profile_dir() -> PathBuf {
     let exe = std::env::current_exe().expect("the test has a path");
-    // target/<profile>/deps/<test> or target/<profile>/<binary>
-    let profile = exe.ancestors().nth(1).expect("the test is in a directory");
-    let profile =
-        if profile.ends_with("deps") { profile.parent().expect("target directory") } else { profile };
-    profile.to_owned()
+    let directory = exe.parent().expect("the test is in a directory");
+    // A test is in target/<profile>/build/<package>/<hash>/out, and a program in target/<profile>.
+    let depth = if directory.ends_with("out") { 4 } else { 0 };
+    directory.ancestors().nth(depth).expect("the profile's directory").to_owned()
 }
 
 fn build() {

@@ -14,7 +14,7 @@ pub(crate) const fn of(publisher: SessionUid, number: u64) -> u128 {
     (publisher.0 as u128) << 64 | number as u128
 }
 
-pub(crate) fn encode(id: Option<u128>, has_origin: bool) -> SmallVec<[u32; PARTS + 1]> {
+pub(crate) fn encode(id: Option<u128>, has_origin: bool) -> SmallVec<u32, { PARTS + 1 }> {
     // An identifier is never 0.
     let parts = id.map(|id| (0..PARTS).map(move |part| (id >> (part * BITS)) as u32 % (1 << BITS) + 1));
     parts.into_iter().flatten().chain(has_origin.then_some(1)).collect()

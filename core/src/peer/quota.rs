@@ -12,7 +12,7 @@ use smallvec::SmallVec;
 
 /// The limits from which a request needs one unit each, such as one connection and one persistent session.
 #[derive(Clone, Debug, Default)]
-pub struct Wants(SmallVec<[Row; 3]>);
+pub struct Wants(SmallVec<Row, 3>);
 
 impl Wants {
     pub(crate) fn push(&mut self, row: Row, wanted: bool) {

@@ -185,7 +185,7 @@ impl Quotas {
     fn decide(&mut self, now: Mono, from: ShardIx, ask: Ask) -> Answer {
         let Ask { tenant, token, era, wants, partial, moved } = ask;
         let mut answer = Answer { tenant, token, era, wants, granted: partial, refused: None };
-        let rows: SmallVec<[Row; 3]> = answer.wants.rows().collect();
+        let rows: SmallVec<Row, 3> = answer.wants.rows().collect();
         for row in &rows {
             let allowed = match (counted(*row), self.quota(tenant)) {
                 (Some(index), Some(quota)) => {
@@ -298,7 +298,7 @@ impl Quotas {
         let now = cx.clients.now.mono;
         let Some(quota) = self.quota(tenant) else { return };
         let accounting = &mut quota.accounting;
-        let mut served: SmallVec<[(ShardIx, u8, u64, u64); 4]> = SmallVec::new();
+        let mut served: SmallVec<(ShardIx, u8, u64, u64), 4> = SmallVec::new();
         let mut blocked = [false; 4];
         let mut wait = u64::MAX;
         accounting.leases.retain(|(to, rate, want)| {

@@ -48,7 +48,7 @@ pub(crate) struct Queued {
     pub source: Source,
     pub qos: QoS,
     pub retain: bool,
-    pub sub_ids: SmallVec<[u32; 1]>,
+    pub sub_ids: SmallVec<u32, 1>,
 }
 
 impl Queued {

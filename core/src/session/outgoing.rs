@@ -56,13 +56,13 @@ impl<'a> Outgoing<'a> {
 pub(crate) struct Grant {
     pub qos: QoS,
     pub retain: bool,
-    pub sub_ids: SmallVec<[u32; 1]>,
+    pub sub_ids: SmallVec<u32, 1>,
 }
 
 impl Grant {
     /// Copies the Subscription Identifiers, with a fast path for the common case of none.
     #[inline]
-    pub fn ids(&self) -> SmallVec<[u32; 1]> {
+    pub fn ids(&self) -> SmallVec<u32, 1> {
         if self.sub_ids.is_empty() { SmallVec::new() } else { self.sub_ids.clone() }
     }
 }

@@ -39,7 +39,7 @@ pub(crate) struct Inflight {
     pub source: Source,
     pub qos: QoS,
     pub retain: bool,
-    pub sub_ids: SmallVec<[u32; 1]>,
+    pub sub_ids: SmallVec<u32, 1>,
     pub stage: Stage,
     /// It was sent as a command. This spares every other PUBACK a look at the body.
     pub is_command: Added<bool>,

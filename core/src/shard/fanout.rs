@@ -350,7 +350,7 @@ impl Shard {
         let single = lists.len() == 1;
         if single && total <= MAX_IMMEDIATE_FANOUT {
             // Fast path: a single list has no subscriber twice.
-            let mut groups: SmallVec<[(u32, u32); 2]> = SmallVec::new();
+            let mut groups: SmallVec<(u32, u32), 2> = SmallVec::new();
             for sub in tenant.index().list(lists[0]) {
                 match sub.key.target() {
                     Target::Session(session) => {

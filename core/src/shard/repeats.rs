@@ -103,7 +103,7 @@ impl DirectRoute {
         }
         let peers = if shard.cx.shards > 1 {
             let version = shard.cx.tenants.get(topic.tenant().0 as usize)?.remote_version;
-            Peers::from_slice(shard.publisher_cache.as_ref()?.peers(topic.local(), version)?)
+            Peers::from(shard.publisher_cache.as_ref()?.peers(topic.local(), version)?)
         } else {
             Peers::new()
         };

@@ -79,7 +79,7 @@ impl FromIterator<Seq> for Position {
 #[derive(Debug, Default, PartialEq, Eq, Hash)]
 pub struct Position {
     /// Sorted by partition, no zero entries.
-    parts: SmallVec<[(Partition, Seq); 1]>,
+    parts: SmallVec<(Partition, Seq), 1>,
 }
 
 /// A derived `clone` would collect the entries one by one.
@@ -87,8 +87,8 @@ impl Clone for Position {
     #[inline]
     fn clone(&self) -> Position {
         let parts = match self.parts[..] {
-            [only] => SmallVec::from_buf([only]),
-            _ => SmallVec::from_slice(&self.parts),
+            [only] => SmallVec::from([only]),
+            _ => SmallVec::from(&self.parts[..]),
         };
         Position { parts }
     }

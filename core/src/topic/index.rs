@@ -37,7 +37,7 @@ impl ListId {
 /// filters.
 #[derive(Clone, Debug)]
 struct Exact<S> {
-    text: SmallVec<[u8; 24]>,
+    text: SmallVec<u8, 24>,
     subs: SubList<S>,
 }
 
@@ -121,7 +121,7 @@ impl<S: Subscriber> TopicIndex<S> {
         } else {
             let hash = self.hash.bytes(filter.as_bytes());
             let Some(at) = self.find_exact(hash, filter) else {
-                let text = SmallVec::from_slice(filter.as_bytes());
+                let text = SmallVec::from(filter.as_bytes());
                 let at = self.exact.add(Exact { text, subs: SubList::One(sub) });
                 self.by_text.insert(hash, at);
                 return self.count_new_filter();

@@ -11,7 +11,7 @@ use smallvec::SmallVec;
 /// One level name. Most names fit the 16 inline bytes.
 #[derive(Clone, Debug, Default)]
 struct Level {
-    text: SmallVec<[u8; 16]>,
+    text: SmallVec<u8, 16>,
     /// Number of trie edges with this name.
     edges: u32,
 }
@@ -43,7 +43,7 @@ impl Levels {
             self.names.get_mut(id).edges += 1;
             return id;
         }
-        let id = self.names.add(Level { text: SmallVec::from_slice(text), edges: 1 });
+        let id = self.names.add(Level { text: SmallVec::from(text), edges: 1 });
         self.by_text.insert(hash.bytes(text), id);
         id
     }

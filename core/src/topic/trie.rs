@@ -59,7 +59,7 @@ enum Step {
 }
 
 /// The nodes of a filter's path below the root, each with its parent and the step that leads to it.
-type Path = SmallVec<[(u32, Step, u32); 16]>;
+type Path = SmallVec<(u32, Step, u32), 16>;
 
 #[derive(Clone, Debug)]
 pub(super) struct Trie {
@@ -232,8 +232,8 @@ impl Trie {
             return 0;
         }
         let mut visited = 0u32;
-        let mut reached: SmallVec<[u32; 32]> = SmallVec::new();
-        let mut next: SmallVec<[u32; 32]> = SmallVec::new();
+        let mut reached: SmallVec<u32, 32> = SmallVec::new();
+        let mut next: SmallVec<u32, 32> = SmallVec::new();
         reached.push(ROOT);
         // Neither `#` nor `+` as the first level matches a topic that starts with `$` [MQTT-4.7.2-1].
         let mut wildcards = !super::filter::is_dollar(topic) || is_planted(Planted::WildcardMatchesSys);

@@ -27,14 +27,12 @@ static ENVIRONMENT: LazyLock<Environment> = LazyLock::new(|| {
     // The matcher does not apply `*` to IP addresses.
     let is_off = exceptions.iter().flat_map(|list| list.split(',')).any(|entry| entry.trim() == "*");
     let url = if is_off { String::new() } else { proxy.unwrap_or_default() };
-    let any_target = hyper::Uri::from_static("https://target.invalid");
-    let is_invalid =
-        !url.is_empty() && Matcher::builder().https(url.clone()).build().intercept(&any_target).is_none();
-    let matcher = Matcher::builder()
-        .https(if is_invalid { PLACEHOLDER.to_owned() } else { url })
-        .no(exceptions.unwrap_or_default())
-        .build();
-    Environment { matcher, is_invalid }
+    let exceptions = exceptions.unwrap_or_default();
+    let builder = |url: &str| Matcher::builder().https(url.to_owned()).no(exceptions.clone());
+    match builder(&url).build_strict() {
+        Ok(matcher) => Environment { matcher, is_invalid: false },
+        Err(_) => Environment { matcher: builder(PLACEHOLDER).build_lossy(), is_invalid: true },
+    }
 });
 
 /// An HTTP proxy.

@@ -1,11 +1,9 @@
 //! Returns memory to the operating system.
-#![expect(unsafe_code, reason = "neither mimalloc nor madvise has a safe interface")]
+#![expect(unsafe_code, reason = "neither mimalloc's option defaults nor madvise have a safe interface")]
 
-// Linked even if the program uses another allocator; mimalloc then has nothing to release.
-use mimalloc as _;
+use mimalloc::sys::{mi_option_purge_delay, mi_option_set_default};
 use rustix::mm::{Advice, madvise};
 use std::cell::Cell;
-use std::ffi::{c_int, c_long};
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -14,13 +12,9 @@ const DISCARD: Advice = Advice::LinuxDontNeed;
 #[cfg(not(target_os = "linux"))]
 const DISCARD: Advice = Advice::DontNeed;
 
-/// Returns the memory that this thread has freed to the operating system.
+/// Returns the memory that this thread has freed to the operating system. It does nothing if the program uses another allocator.
 pub fn release_free_memory() {
-    unsafe extern "C" {
-        fn mi_collect(force: bool);
-    }
-    // SAFETY: it takes no pointer and may be called at any time, on any thread.
-    unsafe { mi_collect(true) }
+    mimalloc::collect(true);
 }
 
 /// For a runtime's `on_thread_park`. Memory that a thread has freed after a burst returns to the system only through that thread.
@@ -40,16 +34,11 @@ pub fn release_memory_if_due() {
 pub fn fit_allocator(budget: Option<u64>) {
     /// Above this, the few MiB are not worth the page faults.
     const SMALL_BUDGET: u64 = 128 << 20;
-    /// `mi_option_purge_delay` in mimalloc.h.
-    const PURGE_DELAY: c_int = 15;
-    unsafe extern "C" {
-        fn mi_option_set_default(option: c_int, value: c_long);
-    }
     if budget.is_some_and(|bytes| bytes <= SMALL_BUDGET) {
         // Without a delay, the pages that already wait would never be returned.
         release_free_memory();
         // SAFETY: it checks the option's number and stores one word, whose old and new values are both valid.
-        unsafe { mi_option_set_default(PURGE_DELAY, 0) }
+        unsafe { mi_option_set_default(mi_option_purge_delay, 0) }
     }
 }
 

@@ -7,7 +7,7 @@ use mast_core::ids::TenantId;
 use mast_core::message::Message;
 use mast_core::store::key::{Key, Space};
 use mast_core::store::position::Seq;
-use redb::{Database, ReadableDatabase};
+use redb::{Database, ReadableDatabase, ReadableTable};
 use std::ops::Bound;
 use std::sync::{Arc, PoisonError, RwLock};
 
@@ -71,7 +71,7 @@ impl Checkpoint {
             let mut bytes = 0;
             let prefix = &prefix.as_bytes()[..];
             let start = after.map_or(Bound::Included(prefix), |key| Bound::Excluded(&key.as_bytes()[..]));
-            for item in table.range::<&[u8]>((start, Bound::Unbounded))? {
+            for item in table.range((start, Bound::Unbounded))? {
                 let (key, value) = item?;
                 let key = key.value();
                 if bytes > PAGE_BYTES || !key.starts_with(prefix) {
@@ -119,7 +119,7 @@ impl Checkpoint {
             let table = db.begin_read()?.open_table(RETAINED)?;
             let mut page = Vec::new();
             let mut bytes = 0;
-            for item in table.range::<&[u8]>((Bound::Excluded(&after[..]), Bound::Unbounded))? {
+            for item in table.range((Bound::Excluded(&after[..]), Bound::Unbounded))? {
                 let (key, value) = item?;
                 if bytes > PAGE_BYTES || !key.value().starts_with(&prefix) {
                     break;

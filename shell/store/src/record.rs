@@ -107,7 +107,7 @@ impl AppendView<'_> {
     /// The sessions it was spilled for.
     pub fn spill_uids(&self) -> impl Iterator<Item = SessionUid> + '_ {
         let raw = self.spill.unwrap_or_default();
-        raw.chunks_exact(8).map(|c| SessionUid(c.try_into().map_or(0, u64::from_le_bytes)))
+        raw.as_chunks().0.iter().map(|uid| SessionUid(u64::from_le_bytes(*uid)))
     }
 }
 

@@ -12,11 +12,12 @@ use super::record::{self, GROUP_HEADER, GroupWriter, Record};
 use super::stats::{Counters, add};
 use bytes::Bytes;
 use foldhash::fast::FixedState;
-use hashbrown::HashMap;
+use hashbrown_released::HashMap;
 use mast_core::message::Message;
 use mast_core::time::Wall;
 use redb::{
-    Builder, Database, ReadableDatabase, ReadableTable, ReadableTableMetadata, TableDefinition, TableHandle,
+    BackendError, Builder, Database, ReadableDatabase, ReadableTable, ReadableTableMetadata, TableDefinition,
+    TableHandle,
 };
 use std::collections::BTreeSet;
 use std::fmt;
@@ -117,25 +118,25 @@ impl fmt::Debug for Backend {
 }
 
 impl redb::StorageBackend for Backend {
-    fn len(&self) -> io::Result<u64> {
-        self.file.len()
+    fn len(&self) -> Result<u64, BackendError> {
+        Ok(self.file.len()?)
     }
 
-    fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
-        self.file.read_at(out, offset)
+    fn read(&self, offset: u64, out: &mut [u8]) -> Result<(), BackendError> {
+        Ok(self.file.read_at(out, offset)?)
     }
 
-    fn set_len(&self, len: u64) -> io::Result<()> {
-        self.file.set_len(len)
+    fn set_len(&self, len: u64) -> Result<(), BackendError> {
+        Ok(self.file.set_len(len)?)
     }
 
-    fn sync_data(&self) -> io::Result<()> {
-        self.file.sync_data()
+    fn sync_data(&self) -> Result<(), BackendError> {
+        Ok(self.file.sync_data()?)
     }
 
-    fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
+    fn write(&self, offset: u64, data: &[u8]) -> Result<(), BackendError> {
         add(&self.counters.state_bytes, data.len() as u64);
-        self.file.write_at(data, offset)
+        Ok(self.file.write_at(data, offset)?)
     }
 }
 

@@ -47,7 +47,7 @@ fn read(files: &dyn Files) -> Option<Vec<Period>> {
         period.offset = row.get_i64_le();
         period
     };
-    Some(rows.chunks_exact(PERIOD_BYTES).map(decode).collect())
+    Some(rows.as_chunks::<PERIOD_BYTES>().0.iter().map(|row| decode(row)).collect())
 }
 
 pub(super) fn write(files: &dyn Files, periods: &[Period]) -> io::Result<()> {

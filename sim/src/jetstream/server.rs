@@ -364,7 +364,10 @@ impl Server {
             Some(verb) => {
                 self.request(link, verb, &serde_json::from_slice(&message.body).unwrap_or_default())
             }
-            None => Vec::from_iter(Some(self.write(link, message)).filter(|_| !self.faults.silent)),
+            None => {
+                let response = self.write(link, message);
+                if self.faults.silent { Vec::new() } else { vec![response] }
+            }
         };
         if let Some(request) = request {
             let (ms, first) = (self.now as f64 / 1000.0, responses.first().map(summary).unwrap_or_default());

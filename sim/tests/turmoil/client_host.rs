@@ -146,8 +146,7 @@ impl ClientHost {
     fn next_timer(&self) -> Option<u64> {
         let reading_paused =
             self.client(|client| Some(client.reading_paused_until).filter(|until| *until > now()));
-        let acks_paused =
-            self.client(|client| Some(client.acks_paused_until).filter(|_| !client.held.is_empty()));
+        let acks_paused = self.client(|client| (!client.held.is_empty()).then_some(client.acks_paused_until));
         let conn = self.conn.as_ref().map(|conn| conn.ping_at.min(self.timeout_at(conn)));
         [reading_paused, acks_paused, conn, self.reconnect_at].into_iter().flatten().min()
     }

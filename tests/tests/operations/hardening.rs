@@ -163,15 +163,15 @@ fn h26_core_dumps_are_disabled() {
     assert_eq!(line.split_whitespace().nth(4), Some("0"), "{line}");
 }
 
-/// The files that may contain unsafe code, and why. Only the first four are part of a shipped crate.
+/// The files that may contain unsafe code, and why. Only the first three are part of a shipped crate.
 const UNSAFE_FILES: [(&str, &str); 7] = [
     ("shell/admin/src/thread_safety.rs", "states Send and Sync, and has the compiler check each field"),
-    ("shell/obs/src/allocator.rs", "an allocator has no safe interface"),
-    ("shell/obs/src/reclaim.rs", "mi_collect and madvise have no safe interface"),
+    ("shell/obs/src/reclaim.rs", "mimalloc's option defaults and madvise have no safe interface"),
     ("shell/store/src/files/uring.rs", "the kernel reads a write's buffer after the call has returned"),
     ("benches/benches/topic_index.rs", "a benchmark's global allocator counts bytes"),
     ("benches/load/src/sys.rs", "the load generator's exact system calls are part of what is measured"),
     ("core/tests/topic_memory.rs", "a test's global allocator counts bytes"),
+    ("shell/obs/src/allocator.rs", "its test calls the allocator directly"),
 ];
 
 /// The length of the comment or literal at the start of `rest`, if there is one.

@@ -70,7 +70,7 @@ pub fn run_if_requested() {
     sinks.extend((1..SHARDS).map(|_| Box::new(NullSink) as Box<dyn Sink>));
     let (store, _) = Store::open(options, Arc::new(files), registry(), sinks).expect("the store opens");
     let client = store.client();
-    for i in 0u32.. {
+    for i in 0..=u32::MAX {
         let number = first + u64::from(i);
         let topic = format!("t/{}", i % 10);
         let writes = vec![

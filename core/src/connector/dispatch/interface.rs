@@ -2,7 +2,7 @@
 
 use crate::time::Mono;
 use alloc::string::String;
-use smallvec::SmallVec;
+use smallvec_released::SmallVec;
 
 /// A connector's timing. Times are in milliseconds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -39,7 +39,7 @@ const TIMED_OUT: &str = "timed out";
 #[derive(Debug)]
 struct Flight {
     lane: usize,
-    seqs: SmallVec<[u64; 1]>,
+    seqs: SmallVec<u64, 1>,
     sent_at: Mono,
     timeout_ms: u64,
     /// No other request may be sent until it has ended.
@@ -260,7 +260,7 @@ impl Dispatcher {
     }
 
     /// `first` and the next messages of its lane.
-    fn batch_from(&mut self, first: u64, most: usize, channel: Channel, now: Mono) -> SmallVec<[u64; 1]> {
+    fn batch_from(&mut self, first: u64, most: usize, channel: Channel, now: Mono) -> SmallVec<u64, 1> {
         let Message { key, mut bytes, .. } = self.queue.entry(first).message;
         let mut seqs = SmallVec::from([first]);
         let mut last = first;
@@ -284,7 +284,7 @@ impl Dispatcher {
     fn start(
         &mut self,
         now: Mono,
-        seqs: SmallVec<[u64; 1]>,
+        seqs: SmallVec<u64, 1>,
         channel: Channel,
         (is_exclusive, is_witness): (bool, bool),
     ) -> Request {

@@ -38,7 +38,7 @@ pub(super) struct Subscription {
 #[derive(Debug, Default)]
 pub(super) struct Matched {
     pub qos: QoS,
-    pub ids: SmallVec<[u32; 2]>,
+    pub ids: SmallVec<u32, 2>,
 }
 
 type Filters = BTreeMap<Box<str>, Subscription>;

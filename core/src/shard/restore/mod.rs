@@ -446,7 +446,7 @@ impl Shard {
                 source,
                 qos: entry.qos,
                 retain: entry.retain,
-                sub_ids: SmallVec::from_slice(&entry.sub_ids),
+                sub_ids: SmallVec::from(&entry.sub_ids[..]),
                 stage: if entry.released { Stage::Released } else { Stage::Sent },
                 is_command: false.into(),
                 sent: false,

@@ -276,7 +276,7 @@ impl Clocks {
     async fn keep_comparing(&self) {
         let mut reported = None;
         let mut next_store = 0;
-        for tick in 0.. {
+        for tick in 0..=u64::MAX {
             if tick % TICKS_PER_DEPARTURE == 0 {
                 lock(&self.agreement).forget_one();
             }

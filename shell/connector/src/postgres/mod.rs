@@ -202,7 +202,7 @@ impl Database {
     /// Takes back a connection that it gave up while the server was full. A pooler's limit stays, because no check sees it.
     fn regain_connection(&self) {
         let raise = |count: usize| (count < self.connections.count()).then_some(count + 1);
-        if lock(&self.resumes_at).is_some() && self.allowed.fetch_update(Relaxed, Relaxed, raise).is_ok() {
+        if lock(&self.resumes_at).is_some() && self.allowed.try_update(Relaxed, Relaxed, raise).is_ok() {
             self.permits.add_permits(1);
         }
     }
@@ -212,7 +212,7 @@ impl Database {
         // The dispatcher's backoff alone would miss the pauses between other connectors' turns.
         let last_login = Instant::now() + self.target.connector.keys.timeout / 2;
         let give_up_one =
-            || self.allowed.fetch_update(Relaxed, Relaxed, |count| (count > 1).then(|| count - 1)).is_ok();
+            || self.allowed.try_update(Relaxed, Relaxed, |count| (count > 1).then(|| count - 1)).is_ok();
         loop {
             let permit = self.permits.acquire().await.expect("the semaphore is never closed");
             match self.write_on_any(account, records).await {

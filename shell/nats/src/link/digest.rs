@@ -86,7 +86,8 @@ impl DigestSet {
     }
 
     pub fn insert_encoded(&mut self, encoded: &[u8]) {
-        for mut fields in encoded.chunks_exact(DIGEST_BYTES) {
+        for digest in encoded.as_chunks::<DIGEST_BYTES>().0 {
+            let mut fields = &digest[..];
             self.insert(Digest {
                 tenant: fields.get_u32(),
                 mask: fields.get_u16(),

@@ -219,7 +219,7 @@ mod tests {
             b"PROXY TCP4 1.2.3.4 5.6.7.8 +9 10\r\n",
             b"PROXY TCP4 1.2.3.4 5.6.7.8 99999 10\r\n",
             b"PROXY TCP4 1.2.3.4 5.6.7.8 9 10\n",
-            &[b'P', b'R', b'O', b'X', b'Y', b' '].iter().copied().chain([b'x'; 120]).collect::<Vec<_>>(),
+            &b"PROXY ".iter().copied().chain([b'x'; 120]).collect::<Vec<_>>(),
         ] {
             assert_eq!(whole(bytes), Err(ProxyError::BadLine), "{bytes:?}");
         }

@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 /// A list as a table: a header in capitals, columns as wide as their widest cell.
 pub fn table(items: &[impl Serialize], columns: &[&str]) -> String {
     let mut table = comfy_table::Table::new();
-    table.load_preset(comfy_table::presets::NOTHING);
+    table.load_style(comfy_table::presets::NOTHING);
     table.set_header(columns.iter().map(|c| c.rsplit('.').next().unwrap_or(c).to_uppercase()));
     let items = items.iter().map(|item| json!(item));
     table.add_rows(items.map(|item| columns.iter().map(move |column| shown(&item, column))));

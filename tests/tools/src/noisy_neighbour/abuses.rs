@@ -98,7 +98,9 @@ fn subscriptions(noisy: &Noisy<'_>) {
             let mut stream = noisy.connect(if client % 2 == 0 { connect.persistent() } else { connect })?;
             let filters = (0..200).map(|n| deep_topic(client, 200 * session + n));
             noisy.exchange(&mut stream, &subscribe(filters, 1, (client % 2 == 0).into()))?;
-            connected.extend(Some(stream).filter(|_| session < 60));
+            if session < 60 {
+                connected.push(stream);
+            }
             Some(())
         });
     });

@@ -42,7 +42,8 @@ impl<'a> Term<'a> {
     /// A map's value for an atom.
     pub fn get(&self, key: &str) -> Option<&Term<'a>> {
         let Term::Map(items) = self else { return None };
-        items.chunks_exact(2).find(|pair| pair[0] == Term::Atom(key)).map(|pair| &pair[1])
+        let (pairs, _) = items.as_chunks();
+        pairs.iter().find(|[name, _]| *name == Term::Atom(key)).map(|[_, value]| value)
     }
 }
 
