@@ -1,10 +1,11 @@
 #!/usr/bin/env bash
 # Installs the counterparts that tests use. By default, these are only nats-server and paho-mqtt, which need no root.
-# --all adds Mosquitto, HAProxy, PostgreSQL, PgBouncer, InfluxDB, Chromium, Java and Maven from the distribution, Kafka, Keycloak,
+# --all adds Mosquitto, HAProxy, PostgreSQL, PgBouncer, InfluxDB and Chromium from the distribution, Kafka, Keycloak,
 # the ClickHouse engine, rclone as an S3 server, and clients for Python, Node.js, Java and Go.
 # --system-packages installs only those of the distribution, and --console only the console's npm packages.
 # Whatever is not a system package goes into <target directory>/real-clients, or into
 # shell/console/node_modules. It can run repeatedly, and uses sudo only for apt and only if a package is missing.
+# Python, Go, Node.js, a JDK and Maven must be on the PATH, because the distribution's versions are too old.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
@@ -12,10 +13,13 @@ target="${CARGO_TARGET_DIR:-target}"
 place="$target/real-clients"
 mkdir -p "$place"
 
-PAHO='paho-mqtt==2.1.0'
-GO_MINIMUM=1.26
-NODE_MINIMUM=20.19
-NODE_ADVICE="put Node.js $NODE_MINIMUM or newer and its npm on the PATH; see https://nodejs.org/en/download"
+PAHO='paho-mqtt==2.2.0'
+MQTTJS='mqtt@5.18'
+PYTHON_MINIMUM="$(<.python-version)"
+GO_MINIMUM=1.27
+NODE_MINIMUM=26
+JAVA_MINIMUM=25
+MAVEN_MINIMUM=3.10
 
 fail() {
   echo "setup: $*" >&2
@@ -35,38 +39,69 @@ need_root() {
   as_root true 2>/dev/null || fail "sudo is missing or was refused; run this as root first: $1"
 }
 
-# check_node WHICH VERSION
+# check_version NAME MINIMUM DOWNLOAD_PAGE COMMAND...: returns 1, with a message, unless the first number that the
+# command prints is at least the minimum.
+check_version() {
+  local name="$1" minimum="$2" page="$3" problem="$4 is missing or does not run" output
+  shift 3
+  # Older versions of Maven print colour codes, which contain numbers.
+  if output="$("$@" 2>/dev/null | sed 's/\x1b\[[0-9;]*m//g')" && [[ "$output" =~ [0-9]+(\.[0-9]+)* ]]; then
+    if printf '%s\n' "$minimum" "${BASH_REMATCH[0]}" | sort --version-sort --check=quiet; then
+      return
+    fi
+    problem="$1 is version ${BASH_REMATCH[0]}"
+  fi
+  echo "setup: $problem; put $name $minimum or newer on the PATH, from $page" >&2
+  return 1
+}
+
+check_python() {
+  check_version Python "$PYTHON_MINIMUM" https://www.python.org/downloads/ python3 --version
+}
+
 check_node() {
-  printf '%s\n' "$NODE_MINIMUM" "$2" | sort --version-sort --check=quiet || fail "$1 is version $2; $NODE_ADVICE"
+  check_version Node.js "$NODE_MINIMUM" https://nodejs.org/en/download node --version || return
+  command -v npm >/dev/null || fail "npm is missing; put the one that comes with Node.js on the PATH"
 }
 
-# Prints the version of a package that apt would install, without its epoch, or nothing.
-candidate() {
-  LC_ALL=C apt-cache policy "$1" | sed -nE 's/^ *Candidate: ([0-9]+:)?([0-9].*)/\2/p'
+# Reports every toolchain that is missing or too old, not only the first.
+check_toolchains() {
+  local status=0 program
+  check_python || status=1
+  check_version Go "$GO_MINIMUM" https://go.dev/doc/install go env GOVERSION || status=1
+  for program in java javac; do
+    check_version JDK "$JAVA_MINIMUM" https://adoptium.net/ "$program" --version || status=1
+  done
+  check_version Maven "$MAVEN_MINIMUM" https://maven.apache.org/download.cgi mvn --batch-mode --version || status=1
+  check_node || status=1
+  return "$status"
 }
 
-# pip_install ENVIRONMENT MODULES ARGUMENT...: runs pip in a new virtual environment, unless the modules are there already.
+# pip_install ENVIRONMENT ARGUMENT...: runs pip in a new virtual environment, unless the existing one was created by the
+# same Python with at least these arguments.
 pip_install() {
-  local environment="$place/$1" modules="$2"
-  shift 2
-  if "$environment/bin/python" -c "import $modules" 2>/dev/null; then
+  local environment="$place/$1" wanted
+  shift
+  wanted="$(python3 --version && printf '%s\n' "$@")"
+  if [[ -x "$environment/bin/python" && -f "$environment/installed" ]] &&
+    ! grep -qvxFf "$environment/installed" <<<"$wanted"; then
     return
   fi
   echo "setup: $* into $environment"
   local pip=("$environment/bin/python" -m pip)
-  # Debian packages pip and the venv module's copy of it separately. Either is enough.
-  if python3 -c 'import pip, sys; sys.exit(int(pip.__version__.split(".")[0]) < 23)' 2>/dev/null; then
+  # Distributions package pip and the venv module's copy of it separately. Either is enough.
+  if python3 -c 'import pip' 2>/dev/null; then
     python3 -m venv --clear --without-pip "$environment"
     pip=(python3 -m pip --python "$environment/bin/python")
   else
-    python3 -m venv --clear "$environment" || fail "Python lacks pip; on Debian, install python3-venv"
+    python3 -m venv --clear "$environment" || fail "$(command -v python3) has neither pip nor ensurepip; install one of them"
   fi
   "${pip[@]}" install --quiet --disable-pip-version-check "$@" || fail "pip cannot install $*"
+  echo "$wanted" >"$environment/installed"
 }
 
 install_for_quick_tests() {
-  python3 -c 'import sys; sys.exit(sys.version_info < (3, 11))' || fail "the tests need Python 3.11 or newer"
-  pip_install venv paho.mqtt.client "$PAHO"
+  pip_install venv "$PAHO"
   bash tests/counterparts/nats-server.sh
 }
 
@@ -84,10 +119,12 @@ install_console() (
 
 case "$*" in
   "")
+    check_python
     install_for_quick_tests
     exit
     ;;
   --console)
+    check_node
     install_console
     exit
     ;;
@@ -95,13 +132,7 @@ case "$*" in
   *) fail "usage: tests/setup.sh [--all | --system-packages | --console]" ;;
 esac
 
-go_version="$(go env GOVERSION 2>/dev/null || true)"
-printf '%s\n' "go$GO_MINIMUM" "$go_version" | sort --version-sort --check=quiet ||
-  fail "put Go $GO_MINIMUM or newer on the PATH; see https://go.dev/doc/install"
-
-if command -v node >/dev/null; then
-  check_node "$(command -v node)" "$(node --print process.versions.node)"
-fi
+check_toolchains
 
 missing=()
 # Debian installs the broker outside an ordinary user's PATH.
@@ -109,16 +140,12 @@ PATH="$PATH:/usr/sbin"
 command -v mosquitto >/dev/null || missing+=(mosquitto)
 command -v pgbouncer >/dev/null || missing+=(pgbouncer)
 command -v haproxy >/dev/null || missing+=(haproxy)
-command -v javac >/dev/null || missing+=(default-jdk-headless)
-command -v mvn >/dev/null || missing+=(maven)
 command -v git >/dev/null || missing+=(git)
 command -v jq >/dev/null || missing+=(jq)
 command -v shellcheck >/dev/null || missing+=(shellcheck)
 command -v curl >/dev/null || missing+=(curl)
 command -v openssl >/dev/null || missing+=(openssl)
 command -v mosquitto_sub >/dev/null || missing+=(mosquitto-clients)
-command -v node >/dev/null || missing+=(nodejs)
-command -v npm >/dev/null || missing+=(npm)
 command -v chromium-headless-shell >/dev/null || missing+=(chromium-headless-shell)
 command -v prlimit >/dev/null || missing+=(util-linux)
 command -v ip >/dev/null || missing+=(iproute2)
@@ -126,7 +153,6 @@ compgen -G '/usr/lib/*/faketime/libfaketimeMT.so.1' >/dev/null || missing+=(libf
 command -v nft >/dev/null || missing+=(nftables)
 command -v strace >/dev/null || missing+=(strace)
 compgen -G '/usr/lib/postgresql/*/bin/initdb' >/dev/null || command -v initdb >/dev/null || missing+=(postgresql)
-python3 -c 'import venv, ensurepip' >/dev/null 2>&1 || missing+=(python3 python3-venv)
 if ((${#missing[@]})); then
   command -v apt-get >/dev/null ||
     fail "apt-get is missing; use Debian or Ubuntu, or install the equivalents of these packages: ${missing[*]}"
@@ -139,11 +165,6 @@ if ((${#missing[@]})); then
     fi
   done
   as_root apt-get -qq update
-  if ! command -v node >/dev/null; then
-    node_version="$(candidate nodejs)"
-    [[ -n "$node_version" ]] || fail "Node.js is missing; $NODE_ADVICE"
-    check_node "Node.js is missing, and the distribution's package" "$node_version"
-  fi
   as_root env DEBIAN_FRONTEND=noninteractive apt-get -qq install -y --no-install-recommends "${missing[@]}" >/dev/null ||
     fail "apt-get could not install ${missing[*]}"
   # Installing these packages starts servers that the tests do not use. A service that was already there stays.
@@ -176,11 +197,11 @@ if [[ ! -x "$place/influxdb/usr/bin/influxd" ]]; then
 fi
 
 install_for_quick_tests
-pip_install venv 'paho.mqtt.client, scramp, psycopg' "$PAHO" 'scramp==1.*' 'psycopg[binary]==3.*'
-pip_install schemathesis schemathesis 'schemathesis==4.*'
+pip_install venv "$PAHO" 'scramp==1.5.*' 'psycopg[binary]==3.3.*'
+pip_install schemathesis 'schemathesis==4.32.*'
 # It needs an older paho-mqtt.
-pip_install sparkplug pysparkplug 'pysparkplug==0.6.*'
-pip_install chdb chdb.session --no-deps 'chdb-core==26.11.*'
+pip_install sparkplug 'pysparkplug==0.6.*'
+pip_install chdb --no-deps 'chdb-core==26.12.*'
 
 bash tests/counterparts/nats-server.sh --upgrade
 bash tests/counterparts/kafka.sh
@@ -188,11 +209,12 @@ bash tests/counterparts/keycloak.sh
 bash tests/counterparts/rclone.sh
 bash tests/counterparts/clients.sh
 
-if [[ ! -d "$place/node/node_modules/mqtt" ]]; then
+if [[ ! -f "$place/node/installed" || "$(<"$place/node/installed")" != "$MQTTJS" ]]; then
   echo "setup: MQTT.js into $place/node"
   mkdir -p "$place/node"
   # Without --prefix, npm would install into a parent directory that has a package.json.
-  npm install --prefix "$place/node" --loglevel=error --no-fund --no-audit --no-package-lock 'mqtt@5' >/dev/null
+  npm install --prefix "$place/node" --loglevel=error --no-fund --no-audit --no-package-lock "$MQTTJS" >/dev/null
+  echo "$MQTTJS" >"$place/node/installed"
 fi
 
 install_console

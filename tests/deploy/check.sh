@@ -26,7 +26,7 @@ tools="$target/deploy-tools"
 mkdir -p "$tools"
 
 command -v openssl >/dev/null || fail "openssl is missing; install it"
-python3 -c 'import tomllib' 2>/dev/null || fail "Python 3.11 or newer is missing; install it"
+python3 -c 'import sys; sys.exit(sys.version_info < (3, 15))' || fail "Python 3.15 or newer is missing; install it"
 
 # from_conda DIRECTORY PACKAGE...
 from_conda() {

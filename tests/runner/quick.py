@@ -50,5 +50,6 @@ def describe_others(names: list[str]) -> str:
     listed = ", ".join(f"{subject} {count}" for subject, count in sorted(subjects.items()))
     return (
         f"`bash tests/run.sh --all` adds {subjects.total()} tests: {listed}.\n"
-        "It needs Debian, root or sudo, Node.js and Go, and installs Kafka, Keycloak, PostgreSQL, Mosquitto, Chromium and more."
+        "It needs Debian, root or sudo, Node.js, Go, a JDK and Maven, "
+        "and installs Kafka, Keycloak, PostgreSQL, Mosquitto, Chromium and more."
     )
