@@ -39,11 +39,11 @@ build_java() {
   # Maven writes next to its project file.
   cp "$sources/pom.xml" "$output"
   MAVEN_OPTS="-XX:TieredStopAtLevel=1 ${MAVEN_OPTS:-}" mvn --batch-mode --quiet --strict-checksums --file "$output/pom.xml" \
-    org.apache.maven.plugins:maven-dependency-plugin:3.8.1:copy-dependencies -DoutputDirectory="$output/lib" ||
+    org.apache.maven.plugins:maven-dependency-plugin:3.11.0:copy-dependencies -DoutputDirectory="$output/lib" ||
     fail "Maven could not download the dependencies in $sources/pom.xml"
-  javac -J-XX:TieredStopAtLevel=1 -Xlint:all -Werror --release 17 -proc:none -encoding UTF-8 \
+  javac -J-XX:TieredStopAtLevel=1 -Xlint:all -Werror --release 25 \
     -classpath "$output/lib/*" -d "$output/classes" "$sources"/*.java ||
-    fail "$sources does not compile; it needs JDK 17 or newer"
+    fail "$sources does not compile; it needs JDK 25 or newer"
 }
 
 # build_go SOURCES OUTPUT: checks the module and builds it as OUTPUT/driver.

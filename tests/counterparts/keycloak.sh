@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Installs Keycloak into <target directory>/real-clients/keycloak, for `npm run test:keycloak` in shell/console.
-# It needs Java 17 or newer and Maven, and does nothing if this version is already installed.
+# It needs Java 25 or newer and Maven, and does nothing if this version is already installed.
 set -euo pipefail
 cd "$(dirname "$0")/../.."
 
@@ -25,7 +25,7 @@ step() {
   fi
 }
 
-command -v java >/dev/null || fail "java is not on the PATH; install Java 17 or newer"
+command -v java >/dev/null || fail "java is not on the PATH; install Java 25 or newer"
 if [[ -f "$home/installed" && "$(<"$home/installed")" == "$wanted" ]]; then
   exit 0
 fi
@@ -41,10 +41,11 @@ cd "$home"
 java_options="-XX:TieredStopAtLevel=1"
 archive="keycloak-quarkus-dist-$VERSION.tar.gz"
 step "Maven could not download it; check the network and Maven's settings" \
-  env MAVEN_OPTS="$java_options ${MAVEN_OPTS:-}" mvn --batch-mode --quiet --strict-checksums dependency:copy \
+  env MAVEN_OPTS="$java_options ${MAVEN_OPTS:-}" mvn --batch-mode --quiet --strict-checksums \
+  org.apache.maven.plugins:maven-dependency-plugin:3.11.0:copy \
   -Dartifact="org.keycloak:keycloak-quarkus-dist:$VERSION:tar.gz" -DoutputDirectory="$PWD"
 step "$archive could not be unpacked" tar --extract --gzip --no-same-owner --strip-components=1 --file "$archive"
 rm "$archive"
-step "kc.sh build failed; it needs Java 17 or newer" \
+step "kc.sh build failed; it needs Java 25 or newer" \
   env JAVA_OPTS_APPEND="$java_options" bin/kc.sh build "${BUILD_OPTIONS[@]}"
 echo "$wanted" >installed
