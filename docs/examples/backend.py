@@ -39,7 +39,7 @@ class Backend:
                 receipt = json.loads(message.payload)
                 self._on_receipt(Command(tenant, device, receipt["id"]), receipt["status"])
 
-    def _on_reading(self, tenant: str, device: str, payload: bytes) -> None:
+    def _on_reading(self, tenant: str, device: str, payload: bytes | bytearray) -> None:
         try:
             celsius = float(json.loads(payload)["celsius"])
         except (ValueError, KeyError, TypeError, OverflowError, RecursionError):

@@ -4,12 +4,12 @@ import json
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Any, TypeAlias
+from typing import Any
 
-FORMAT_VERSION = 57
+FORMAT_VERSION = 61
 HIDDEN = {"other": "#[doc(hidden)]"}
 
-Json: TypeAlias = Any
+type Json = Any
 
 
 def tagged(value: Json) -> tuple[str, Json]:
@@ -44,7 +44,7 @@ class Crate:
         self.hidden_is_stable = hidden_is_stable
         data = json.loads(file.read_bytes())
         if (version := data["format_version"]) != FORMAT_VERSION:
-            raise SystemExit(f"api: {file} has format {version}, not {FORMAT_VERSION}; record with Rust 1.95")
+            raise SystemExit(f"api: {file} has format {version}, not {FORMAT_VERSION}; use Rust 1.100")
         self.items = {int(key): Item(self, item) for key, item in data["index"].items()}
         self.definitions = {
             int(key): Definition("::".join(summary["path"]), summary["kind"])
@@ -64,7 +64,7 @@ class Item:
         # Whether the release promises to keep this item. An enclosing module can still be unstable.
         self.is_stable = crate.hidden_is_stable or HIDDEN not in data["attrs"]
 
-    def children(self, key: str) -> list["Item"]:
+    def children(self, key: str) -> list[Item]:
         return [self.crate.items[child] for child in self.inner[key]]
 
 

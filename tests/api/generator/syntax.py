@@ -19,7 +19,7 @@ class Generics:
     parameters: tuple[str, ...] = ()
     predicates: tuple[str, ...] = ()
 
-    def __add__(self, other: "Generics") -> "Generics":
+    def __add__(self, other: Generics) -> Generics:
         return Generics(self.parameters + other.parameters, self.predicates + other.predicates)
 
     @property
@@ -45,7 +45,7 @@ class Printer:
     # Whether a type without a public path is printed as `_` instead of raising an error.
     infers: bool = False
 
-    def bind(self, name: str, value: str) -> "Printer":
+    def bind(self, name: str, value: str) -> Printer:
         return replace(self, bindings={**self.bindings, name: value})
 
     def inferred(self, value: Json) -> str:
