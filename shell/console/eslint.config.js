@@ -1,3 +1,5 @@
+// typescript-eslint and openapi-typescript need the compiler API that TypeScript 7 removed. package.json therefore
+// installs TypeScript 6 as `typescript`, and TypeScript 7, which provides `tsc`, as `@typescript/native`.
 import js from "@eslint/js";
 import hooks from "eslint-plugin-react-hooks";
 import { defineConfig } from "eslint/config";

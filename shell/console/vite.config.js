@@ -1,4 +1,4 @@
-import { fileURLToPath } from "node:url";
+import { join } from "node:path";
 import { defineConfig } from "vite";
 import { licenseNotices } from "./scripts/license-notices.js";
 
@@ -6,7 +6,7 @@ import { licenseNotices } from "./scripts/license-notices.js";
 const CSP =
   "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self' data:; connect-src 'self'; base-uri 'none'; form-action 'none'; frame-ancestors 'none'";
 
-const JSX_RUNTIME = fileURLToPath(new URL("src/ui/jsxRuntime.ts", import.meta.url));
+const JSX_RUNTIME = join(import.meta.dirname, "src/ui/jsxRuntime.ts");
 
 export default defineConfig({
   base: "./",

@@ -1,4 +1,5 @@
 // Generates src/api/schema.d.ts from the broker's OpenAPI document. With --check, only compares.
+// openapi-typescript declares support only for TypeScript 5; package.json overrides that to share TypeScript 6.
 import { readFileSync, writeFileSync } from "node:fs";
 import openapiTS, { astToString } from "openapi-typescript";
 import { startBroker } from "./broker.js";

@@ -5,10 +5,9 @@ import { createServer } from "node:net";
 import { tmpdir } from "node:os";
 import { delimiter, join, resolve } from "node:path";
 import { setTimeout as sleep } from "node:timers/promises";
-import { fileURLToPath } from "node:url";
 
 const START_TIMEOUT_MS = 30_000;
-const repository = fileURLToPath(new URL("../../..", import.meta.url));
+const repository = resolve(import.meta.dirname, "../../..");
 export const target = resolve(repository, process.env.CARGO_TARGET_DIR ?? "target");
 export const binary = resolve(repository, process.env.MAST_BIN ?? join(target, "debug/mast"));
 

@@ -1,5 +1,5 @@
 import { Paper, useComputedColorScheme } from "@mantine/core";
-import { useElementSize } from "@mantine/hooks";
+import { useElementSize, useMergedRef } from "@mantine/hooks";
 import { useEffect, useRef } from "react";
 import uPlot from "uplot";
 import { formatBytes, formatCount } from "./format";
@@ -105,18 +105,20 @@ interface Props<Sample> {
 }
 
 export function Chart<Sample extends { at: number }>({ title, series, samples, measured }: Props<Sample>) {
-  const { ref, width } = useElementSize<HTMLDivElement>();
+  const container = useRef<HTMLDivElement>(null);
+  const { ref: measure, width } = useElementSize<HTMLDivElement>();
+  const ref = useMergedRef(container, measure);
   const dark = useComputedColorScheme() === "dark";
   const plot = useRef<uPlot>(null);
 
   useEffect(() => {
-    if (!ref.current || !width) return;
-    plot.current = new uPlot(options(series, width, dark, measured), [[], ...series.map(() => [])], ref.current);
+    if (!container.current || !width) return;
+    plot.current = new uPlot(options(series, width, dark, measured), [[], ...series.map(() => [])], container.current);
     return () => {
       plot.current?.destroy();
       plot.current = null;
     };
-  }, [ref, series, width, dark, measured]);
+  }, [series, width, dark, measured]);
 
   // A new width or theme creates a new plot, which needs the data again.
   useEffect(() => {
