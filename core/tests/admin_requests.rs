@@ -6,6 +6,7 @@ use mast_core::codec::{Reason, Version};
 use mast_core::ids::TenantId;
 use mast_core::settings::Settings;
 use mast_core::topic::RetainedCursor;
+use std::assert_matches;
 
 const A: TenantId = TenantId(0);
 const B: TenantId = TenantId(1);
@@ -55,7 +56,7 @@ fn sessions_are_listed_in_pages_and_only_for_the_requested_tenant() {
     let foreign = SessionFilter { client_prefix: "b".into(), ..SessionFilter::default() };
     assert!(clients(&mut node, A, &foreign, 3).is_empty());
     let missing = node.ask(0, Ask::Session { tenant: A, client: "b1".into() });
-    assert!(matches!(missing, Answer::Missing));
+    assert_matches!(missing, Answer::Missing);
 }
 
 #[test]
@@ -83,14 +84,14 @@ fn a_session_can_be_inspected_disconnected_and_deleted() {
         reason: Reason::ADMINISTRATIVE_ACTION,
     };
     let end = || Ask::EndSession { tenant: A, client: "c".into() };
-    assert!(matches!(node.ask(0, end()), Answer::Busy), "only an offline session can be deleted");
+    assert_matches!(node.ask(0, end()), Answer::Busy, "only an offline session can be deleted");
     node.take(client);
-    assert!(matches!(node.ask(0, disconnect("c")), Answer::Done));
+    assert_matches!(node.ask(0, disconnect("c")), Answer::Done);
     assert_eq!(node.take(client), [vec![0xE0, 1, 0x98]]);
-    assert!(matches!(node.ask(0, disconnect("c")), Answer::Missing));
+    assert_matches!(node.ask(0, disconnect("c")), Answer::Missing);
     assert!(node.key_count() > 0);
-    assert!(matches!(node.ask(0, end()), Answer::Done));
-    assert!(matches!(node.ask(0, Ask::Session { tenant: A, client: "c".into() }), Answer::Missing));
+    assert_matches!(node.ask(0, end()), Answer::Done);
+    assert_matches!(node.ask(0, Ask::Session { tenant: A, client: "c".into() }), Answer::Missing);
     assert_eq!(node.key_count(), 0);
 }
 
@@ -119,9 +120,9 @@ fn retained_messages_are_listed_by_filter_and_removed_by_topic() {
     };
     assert_eq!(topics(&mut node), ["r/1", "r/2", "r/3"]);
     let remove = |topic: &str| Ask::RemoveRetained { tenant: A, topic: topic.into() };
-    assert!(matches!(node.ask(0, remove("r/2")), Answer::Done));
-    assert!(matches!(node.ask(0, remove("r/2")), Answer::Missing));
-    assert!(matches!(node.ask(0, remove("r/foreign")), Answer::Missing));
+    assert_matches!(node.ask(0, remove("r/2")), Answer::Done);
+    assert_matches!(node.ask(0, remove("r/2")), Answer::Missing);
+    assert_matches!(node.ask(0, remove("r/foreign")), Answer::Missing);
     assert_eq!(topics(&mut node), ["r/1", "r/3"]);
 }
 
@@ -167,7 +168,7 @@ fn deleting_a_tenant_removes_its_sessions_groups_and_retained_messages() {
             }
         }
         for shard in 0..shards {
-            assert!(matches!(node.ask(shard, Ask::ForgetTenant { tenant: B }), Answer::Done));
+            assert_matches!(node.ask(shard, Ask::ForgetTenant { tenant: B }), Answer::Done);
         }
         assert!(gone.iter().all(|client| !node.is_open(*client)));
         assert!(node.is_open(other) && node.key_count() == kept, "{} keys, {kept} before", node.key_count());

@@ -9,6 +9,7 @@ use mast_core::ids::TenantId;
 use mast_core::rng::Rng;
 use mast_core::settings::Settings;
 use mast_core::tenant::rules::Rules;
+use std::assert_matches;
 
 /// Lists the specification statements that a test covers. The registry in `mast-tests` reads them from the source.
 macro_rules! covers {
@@ -97,7 +98,7 @@ fn a_challenge_is_sent_as_auth_0x18_with_the_same_method() {
     let Progress::Ask(AuthQuestion::Step { method, data, .. }) = asked else { panic!("{asked:?}") };
     assert_eq!((&*method, data.as_deref()), ("STEPS", Some(&b"one"[..])));
     let more = exchange.authenticated(AuthAnswer::Continue { data: b"two".as_slice().into() }, &mut out);
-    assert!(matches!(more, Progress::More), "{more:?}");
+    assert_matches!(more, Progress::More);
     assert_eq!(auth_fields(&out), [steps(PacketType::Auth, 0x18, b"two")]);
     let asked =
         exchange.receive(&auth(Reason::CONTINUE_AUTHENTICATION, "STEPS", b"three"), &mut rng, &mut out);
@@ -121,13 +122,13 @@ fn an_unexpected_method_or_packet_during_authentication_closes_the_connection() 
         exchange.authenticated(AuthAnswer::Continue { data: b"two".as_slice().into() }, &mut out);
         out.clear();
         let end = exchange.receive(&bytes, &mut rng, &mut out);
-        assert!(matches!(end, Progress::Close(_)), "{end:?}");
+        assert_matches!(end, Progress::Close(_));
         assert!(auth_fields(&out).iter().all(|(ty, code, ..)| *ty == PacketType::ConnAck && *code >= 0x80));
     }
     let (mut exchange, mut rng, mut out) = (handshake(), Rng::new(1), Vec::new());
     exchange.receive(&connect("STEPS"), &mut rng, &mut out);
     let end = exchange.authenticated(AuthAnswer::Refuse { reason: Reason::NOT_AUTHORIZED }, &mut out);
-    assert!(matches!(end, Progress::Close(_)), "{end:?}");
+    assert_matches!(end, Progress::Close(_));
     assert_eq!(auth_fields(&out), [(PacketType::ConnAck, 0x87, None, None)]);
 }
 

@@ -9,6 +9,7 @@ use mast_core::message::QoS;
 use mast_core::rng::Rng;
 use mast_core::settings::Settings;
 use mast_core::shard::Census;
+use std::assert_matches;
 
 /// Lists the specification statements that a test covers. The registry in `mast-tests` reads them from the source.
 macro_rules! covers {
@@ -50,7 +51,7 @@ fn a_client_whose_maximum_packet_size_excludes_the_connack_is_closed_without_a_s
         let mut node = Node::new(1, Settings::default());
         let (mut handshake, mut out) = (node.handshake(), Vec::new());
         let progress = handshake.receive(&connect(expiry), &mut Rng::new(1), &mut out);
-        assert!(matches!(progress, Progress::Ask(_)));
+        assert_matches!(progress, Progress::Ask(_));
         let accept = AuthAnswer::Accept { identity: Identity::new(TenantId(0), None), data: None };
         let Progress::Admit(admission) = handshake.authenticated(accept, &mut out) else { panic!("admits") };
         let client = node.admit(Version::V5, admission);

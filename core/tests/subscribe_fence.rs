@@ -4,6 +4,7 @@
 use crate::shard_support::{Node, packet, text};
 use mast_core::codec::Version;
 use mast_core::settings::Settings;
+use std::assert_matches;
 
 #[test]
 fn a_message_acknowledged_before_subscribe_is_delivered_once_as_retained() {
@@ -19,7 +20,7 @@ fn a_message_acknowledged_before_subscribe_is_delivered_once_as_retained() {
                 node.pause_mailbox(late.shard);
             }
             let acknowledged = node.publish_with(publisher, 0x31 | qos << 1, "t", b"kept");
-            assert!(matches!(acknowledged[0][0], 0x40 | 0x50), "{acknowledged:02x?}");
+            assert_matches!(acknowledged[0][0], 0x40 | 0x50, "{acknowledged:02x?}");
             // The PINGREQ waits until the SUBSCRIBE has been handled.
             node.send(late, &packet(0x82, &[&[0, 1], &[0], &text("t"), &[qos]]));
             node.send(late, &packet(0xC0, &[]));
@@ -54,7 +55,7 @@ fn a_new_group_receives_no_message_that_was_acknowledged_before_subscribe() {
             assert_eq!(types, [0x90], "topic {topic}");
 
             let received = node.publish(member, &topic, b"later", 0);
-            assert!(matches!(&received[..], [publish] if publish.ends_with(b"later")), "{received:02x?}");
+            assert_matches!(&received[..], [publish] if publish.ends_with(b"later"), "{received:02x?}");
         }
         assert!(node.census()[0].groups > 0, "the busy shard leads some of the groups");
     }

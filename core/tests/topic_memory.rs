@@ -17,6 +17,7 @@ use mast_core::tenant::limits::{Limit, Limits, TenantLimits};
 use mast_core::topic::{RetainedIndex, Subscriber, TopicIndex};
 use shard_support::{Node, packet, text};
 use std::alloc::{GlobalAlloc, Layout, System};
+use std::assert_matches;
 use std::cell::Cell;
 
 struct Counting;
@@ -171,7 +172,7 @@ fn reading_the_meters_takes_no_steps_for_deleted_tenants() {
     let mut node = node_with_limits(1);
     (0..2100).for_each(|_| create_and_delete_tenant(&mut node));
     let answer = node.ask(0, Ask::Inspect(Inspection::Meters { from: 0 }));
-    assert!(matches!(answer, Answer::Inspected(Inspected::Meters(_, None))), "{answer:?}");
+    assert_matches!(answer, Answer::Inspected(Inspected::Meters(_, None)));
 }
 
 #[test]

@@ -3,6 +3,7 @@
 use bytes::BytesMut;
 use mqttbytes::v4::{ConnAck, Connect, ConnectReturnCode, Packet, Publish, Subscribe};
 use mqttbytes::{Error, QoS};
+use std::assert_matches;
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::time::Duration;
@@ -37,7 +38,7 @@ impl Client {
     /// Subscribes at QoS 1.
     pub fn subscribe(&mut self, filter: &str) {
         self.send(|out| Subscribe { pkid: 1, ..Subscribe::new(filter, QoS::AtLeastOnce) }.write(out));
-        assert!(matches!(self.next(), Some(Packet::SubAck(_))));
+        assert_matches!(self.next(), Some(Packet::SubAck(_)));
     }
 
     /// Publishes at QoS 1, and waits for the acknowledgement.
@@ -45,7 +46,7 @@ impl Client {
         self.send(|out| {
             Publish { pkid: 1, retain, ..Publish::new(topic, QoS::AtLeastOnce, payload) }.write(out)
         });
-        assert!(matches!(self.next(), Some(Packet::PubAck(_))));
+        assert_matches!(self.next(), Some(Packet::PubAck(_)));
     }
 
     /// The payload of the next packet, which must be a PUBLISH.

@@ -7,6 +7,7 @@ mod surface;
 
 use client::{Client, http};
 use mast::{Broker, Error};
+use std::assert_matches;
 use std::net::{SocketAddr, TcpListener};
 
 fn deliver_a_message(addr: SocketAddr) {
@@ -145,10 +146,7 @@ fn a_port_in_use_is_reported_with_its_address() {
         Broker::builder().config_toml(format!("admin.bind = '{taken}'")),
     ] {
         let error = builder.start().expect_err("the port is in use");
-        assert!(
-            matches!(&error, Error::AddressInUse { address, .. } if *address == taken.to_string()),
-            "{error:?}"
-        );
+        assert_matches!(&error, Error::AddressInUse { address, .. } if *address == taken.to_string());
     }
 }
 
@@ -169,7 +167,7 @@ fn a_bad_configuration_is_reported_with_its_key_or_file() {
         (Broker::builder().shards(2000), "Builder::shards"),
     ] {
         let error = builder.start().expect_err(expected);
-        assert!(matches!(&error, Error::Config { message, .. } if message.contains(expected)), "{error:?}");
+        assert_matches!(&error, Error::Config { message, .. } if message.contains(expected));
     }
 }
 
@@ -177,10 +175,10 @@ fn a_bad_configuration_is_reported_with_its_key_or_file() {
 fn a_locked_or_unusable_data_directory_is_reported_with_its_path() {
     let owner = Broker::start().expect("a broker");
     let error = Broker::builder().data_dir(owner.data_dir()).start().expect_err("the directory is locked");
-    assert!(matches!(&error, Error::DataDirLocked { path, .. } if path == owner.data_dir()), "{error:?}");
+    assert_matches!(&error, Error::DataDirLocked { path, .. } if path == owner.data_dir());
     deliver_a_message(owner.addr());
 
     let file = tempfile::NamedTempFile::new().expect("a file");
     let error = Broker::builder().data_dir(file.path()).start().expect_err("it is not a directory");
-    assert!(matches!(&error, Error::DataDir { path, .. } if path == file.path()), "{error:?}");
+    assert_matches!(&error, Error::DataDir { path, .. } if path == file.path());
 }

@@ -325,6 +325,7 @@ fn msg(input: &mut In<'_>, registry: &Registry) -> Option<PeerMsg> {
 mod tests {
     use super::*;
     use crate::store::position::Position;
+    use core::assert_matches;
     use std::format;
 
     fn registry() -> Registry {
@@ -411,10 +412,7 @@ mod tests {
             for end in 0..raw.len() {
                 if let Some((_, part)) = decode(&raw[..end], &registry) {
                     // Without its payload, it is a valid bare acknowledgement.
-                    assert!(
-                        matches!(part, Mail::Letter { letter: Letter { msg: None, .. }, .. }),
-                        "{part:?}"
-                    );
+                    assert_matches!(part, Mail::Letter { letter: Letter { msg: None, .. }, .. });
                 }
             }
         }

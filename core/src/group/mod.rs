@@ -437,6 +437,7 @@ mod tests {
     use crate::message::Message;
     use crate::peer::GroupRef;
     use crate::peer::delivery::Outcome;
+    use core::assert_matches;
 
     use crate::quota::Quotas;
     use crate::session::outgoing::Outgoing;
@@ -552,9 +553,9 @@ mod tests {
         let id = (group.idx, group.generation);
         groups.get(id).expect("the group exists").cursor.set_needed(&mut cx, true);
         groups.write_cursor(&mut cx, id);
-        assert!(matches!(cx.effects.pop(), Some(Effect::Commit { class: Durability::Stored, .. })));
+        assert_matches!(cx.effects.pop(), Some(Effect::Commit { class: Durability::Stored, .. }));
         groups.confirm(&mut cx, id, 1, confirmations::Change::Rewind);
-        assert!(matches!(cx.effects.pop(), Some(Effect::Commit { class: Durability::Synced, .. })));
+        assert_matches!(cx.effects.pop(), Some(Effect::Commit { class: Durability::Synced, .. }));
     }
 
     #[test]

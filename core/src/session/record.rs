@@ -312,6 +312,7 @@ mod tests {
     use alloc::boxed::Box;
     use alloc::sync::Arc;
     use alloc::vec;
+    use core::assert_matches;
 
     #[test]
     fn session_records_round_trip_and_truncated_ones_are_rejected() {
@@ -463,7 +464,7 @@ mod tests {
     fn subscriptions_and_cursors_stored_in_the_first_format_are_still_readable() {
         let mut filter = vec![1, 0, 0, 0, 0, 0, 0, 0, 7, 1, 0, 0, 0, 5, 0, 0];
         let read = RawFilter::decode(&filter).map(|raw| raw.of(SessionUid(7)));
-        assert!(matches!(read, Some(StoredFilter::Subscribed(FilterRecord { id: 5, replay: 0, .. }))));
+        assert_matches!(read, Some(StoredFilter::Subscribed(FilterRecord { id: 5, replay: 0, .. })));
         filter[0] = 3;
         assert!(RawFilter::decode(&filter).is_none());
         let mut cursor = vec![0; 23];

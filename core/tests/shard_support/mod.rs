@@ -26,6 +26,7 @@ use mast_core::sys::{Counters, TenantUsage};
 use mast_core::tenant::Tenancy;
 use mast_core::tenant::registry::Registry;
 use mast_core::time::{Mono, Now, Wall};
+use std::assert_matches;
 
 const PARTITION: Partition = Partition(0);
 
@@ -533,7 +534,7 @@ impl Node {
         let level = if v5 { 5 } else { 4 };
         let body: [&[u8]; 5] = [&text("MQTT"), &[level, flags, 0, 0], &props, &text(client_id), &will];
         let asked = machine.receive(&packet(0x10, &body), &mut rng, &mut out);
-        assert!(matches!(asked, Progress::Ask(_)), "{asked:?}");
+        assert_matches!(asked, Progress::Ask(_));
         let own_user = client_id.starts_with("$connector/").then(|| "$connector".into());
         let user = self.user.clone().or(own_user);
         let identity = Identity { expires: self.expires, ..Identity::new(self.tenant, user) };

@@ -3,7 +3,6 @@
 use super::{Link, Progress, State, Target, search_memory};
 use futures_util::future::BoxFuture;
 use mast_config::connector::Connector;
-use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
@@ -22,7 +21,7 @@ async fn first_is_back(link: &Link, target: &Arc<Target>, interval: Duration) {
 }
 
 /// Frees the copies of the messages that are erased during a pause, which can last an hour.
-async fn keep_forgetting(link: &Link, progress: &mut Progress, erasure_hits: &mut u64) -> Infallible {
+async fn keep_forgetting(link: &Link, progress: &mut Progress, erasure_hits: &mut u64) -> ! {
     loop {
         link.erased(erasure_hits).await;
         progress.forget_erased(link);
@@ -46,7 +45,7 @@ async fn next_round(link: &Link, retry_min: Duration, pause: Option<Duration>, b
 }
 
 /// Moves messages until it is cancelled.
-pub fn deliver<'a>(link: &'a Link, target: &'a Arc<Target>) -> BoxFuture<'a, Infallible> {
+pub fn deliver<'a>(link: &'a Link, target: &'a Arc<Target>) -> BoxFuture<'a, !> {
     Box::pin(async move {
         tokio::select! {
             never = attempt_in_turn(link, target) => never,
@@ -56,7 +55,7 @@ pub fn deliver<'a>(link: &'a Link, target: &'a Arc<Target>) -> BoxFuture<'a, Inf
 }
 
 /// Tries the addresses in order, and pauses after the last one.
-fn attempt_in_turn<'a>(link: &'a Link, target: &'a Arc<Target>) -> BoxFuture<'a, Infallible> {
+fn attempt_in_turn<'a>(link: &'a Link, target: &'a Arc<Target>) -> BoxFuture<'a, !> {
     Box::pin(async move {
         let Connector { keys, addresses, kind, .. } = &*target.connector;
         // The pool of a shared connector chooses the address.

@@ -2,7 +2,6 @@
 
 use super::Link;
 use mast_base::sync::lock;
-use std::convert::Infallible;
 use std::sync::Mutex;
 use std::time::Duration;
 use tokio::time::Instant;
@@ -84,7 +83,7 @@ impl<T> IdlePool<T> {
     }
 
     /// Closes the connections that have been idle for too long, until it is cancelled.
-    pub async fn keep_closing(&self) -> Infallible {
+    pub async fn keep_closing(&self) -> ! {
         loop {
             tokio::time::sleep(CHECK_INTERVAL).await;
             self.close_expired(Instant::now());

@@ -14,7 +14,6 @@ use mast_core::connector::dispatch::{Channel, Item, Message, Reply, RequestId};
 use mast_core::time::Mono;
 use mast_expression::BYTES_PER_UNIT;
 use std::collections::VecDeque;
-use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
@@ -244,7 +243,7 @@ pub(super) async fn run(
     link: &Link,
     target: &Target,
     records: &mut Records,
-) -> Result<Infallible, Failure> {
+) -> Result<!, Failure> {
     let mut exchange = Exchange::new(sink, link, target, records);
     link.update(|session| session.dispatcher().connected(sink.channel()));
     link.target_connected();

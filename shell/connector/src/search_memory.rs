@@ -4,10 +4,9 @@ use super::Link;
 use super::read_ahead::copies_of;
 use mast_config::connector::Connector;
 use mast_core::connector::Session;
-use std::convert::Infallible;
 
 /// Reserves memory for each page of previews, from its request until the session has freed it.
-pub(super) async fn provide(link: &Link, connector: &Connector) -> Infallible {
+pub(super) async fn provide(link: &Link, connector: &Connector) -> ! {
     link.update(Session::enable_previews);
     loop {
         link.watch(|session| session.wanted_preview_bytes().is_some()).await;

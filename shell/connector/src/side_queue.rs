@@ -4,7 +4,6 @@ use super::status::Side;
 use super::{Link, State, Target};
 use futures_util::future::BoxFuture;
 use mast_core::connector::CONNECTOR_PREFIX;
-use std::convert::Infallible;
 use std::mem::take;
 use std::sync::Arc;
 use std::time::Duration;
@@ -102,7 +101,7 @@ fn report(main: &Link, side: &Link, accepted_at: u64) {
 
 /// Finds out when the messages are finished that the side queue's session has not reported: those from before the connector's
 /// start, and those that the broker has dropped.
-async fn watch_for_emptiness(main: &Link, side: &Link) -> Infallible {
+async fn watch_for_emptiness(main: &Link, side: &Link) -> ! {
     loop {
         let ticket = main.update(|session| session.unfinished_ticket());
         tokio::time::sleep(BACKLOG_INTERVAL).await;

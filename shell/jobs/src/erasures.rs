@@ -313,6 +313,7 @@ impl Erasures {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use std::assert_matches;
 
     fn observed(erasures: &[(&str, &str)], tenant: TenantState) -> Event {
         let names =
@@ -334,7 +335,7 @@ mod tests {
         let later = Mono(0).after(PAUSE);
         assert!(!starts_round(&erasures.handle(later, observed(&[("busy", "2")], TenantState::Purged))));
         let both = observed(&[("busy", "2"), ("other", "1")], TenantState::Purged);
-        assert!(matches!(&erasures.handle(later, both)[..], [_, Action::Blank(names)] if names.len() == 2));
+        assert_matches!(&erasures.handle(later, both)[..], [_, Action::Blank(names)] if names.len() == 2);
     }
 
     #[test]

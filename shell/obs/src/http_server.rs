@@ -225,7 +225,7 @@ fn stopping() -> Problem {
 
 impl Service<Request<Incoming>> for TimedRouter {
     type Response = axum::response::Response;
-    type Error = std::convert::Infallible;
+    type Error = !;
     type Future = std::pin::Pin<Box<dyn Future<Output = Result<Self::Response, Self::Error>> + Send>>;
 
     fn call(&self, mut request: Request<Incoming>) -> Self::Future {

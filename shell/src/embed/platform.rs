@@ -4,7 +4,6 @@ use mast_base::clock::Clock;
 use mast_core::store::port::Restored;
 use mast_runtime::platform::{Machine, Platform, RunningStore, ShardMain, shard_runtime};
 use mast_store::{Sink, StoreError, StoreOptions, TenantsOf};
-use std::convert::Infallible;
 use std::io;
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -16,13 +15,13 @@ use tokio::sync::watch;
 pub(super) struct ShardThreads {
     stop: watch::Sender<bool>,
     /// Disconnects when the last thread has dropped its runtime. The engine owns the threads' join handles.
-    running: mpsc::Receiver<Infallible>,
+    running: mpsc::Receiver<!>,
     store_locked: Arc<AtomicBool>,
 }
 
 pub(super) struct EmbeddedPlatform {
     stop: watch::Receiver<bool>,
-    running: mpsc::Sender<Infallible>,
+    running: mpsc::Sender<!>,
     /// Each thread holds a read lock while it polls tasks.
     polling: Arc<RwLock<()>>,
     store_locked: Arc<AtomicBool>,

@@ -250,7 +250,7 @@ trait Source {
 }
 
 impl Source for &[u8] {
-    type Error = std::convert::Infallible;
+    type Error = !;
 
     fn size(&self) -> usize {
         self.len()

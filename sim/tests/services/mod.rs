@@ -12,6 +12,7 @@ use mast_core::message::QoS;
 use mast_core::sys::Drop;
 use mast_core::tenant::limits::{Limit, Limits, TenantLimits};
 use scenario::{Scenario, qos_1};
+use std::assert_matches;
 use world::{DURABLE, SERVICE, World, decode, encode};
 
 const SEEDS: u64 = 60;
@@ -75,7 +76,7 @@ fn a_quiet_tenant_does_not_wait_for_a_backlog() {
         world.publish(0, b"old");
     }
     let (relay, output) = world.join(&[Property::ReceiveMaximum(1)]);
-    assert!(matches!(decode(&output, V5)[..], [Packet::ConnAck(_), Packet::SubAck(_), Packet::Publish(_)]));
+    assert_matches!(decode(&output, V5)[..], [Packet::ConnAck(_), Packet::SubAck(_), Packet::Publish(_)]);
     world.publish(1, b"new");
     world.settle(relay, &[]);
     let next = [1, 2].map(|packet_id| deliveries(&world.settle(relay, &puback(packet_id))).remove(0).1);
@@ -97,9 +98,7 @@ fn time_in_the_relay_is_not_a_stall_but_a_silent_backend_is() {
     assert!(deliveries(&world.settle(standby, &[])).is_empty());
     world.node.advance_ms(5_500);
     let output = world.settle(slow, &[]);
-    assert!(
-        matches!(decode(&output, V5)[..], [Packet::Disconnect(packet)] if packet.reason == Reason::ADMINISTRATIVE_ACTION)
-    );
+    assert_matches!(decode(&output, V5)[..], [Packet::Disconnect(packet)] if packet.reason == Reason::ADMINISTRATIVE_ACTION);
     assert_eq!(deliveries(&world.settle(standby, &[])).len(), 2);
 }
 
@@ -121,10 +120,8 @@ fn no_client_can_join_a_services_group() {
         let client = world.node.connect(V5, client_id, 0);
         world.node.send(client, &subscribe(1, &filter, V5));
         let output = world.node.take(client).concat();
-        assert!(
-            matches!(decode(&output, V5)[..], [Packet::SubAck(ack)] if ack.codes == [0x87]),
-            "{client_id}"
-        );
+        assert_matches!(decode(&output, V5)[..], [Packet::SubAck(ack)] if ack.codes == [0x87],
+            "{client_id}");
     }
 }
 

@@ -14,6 +14,7 @@ use mast_core::store::port::{
     CommitResult, CommittedRecord, Expect, Read, ReadResult, Refusal, Restored, Write,
 };
 use mast_core::store::position::Seq;
+use std::assert_matches;
 
 /// A store that nodes can join.
 pub trait SharedStore {
@@ -172,7 +173,7 @@ pub fn a_reopened_node_finds_the_writes_of_other_nodes<S: SharedStore>(mut store
         })
         .collect();
     assert_eq!(found, [("true".to_owned(), revision), ("r".to_owned(), number)]);
-    assert!(matches!(restored.last(), Some(Restored::End { .. })));
+    assert_matches!(restored.last(), Some(Restored::End { .. }));
     // The announcements continue without a gap after the restored records.
     let next = a.done(vec![logged(message(ACME, "t", b"y"))]);
     barrier(&mut b);

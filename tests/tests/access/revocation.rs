@@ -5,6 +5,7 @@ use crate::support::{assert_contains, sh, try_sh};
 use mast_tests::ws::Ws;
 use mast_tests::{Api, Broker, Connect, certs};
 use serde_json::json;
+use std::assert_matches;
 
 const MUTUAL: &str = "[listener.main]\nbind = ['{ip}']\nport = 8883\nsecure = true\n\
                       [tls]\ncert = '{dir}/server.pem'\nkey = '{dir}/server.key'\nusername_from = 'cn'\n\
@@ -186,7 +187,7 @@ fn an_expired_crl_still_revokes_and_is_a_critical_alarm() {
     let broker = start("NEXT=2021 crl ca 01 2020 0A > crl.pem");
     assert_eq!(accepted(&broker, "ann bob"), "bob");
     let raised = alarms(&broker, "crl");
-    assert!(matches!(&raised[..], [alarm] if alarm["critical"] == true), "{raised:?}");
+    assert_matches!(&raised[..], [alarm] if alarm["critical"] == true);
     assert_contains(&sh(&broker, "! mast status"), &["CN=ca", "listener main", "expired at 2021-01-01"]);
     assert_contains(&try_sh(&broker, "mast doctor -c mast.toml").1, &["CRL of", "has expired"]);
     assert_eq!(broker.metric_sum("mast_crl_expiry_timestamp_seconds"), 1_609_459_200.0);

@@ -4,6 +4,7 @@ use crate::support::{assert_contains, sh, start_after, try_sh};
 use mast_tests::client::Event;
 use mast_tests::ws::{self, Ws};
 use mast_tests::{Api, Broker, Connect, certs};
+use std::assert_matches;
 use std::io::Write;
 use std::time::Duration;
 
@@ -132,7 +133,7 @@ fn a_proxy_tlv_longer_than_its_header_is_refused() {
     let broker = Broker::with(PROXIED);
     for tlvs in [&b"\x04\0\x09x"[..], b"\x20\0\x09\x07\0\0\0\0\x22\0\x09x"] {
         let mut client = Connect::v5("c").start_on(behind_proxy(&broker, tlvs));
-        assert!(matches!(client.read(mast_tests::broker::DEADLINE), Event::Closed));
+        assert_matches!(client.read(mast_tests::broker::DEADLINE), Event::Closed);
     }
 }
 

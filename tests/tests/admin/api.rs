@@ -3,6 +3,7 @@
 
 use mast_tests::{Api, Broker, Client, Connect};
 use serde_json::json;
+use std::assert_matches;
 
 /// Starts a broker with one listener that accepts users of every tenant.
 fn broker() -> Broker {
@@ -265,7 +266,7 @@ fn sessions_are_listed_read_disconnected_and_deleted() {
         (&json!("ann"), &json!(true), &json!(2))
     );
     let address = one["connection"]["address"].as_str().map(str::parse::<std::net::SocketAddr>);
-    assert!(matches!(address, Some(Ok(a)) if a.ip().is_loopback()), "{one}");
+    assert_matches!(address, Some(Ok(a)) if a.ip().is_loopback(), "{one}");
     assert_eq!(api.get(&format!("{base}/c0/subscriptions")).items("filter"), ["a/+", "b"]);
     assert_eq!(api.get("/api/v1/tenants/acme/subscriptions").items("filter"), ["a/+", "b"]);
     let first = api.get("/api/v1/tenants/acme/subscriptions?limit=1");

@@ -11,6 +11,7 @@ use mast_sim::jetstream::{ClientId, Message, Model};
 use mast_tests::contract::{ACME, StoreEvent, TENANTS, logged, message, put};
 use mast_tests::store::shared::log_settings;
 use mast_tests::store::{EventCollector, registry};
+use std::assert_matches;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -154,7 +155,7 @@ fn a_long_outage_during_the_setup_is_reported_as_unavailable_jetstream() {
     on_simulated_time(async {
         let outage = Outage { subject: "STREAM.INFO", until: Instant::now() + 100 * WAIT };
         let error = Edge::open(Some(outage)).await.err();
-        assert!(matches!(error, Some(NatsError::NoJetStream(_))), "{error:?}");
+        assert_matches!(error, Some(NatsError::NoJetStream(_)));
     });
 }
 
@@ -163,10 +164,7 @@ fn markers_that_stay_refused_are_reported_with_the_cause() {
     on_simulated_time(async {
         let outage = Outage { subject: ".lane.", until: Instant::now() + 100 * WAIT };
         let error = Edge::open(Some(outage)).await.err();
-        assert!(
-            matches!(&error, Some(NatsError::NoJetStream(cause)) if cause.contains("10008")),
-            "{error:?}"
-        );
+        assert_matches!(&error, Some(NatsError::NoJetStream(cause)) if cause.contains("10008"));
     });
 }
 
@@ -185,7 +183,7 @@ fn a_message_is_not_acknowledged_if_the_server_stored_a_shorter_batch() {
         assert_eq!(edge.commit(logged(message(ACME, "t", b"lost"))).await, Some(CommitResult::Unknown));
         edge.connection.shorten_batches.store(false, Ordering::Relaxed);
         let next = edge.commit(logged(message(ACME, "t", b"stored"))).await;
-        assert!(matches!(next, Some(CommitResult::Done { .. })), "{next:?}");
+        assert_matches!(next, Some(CommitResult::Done { .. }));
     });
 }
 
@@ -199,7 +197,7 @@ fn health_reports_an_unwritable_store_while_nats_rejects_the_key_reads_of_a_comm
         let health = edge.store.health();
         assert!(!health.writable && health.reason.is_some_and(|reason| reason.contains("cannot read keys")));
         edge.connection.reject_reads.store(false, Ordering::Relaxed);
-        assert!(matches!(edge.result().await, Some(CommitResult::Refused(Refusal::Conflict { .. }))));
+        assert_matches!(edge.result().await, Some(CommitResult::Refused(Refusal::Conflict { .. })));
         assert!(edge.store.health().writable);
     });
 }

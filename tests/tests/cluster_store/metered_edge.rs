@@ -13,6 +13,7 @@ use mast_nats::{LogSettings, NatsClient, NatsOptions, Transport, open_in_memory}
 use mast_sim::jetstream::{Change, Model};
 use mast_tests::contract::{ACME, StoreEvent, TENANTS, log_read, logged, message};
 use mast_tests::store::{EventCollector, registry};
+use std::assert_matches;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::time::Duration;
@@ -141,7 +142,7 @@ impl Edge {
 
     async fn commit(&self, write: Write) {
         self.store.commit(ShardIx(0), OP, vec![write], Durability::Synced).expect("the queue has room");
-        assert!(matches!(self.completion().await, StoreEvent::Commit(_, CommitResult::Done { .. })));
+        assert_matches!(self.completion().await, StoreEvent::Commit(_, CommitResult::Done { .. }));
     }
 
     pub async fn query(&self, query: Query) -> Response {
@@ -202,7 +203,7 @@ impl Edge {
     /// No shard here is interested in the messages, so the edge's position passes them only at a barrier.
     async fn catch_up(&self) {
         self.store.read(ShardIx(0), OP, Read::Barrier).expect("the store is open");
-        assert!(matches!(self.completion().await, StoreEvent::Read(_, ReadResult::Barrier { .. })));
+        assert_matches!(self.completion().await, StoreEvent::Read(_, ReadResult::Barrier { .. }));
     }
 
     pub async fn trim(&self) {

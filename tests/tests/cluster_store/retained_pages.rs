@@ -10,6 +10,7 @@ use mast_nats::{LogSettings, NatsClient, NatsOptions, open_on_current_runtime};
 use mast_tests::contract::{ACME, StoreEvent, TENANTS, message};
 use mast_tests::jetstream;
 use mast_tests::store::EventCollector;
+use std::assert_matches;
 use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::Arc;
@@ -61,7 +62,7 @@ impl Edge {
         }
         self.wait_for(|event| {
             if let StoreEvent::Commit(_, result) = event {
-                assert!(matches!(result, CommitResult::Done { .. }), "{result:?}");
+                assert_matches!(result, CommitResult::Done { .. });
                 commits -= 1;
             }
             (commits == 0).then_some(())

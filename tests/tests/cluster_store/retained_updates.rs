@@ -8,6 +8,7 @@ use mast_core::store::position::{Partition, Seq};
 use mast_core::topic::Shapes;
 use mast_sim::jetstream::LinkState;
 use mast_tests::contract::{ACME, message};
+use std::assert_matches;
 use std::time::Duration;
 use tokio::time::sleep;
 
@@ -48,10 +49,10 @@ fn an_uncontested_update_bypasses_the_outbox() {
         register_as_writer(&mut edge).await;
         cluster.take_writers(OUTBOX);
         for payload in ["1", "2", "3"] {
-            assert!(matches!(
+            assert_matches!(
                 edge.commit(update("device", revision, payload)).await,
                 CommitResult::Done { .. }
-            ));
+            );
         }
         assert_eq!(edge.take_payloads(), ["1", "2", "3"]);
         assert!(cluster.take_writers(OUTBOX).is_empty());

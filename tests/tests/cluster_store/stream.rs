@@ -15,6 +15,7 @@ use mast_tests::nats::Servers;
 use mast_tests::store::EventCollector;
 use mast_tests::store::shared::{Format, Node, commit_streams, fresh_root, log_settings, options};
 use serde_json::Value;
+use std::assert_matches;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -97,7 +98,7 @@ fn opening_the_store_reports_a_server_without_jetstream() {
     let partitioned = NatsStore::open_partitioned(options.clone(), log_settings(), tenants, sinks());
     for opened in [partitioned, NatsStore::open(options, tenants, sinks())] {
         let Err(error) = opened else { panic!("the store opened") };
-        assert!(matches!(error, NatsError::NoJetStream(_)), "{error}");
+        assert_matches!(error, NatsError::NoJetStream(_), "{error}");
     }
 }
 

@@ -4,6 +4,7 @@ use crate::support::*;
 use mast_tests::certs::{self, Authority};
 use mast_tests::{Api, Broker};
 use serde_json::json;
+use std::assert_matches;
 
 #[test]
 fn a_console_login_survives_a_restart_and_reflects_changes_to_its_account() {
@@ -93,7 +94,7 @@ fn the_admin_endpoint_serves_tls_and_warns_before_its_certificate_expires() {
         ],
     );
     certs::write(broker.dir(), "admin", &authority.server_for_days(broker.admin().ip(), 90));
-    assert!(matches!(secure("mast reload; mast status"), (true, text) if !text.contains("certificate")));
+    assert_matches!(secure("mast reload; mast status"), (true, text) if !text.contains("certificate"));
 }
 
 #[test]

@@ -11,6 +11,7 @@ use mast_tests::{
     slow_consumer::{self, Plan},
     usage::cpu,
 };
+use std::assert_matches;
 
 const MIB: u64 = 1 << 20;
 
@@ -155,6 +156,6 @@ fn many_publishers_and_subscribers_lose_nothing_and_keep_each_publishers_order()
     }
     for s in &mut readers {
         s.assert_quiet();
-        assert!(matches!(s.read(Duration::from_millis(1)), Event::Nothing));
+        assert_matches!(s.read(Duration::from_millis(1)), Event::Nothing);
     }
 }

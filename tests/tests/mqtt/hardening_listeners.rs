@@ -13,6 +13,7 @@ use mast_tests::{
     two_tenants::runs_once,
     ws::{self, Ws},
 };
+use std::assert_matches;
 
 #[test]
 fn h01_memory_before_connack_depends_on_bytes_received_not_on_the_announced_length() {
@@ -141,10 +142,7 @@ fn h05_unauthenticated_sockets_are_limited_and_the_oldest_is_closed_first() {
         let last = &mut idle[29];
         last.set_read_timeout(Some(Duration::from_millis(300))).expect("a timeout");
         let error_kind = last.read(&mut [0]).expect_err("the newest is still open").kind();
-        assert!(
-            matches!(error_kind, std::io::ErrorKind::WouldBlock | std::io::ErrorKind::TimedOut),
-            "{error_kind}"
-        );
+        assert_matches!(error_kind, std::io::ErrorKind::WouldBlock | std::io::ErrorKind::TimedOut);
     }
 }
 

@@ -10,6 +10,7 @@ use mast_tests::store::dir::TempDir;
 use mast_tests::store::history::{History, crash_options, read_image};
 use mast_tests::store::{EventCollector, Inline, TestClock, options, registry};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
+use std::assert_matches;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -138,7 +139,7 @@ fn direct_writes_and_the_writer_thread_keep_one_order_that_concurrent_readers_an
         }
         is_done.store(true, Ordering::Relaxed);
         for ((op, result), seq) in results.iter().zip(1..) {
-            assert!(matches!(result, CommitResult::Done { last } if last.0 == seq && u64::from(*op) == seq));
+            assert_matches!(result, CommitResult::Done { last } if last.0 == seq && u64::from(*op) == seq);
         }
     });
     if client.direct_writes() == 0 {

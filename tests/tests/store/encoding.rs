@@ -7,6 +7,7 @@ use mast_store::record::{GroupWriter, Record, align, decode, read_group};
 use mast_store::segment::{HEADER, HeaderError, SegmentHeader};
 use mast_store::sidecar::{Logged, SegmentIndex};
 use mast_tests::contract::{ACME, expiring, message};
+use std::assert_matches;
 
 const SALT: u64 = 0x1234_5678_9ABC_DEF1;
 
@@ -33,8 +34,8 @@ fn a_record_group_reads_back_as_it_was_written() {
     let Record::Append(second) = &parts[1].2 else { panic!("{parts:?}") };
     assert!(second.log && second.retain);
     assert_eq!(second.spill_uids().collect::<Vec<_>>(), [SessionUid(7), SessionUid(8)]);
-    assert!(matches!(parts[2], (_, 12, Record::Put { key: b"key", value: b"value" })));
-    assert!(matches!(parts[3], (_, 13, Record::Delete { key: b"gone" })));
+    assert_matches!(parts[2], (_, 12, Record::Put { key: b"key", value: b"value" }));
+    assert_matches!(parts[3], (_, 13, Record::Delete { key: b"gone" }));
 }
 
 #[test]

@@ -14,6 +14,7 @@ use mast_tests::contract::{
 };
 use mast_tests::store::history::{History, crash_options, read_image};
 use mast_tests::store::{EventCollector, Inline, TestClock, registry};
+use std::assert_matches;
 use std::sync::Arc;
 
 fn bench() -> StoreDriver<Inline> {
@@ -190,7 +191,7 @@ fn a_missing_segment_is_refused() {
         let disk = b.store.files.copy();
         disk.remove(gone).expect("a removal");
         let error = open(&disk, false).expect_err("a segment is missing");
-        assert!(matches!(error, StoreError::Corrupt { .. }), "{error}");
+        assert_matches!(error, StoreError::Corrupt { .. }, "{error}");
     }
     let disk = b.store.files.copy();
     for segment in &segments {
@@ -202,7 +203,7 @@ fn a_missing_segment_is_refused() {
     open(&disk, false).expect_err("the journal's end is missing");
     let disk = b.store.files.copy();
     disk.remove("state.redb").expect("a removal");
-    assert!(matches!(open(&disk, false), Err(StoreError::State { .. })));
+    assert_matches!(open(&disk, false), Err(StoreError::State { .. }));
 }
 
 #[test]
@@ -257,7 +258,7 @@ fn an_unknown_format_is_refused_with_the_found_and_supported_versions() {
     let segment = &names(&disk, ".seg")[0];
     disk.flip(segment, 8, 1).expect("a byte");
     let error = open(&disk, false).expect_err("another format");
-    assert!(matches!(error, StoreError::Format { found: 3, known: 1, .. }), "{error}");
+    assert_matches!(error, StoreError::Format { found: 3, known: 1, .. }, "{error}");
 }
 
 #[test]
@@ -477,7 +478,7 @@ fn a_directory_in_use_is_refused() {
         registry(),
         EventCollector::default().sinks(),
     );
-    assert!(matches!(second.map(|_| ()), Err(StoreError::Locked { .. })));
+    assert_matches!(second.map(|_| ()), Err(StoreError::Locked { .. }));
 }
 
 #[test]

@@ -3,6 +3,7 @@
 use crate::support::*;
 use mast_tests::{Api, Broker, Client, Connect};
 use serde_json::json;
+use std::assert_matches;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
@@ -164,7 +165,7 @@ fn salvage_bans_a_tenant_that_lost_its_rules_a_ban_or_its_record() {
         reset(&mut broker);
         flip(&checkpoint(&broker), record, offset);
         let report = salvage(&mut broker, 4);
-        assert!(matches!(losses(&report)[..], [only] if only.starts_with(lost)), "{report}");
+        assert_matches!(losses(&report)[..], [only] if only.starts_with(lost), "{report}");
         assert_contains(&report, &["mast ban remove salvage-default"]);
         assert_eq!((login(&broker, "ann", "password"), login(&broker, "bob", "password")), (BANNED, 0));
         sh(&broker, "mast ban remove salvage-default");
@@ -324,10 +325,8 @@ fn every_lost_part_of_the_journal_is_reported() {
         sh(&broker, &format!("{damage} {}", first.display()));
         assert_contains(&refused_start(&mut broker), &["journal-", "mast salvage"]);
         let report = salvage(&mut broker, 3);
-        assert!(
-            matches!(losses(&report)[..], [only] if only.starts_with("queued message: any in")),
-            "{report}"
-        );
+        assert_matches!(losses(&report)[..], [only] if only.starts_with("queued message: any in"),
+            "{report}");
         assert!(Connect::v5("device").persistent().open(&broker).connack().session_present());
     }
     reset(&mut broker);

@@ -6,6 +6,7 @@ use mast_tests::client::{Event, qos};
 use mast_tests::{Api, Broker, Client, Connect, ws};
 use rustix::process::Signal;
 use serde_json::json;
+use std::assert_matches;
 use std::time::Duration;
 
 const PINGREQ: [u8; 2] = [0xC0, 0];
@@ -66,7 +67,7 @@ fn a_quiet_tenant_does_not_wait_until_all_large_sessions_of_another_have_resumed
     again.iter_mut().for_each(|client| assert!(client.expect(PacketType::ConnAck).session_present()));
     for mut client in noisy {
         let reasons = Vec::from_iter(client.expect_closed().iter().map(|packet| packet.reason()));
-        assert!(matches!(reasons[..], [0x89] | [0, 0x8E] | [0x8E]), "{reasons:?}");
+        assert_matches!(reasons[..], [0x89] | [0, 0x8E] | [0x8E]);
     }
     again.iter_mut().for_each(Client::ping);
 }

@@ -25,7 +25,6 @@ use mast_core::connector::dispatch::{Channel, Reply};
 use mast_core::identity::ALARM_TOPIC;
 use mast_net::egress::http::{AGENT, Connection, HEAD_TOO_LARGE, RequestSender};
 use oauth::Token;
-use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
 use tokio::sync::Semaphore;
@@ -91,7 +90,7 @@ impl Webhook {
         })
     }
 
-    pub async fn close_idle(&self) -> Infallible {
+    pub async fn close_idle(&self) -> ! {
         self.idle.keep_closing().await
     }
 

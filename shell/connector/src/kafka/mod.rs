@@ -26,7 +26,6 @@ use mast_core::connector::dispatch::{Channel, Reply};
 use partition::{Partition, Step};
 use std::borrow::Cow;
 use std::collections::BTreeMap;
-use std::convert::Infallible;
 use std::sync::atomic::{AtomicI32, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -177,7 +176,7 @@ impl Producer {
     }
 
     /// Closes the connections whenever nothing has been sent for a while. The next request opens them again.
-    pub async fn close_idle(&self) -> Infallible {
+    pub async fn close_idle(&self) -> ! {
         loop {
             tokio::time::sleep(CHECK_INTERVAL).await;
             if lock(&self.idle).has_expired(Instant::now()) {

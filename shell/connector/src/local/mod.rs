@@ -27,7 +27,6 @@ use mast_expression::BYTES_PER_UNIT;
 use mast_net::listen::memory::MemorySocket;
 use newest::Newest;
 use publisher::{Publisher, Receipt};
-use std::convert::Infallible;
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
@@ -66,11 +65,7 @@ pub trait OwnTenant: Send + Sync {
 /// The number of a message's copies, or why it has none.
 type Plan = Result<usize, Outcome>;
 
-pub(super) async fn run(
-    link: &Link,
-    target: &Target,
-    stored: &mut StoredCopies,
-) -> Result<Infallible, Failure> {
+pub(super) async fn run(link: &Link, target: &Target, stored: &mut StoredCopies) -> Result<!, Failure> {
     let connector = &target.connector;
     link.set_delaying(false);
     let _socket = link.account().sockets(1)?;
@@ -247,6 +242,7 @@ fn outcomes_of(plans: Vec<Plan>, receipt: &Receipt) -> (Vec<Outcome>, Option<Rea
 #[cfg(test)]
 mod tests {
     use super::*;
+    use std::assert_matches;
 
     #[test]
     fn a_message_is_finished_only_when_all_its_copies_are_stored() {
@@ -257,6 +253,6 @@ mod tests {
         assert_eq!(outcomes_of(plans.clone(), &full), (finished.clone(), Some(Reason::QUOTA_EXCEEDED)));
         let closed = Receipt { acks: vec![stored, stored], closed: Some(Reason::TOPIC_NAME_INVALID) };
         assert_eq!(outcomes_of(plans, &closed), (finished, closed.closed));
-        assert!(matches!(outcomes_of(vec![Ok(3)], &closed).0[..], [Outcome::Rejected(_)]));
+        assert_matches!(outcomes_of(vec![Ok(3)], &closed).0[..], [Outcome::Rejected(_)]);
     }
 }

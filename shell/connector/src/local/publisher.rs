@@ -7,7 +7,6 @@ use mast_core::codec::{self, Packet, Reason, Version};
 use mast_core::connector::{CONNECTOR_PREFIX, Session};
 use mast_core::origin::COPIES_SUFFIX;
 use mast_net::listen::memory::MemorySocket;
-use std::convert::Infallible;
 use std::sync::Arc;
 
 const READ_BYTES: usize = 4096;
@@ -127,7 +126,7 @@ impl Publisher {
         let write = async {
             // The reader finds out why a write has failed.
             writer.send_all(bytes).await.unwrap_or_default();
-            std::future::pending::<Infallible>().await
+            std::future::pending::<!>().await
         };
         let read = async {
             while receipt.closed.is_none() && receipt.acks.len() < total {

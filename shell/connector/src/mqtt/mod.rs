@@ -14,7 +14,6 @@ use mast_core::connector::{Bridge, BridgeError, BridgeOptions, Routes, Session};
 use mast_core::time::Mono;
 use mast_net::listen::outbound::{self, Io};
 use mast_net::listen::ws_codec::{WsCodec, WsState, wrap_masked};
-use std::convert::Infallible;
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, ReadHalf, WriteHalf};
 
@@ -236,7 +235,7 @@ pub(super) async fn run(
     target: &Target,
     address: &Address,
     plain: &mut bool,
-) -> Result<Infallible, Failure> {
+) -> Result<!, Failure> {
     let mut socket = target.timed(Socket::open(target, link.account(), address)).await?;
     let options = options(target, *plain);
     let flagged = options.bridge_flag;

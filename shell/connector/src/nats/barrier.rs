@@ -6,7 +6,6 @@ use crate::Failure;
 use crate::pacer::Pacer;
 use mast_base::sync::lock;
 use std::collections::{BTreeSet, VecDeque};
-use std::convert::Infallible;
 use std::sync::Mutex;
 use tokio::io::{AsyncBufRead, AsyncBufReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::sync::oneshot;
@@ -89,7 +88,7 @@ impl Pings {
         &self,
         mut client: impl AsyncBufRead + Unpin,
         server: impl AsyncWrite + Unpin,
-    ) -> Result<Infallible, Failure> {
+    ) -> Result<!, Failure> {
         let (mut server, mut pacer) =
             (tokio::io::BufWriter::with_capacity(16 << 10, server), Pacer::default());
         // The current line, and the bytes of a payload that have yet to be copied or skipped.

@@ -9,7 +9,6 @@ use bytes::{Buf, BytesMut};
 use mast_base::shares::Charge;
 use mast_config::connector::Address;
 use mast_net::listen::outbound::Io;
-use std::convert::Infallible;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
@@ -187,7 +186,7 @@ impl Guard {
                 ended = responses.run(|line| pings.intercept(line, !uses_jetstream)) => ended,
             }
         };
-        let Err(failure): Result<Infallible, Failure> = relay.await;
+        let Err(failure): Result<!, Failure> = relay.await;
         drop(ended.send(failure));
         drop(client_socket);
         std::future::pending().await
@@ -266,7 +265,7 @@ impl<'a> Responses<'a> {
     }
 
     /// The client does not get the control lines for which `intercept` returns true.
-    async fn run(&mut self, intercept: impl Fn(&[u8]) -> bool) -> Result<Infallible, Failure> {
+    async fn run(&mut self, intercept: impl Fn(&[u8]) -> bool) -> Result<!, Failure> {
         loop {
             let length = self.next_line().await?;
             let line = self.input.split_to(length + 2);

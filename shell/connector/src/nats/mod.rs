@@ -26,7 +26,6 @@ use mast_core::connector::dispatch::Reply;
 use mast_core::connector::{Inbound, Session};
 use mast_core::message::QoS;
 use percent_encoding::percent_decode_str;
-use std::convert::Infallible;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -246,8 +245,8 @@ impl Connection {
     }
 
     /// Lets the guard continue for as long as nothing is subscribed.
-    async fn idle(&self, link: Option<&Link>, barriers: &mut Barriers) -> Result<Infallible, Failure> {
-        let never = self.next(link, &mut futures_util::stream::pending::<Infallible>(), barriers).await;
+    async fn idle(&self, link: Option<&Link>, barriers: &mut Barriers) -> Result<!, Failure> {
+        let never = self.next(link, &mut futures_util::stream::pending::<!>(), barriers).await;
         never.ok_or_else(|| Failure::new(guard::LOST))
     }
 
@@ -257,7 +256,7 @@ impl Connection {
         &self,
         link: &Link,
         mut barriers: Barriers,
-    ) -> Result<impl Future<Output = Result<Infallible, Failure>>, Failure> {
+    ) -> Result<impl Future<Output = Result<!, Failure>>, Failure> {
         let mut subscriptions = Vec::new();
         for (index, filter) in self.filters().into_iter().enumerate() {
             subscriptions.push(
@@ -333,7 +332,7 @@ impl Connection {
         link: &Link,
         consumer: PullConsumer,
         mut barriers: Barriers,
-    ) -> Result<Infallible, Failure> {
+    ) -> Result<!, Failure> {
         let keys = &self.target.connector.keys;
         if consumer.cached_info().num_ack_pending > 0 {
             // Wait until the previous owner's unacknowledged messages are due for redelivery, or newer ones would
@@ -374,7 +373,7 @@ impl Connection {
 }
 
 /// Returns an error when the connection is lost or the server reports one.
-async fn watch(link: Option<&Link>, events: &mut mpsc::Receiver<Event>) -> Result<Infallible, Failure> {
+async fn watch(link: Option<&Link>, events: &mut mpsc::Receiver<Event>) -> Result<!, Failure> {
     loop {
         match events.recv().await {
             Some(Event::SlowConsumer(_)) => {
@@ -402,7 +401,7 @@ pub(super) async fn run(
     target: &Arc<Target>,
     address: &Address,
     records: &mut Records,
-) -> Result<Infallible, Failure> {
+) -> Result<!, Failure> {
     let (connection, Reports { mut events, barriers, mut ended }) =
         Connection::open(target, link.account(), address).await?;
     let mut barriers = Barriers { requests: barriers, current: None };

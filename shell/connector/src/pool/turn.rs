@@ -9,7 +9,6 @@ use mast_base::shares::Turn;
 use mast_core::connector::Session;
 use mast_core::connector::dispatch::{Channel, Reply};
 use mast_core::time::Mono;
-use std::convert::Infallible;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -141,7 +140,7 @@ pub(crate) async fn serve(
     target: &Target,
     records: &mut Records,
     standing: &mut Standing,
-) -> Result<Infallible, Failure> {
+) -> Result<!, Failure> {
     let was_told = link.state() == State::Retrying;
     tokio::select! {
         _ = pool.up() => {}
@@ -162,7 +161,7 @@ pub(crate) async fn serve(
 }
 
 impl Tenant<'_> {
-    async fn take_turns(&mut self) -> Result<Infallible, Failure> {
+    async fn take_turns(&mut self) -> Result<!, Failure> {
         let link = self.link;
         let mut changes = link.changes();
         loop {

@@ -17,7 +17,6 @@ use mast_config::connector::Address;
 use mast_core::connector::dispatch::{Channel, Reply};
 use mast_net::egress::postgres::LoginError;
 use mast_net::egress::postgres::errors::{DATA_EXCEPTION, describe, describe_row_error};
-use std::convert::Infallible;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -157,7 +156,7 @@ impl Database {
     }
 
     /// Closes the connections that have been idle for too long, or at a full server, until it is cancelled.
-    pub async fn close_idle(&self) -> Infallible {
+    pub async fn close_idle(&self) -> ! {
         let check_turns = async {
             loop {
                 tokio::time::sleep(CHECK_INTERVAL).await;

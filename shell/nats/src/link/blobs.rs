@@ -144,6 +144,7 @@ impl Blobs {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use std::assert_matches;
 
     #[test]
     fn a_reference_to_a_returned_blob_stays_valid_while_its_sender_forgets_it() {
@@ -154,14 +155,14 @@ mod tests {
         let returned = relay.of(&[b"prefix", &payload[..]].concat().into(), |_| panic!("it was sent again"));
 
         let later = Instant::now() + 2 * UNUSED_TIME;
-        assert!(matches!(edge.sweep(later)[..], [Operation::Forget(1)]));
+        assert_matches!(edge.sweep(later)[..], [Operation::Forget(1)]);
         relay.forget(1).unwrap();
         assert!(relay.sweep(later).is_empty());
         assert_eq!(edge.resolve(returned.reference()), Some(&payload));
 
         let reference = returned.reference();
         drop(returned);
-        assert!(matches!(relay.sweep(later)[..], [Operation::Released(1)]));
+        assert_matches!(relay.sweep(later)[..], [Operation::Released(1)]);
         edge.released(1);
         assert_eq!(edge.resolve(reference), None);
     }

@@ -181,7 +181,7 @@ impl Tunnel {
         peer: &str,
         mut packets: impl Stream<Item = Message> + Unpin,
         handler: &mut impl Handler,
-    ) -> Result<std::convert::Infallible, Closed> {
+    ) -> Result<!, Closed> {
         let send = |packet: Bytes| async move {
             let sent = connection.send(peer.to_owned(), Some(own.to_owned()), HeaderMap::new(), packet);
             sent.await.map_err(|_| Closed)

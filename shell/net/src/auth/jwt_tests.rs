@@ -8,6 +8,7 @@ use serde_json::json;
 
 use super::*;
 use mast_config::{Config, Place, Sources};
+use std::assert_matches;
 
 const SECRET: &[u8; 32] = b"0123456789abcdef0123456789abcdef";
 /// A time in 2030, in Unix seconds.
@@ -294,7 +295,7 @@ fn a_token_can_carry_superuser_attribute_and_group_claims() {
     let Token::Accepted(user) = s.verify(&claims(json!({}))) else { panic!("refused") };
     assert!(!user.claims.says_something());
     for bad in [json!({ "attrs": ["x"] }), json!({ "groups": "ops" })] {
-        assert!(matches!(s.verify(&claims(bad)), Token::Refused(_)));
+        assert_matches!(s.verify(&claims(bad)), Token::Refused(_));
     }
     // Claims that are not configured are ignored.
     let plain = setup_with_secret("");

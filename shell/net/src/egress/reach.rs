@@ -40,6 +40,7 @@ impl Reach {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use std::assert_matches;
 
     fn only(entry: &str) -> Reach {
         Reach::Only(vec![Destination::parse(entry).expect("a valid entry")])
@@ -52,7 +53,7 @@ mod tests {
             assert_eq!(addresses, [SocketAddr::from(([127, 0, 0, 1], 8080))]);
         }
         for reach in [Reach::Only(Vec::new()), only("*"), only("127.0.0.1:8081")] {
-            assert!(matches!(reach.resolve("127.0.0.1", 8080).await, Err(ReachError::NotAllowed)));
+            assert_matches!(reach.resolve("127.0.0.1", 8080).await, Err(ReachError::NotAllowed));
         }
     }
 }

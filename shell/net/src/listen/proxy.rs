@@ -154,6 +154,7 @@ fn find_tlv(tlvs: TypeLengthValues<'_>, kind: Type) -> Result<Option<Vec<u8>>, P
 #[cfg(test)]
 mod tests {
     use super::*;
+    use std::assert_matches;
 
     fn whole(bytes: &[u8]) -> Result<Parsed, ProxyError> {
         parse(bytes, 536)
@@ -206,7 +207,7 @@ mod tests {
             for cut in 0..bytes.len() {
                 assert_eq!(whole(&bytes[..cut]), Ok(Parsed::Incomplete), "cut at {cut}");
             }
-            assert!(matches!(whole(&bytes), Ok(Parsed::Header { source: Some(_), .. })));
+            assert_matches!(whole(&bytes), Ok(Parsed::Header { source: Some(_), .. }));
         }
     }
 

@@ -386,6 +386,7 @@ impl<R: Read> Reader<R> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use std::assert_matches;
 
     fn read(file: &[u8]) -> Result<Vec<String>, FileError> {
         let (mut reader, mut frames) = (Reader::new(file)?, Vec::new());
@@ -425,7 +426,7 @@ mod tests {
         writer.finish().unwrap();
         assert_eq!(read(&file).unwrap(), frames.map(|frame| format!("{frame:?}")));
         for at in 0..file.len() {
-            assert!(matches!(read(&file[..at]), Err(FileError::Truncated(_))), "{at}");
+            assert_matches!(read(&file[..at]), Err(FileError::Truncated(_)), "{at}");
             for bit in 0..8 {
                 let mut changed = file.clone();
                 changed[at] ^= 1 << bit;

@@ -291,7 +291,7 @@ async fn run_shard(
 }
 
 /// Memory that a thread has allocated returns to the system only through that thread, even while its shard runs on another.
-async fn release_memory_under_pressure(pressure: &Pressure) -> std::convert::Infallible {
+async fn release_memory_under_pressure(pressure: &Pressure) -> ! {
     loop {
         pressure.tight().await;
         release_free_memory();

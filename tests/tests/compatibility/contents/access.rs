@@ -11,6 +11,7 @@ use mast_tests::{Api, Client, Connect, Version, ws};
 use rustls::pki_types::ServerName;
 use rustls::{ClientConnection, StreamOwned};
 use serde_json::json;
+use std::assert_matches;
 use std::io::Write;
 
 pub fn check_restrictions(fixture: &Fixture, tenant: &str) {
@@ -58,7 +59,7 @@ pub fn check_host_and_ca(fixture: &Fixture, tenant: &str) {
     let mut revoked = tls(fixture, tenant, "revoked");
     if revoked.write_all(&Connect::v5("").bytes()).is_ok() {
         let response = Client::on(revoked, Version::V5).read(DEADLINE);
-        assert!(matches!(response, Event::Closed), "a revoked certificate passed the handshake");
+        assert_matches!(response, Event::Closed, "a revoked certificate passed the handshake");
     }
 }
 

@@ -207,6 +207,7 @@ mod tests {
     use super::super::publishes::tests::{publication, start};
     use super::*;
     use mast_runtime::accept::local::decode;
+    use std::assert_matches;
 
     type Pending = oneshot::Receiver<Result<oneshot::Receiver<Reply>, Reason>>;
 
@@ -221,7 +222,7 @@ mod tests {
         let mut out = Vec::new();
         replies.start(Job::new(command, expected, subscribed), &mut out);
         replies.flush(&mut out);
-        assert!(matches!(decode(&out), Some(Packet::Subscribe(_))));
+        assert_matches!(decode(&out), Some(Packet::Subscribe(_)));
         pending
     }
 
@@ -263,7 +264,7 @@ mod tests {
         assert!(out.is_empty());
         replies.handle_suback(&[1]);
         replies.tidy(&mut out);
-        assert!(matches!(decode(&out), Some(Packet::Unsubscribe(_))));
+        assert_matches!(decode(&out), Some(Packet::Unsubscribe(_)));
         assert!(replies.is_idle());
     }
 }

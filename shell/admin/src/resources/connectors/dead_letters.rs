@@ -12,7 +12,6 @@ use mast_core::identity::ClientType;
 use mast_core::ids::TenantId;
 use mast_runtime::accept::local;
 use std::collections::BTreeMap;
-use std::convert::Infallible;
 use std::io;
 use std::time::Duration;
 use tokio::time::Instant;
@@ -46,12 +45,7 @@ async fn create(admin: &Admin, tenant: TenantId, name: &str) -> Result<(), Clien
 }
 
 /// Creates the collecting session whenever the connector has a dead letter for it.
-pub(super) async fn provide_collector(
-    admin: &Admin,
-    tenant: TenantId,
-    name: &str,
-    link: &Link,
-) -> Infallible {
+pub(super) async fn provide_collector(admin: &Admin, tenant: TenantId, name: &str, link: &Link) -> ! {
     loop {
         link.watch(Session::wants_collector).await;
         match create(admin, tenant, name).boxed().await {
@@ -69,7 +63,7 @@ pub(super) async fn provide_collector(
 }
 
 /// Connects to the collecting session whenever it has overflowed, because only then does the broker drop and count the oldest.
-pub(super) async fn apply_limits(admin: &Admin, tenant: TenantId, name: &str, status: &Status) -> Infallible {
+pub(super) async fn apply_limits(admin: &Admin, tenant: TenantId, name: &str, status: &Status) -> ! {
     let client = collector_id(name);
     let mut written = status.snapshot().counts.dead_lettered;
     let mut expected = session_backlog(admin, tenant, &client).boxed().await.unwrap_or(0);

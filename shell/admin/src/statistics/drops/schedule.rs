@@ -108,6 +108,7 @@ impl Schedule {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use std::assert_matches;
 
     const QUIET: TenantId = TenantId(1000);
     const STEP: Duration = Duration::from_millis(10);
@@ -144,7 +145,7 @@ mod tests {
         let mut schedule = Schedule::new(now);
         let commits = flood(&mut schedule, &mut now, &[TenantId(0)]).len();
         assert!((120..=135).contains(&commits), "{commits}");
-        assert!(matches!(schedule.next(now, [TenantId(0)]), Next::Wait(pause) if pause <= COMMIT_INTERVAL));
+        assert_matches!(schedule.next(now, [TenantId(0)]), Next::Wait(pause) if pause <= COMMIT_INTERVAL);
         assert_eq!(schedule.next(now, []), Next::Idle);
 
         flood(&mut schedule, &mut now, &[TenantId(1)]);

@@ -301,6 +301,7 @@ pub(in crate::auth) fn group_list(
 #[cfg(test)]
 mod tests {
     use super::*;
+    use std::assert_matches;
 
     const NOW: Wall = Wall(1_000_000);
 
@@ -389,7 +390,7 @@ mod tests {
         assert!(found.claims.superuser && found.expires == Some(Wall(2_000_000)));
         assert_eq!((found.claims.attribute("site"), found.claims.attribute("tenant")), (Some("x"), None));
         let empty = answer(HttpWire::Emqx, StatusCode::NO_CONTENT, b"", Some("u"), NOW);
-        assert!(matches!(empty, Ok(Verdict::Allow(_))), "{empty:?}");
+        assert_matches!(empty, Ok(Verdict::Allow(_)));
         assert!(answer(HttpWire::Mast, StatusCode::NO_CONTENT, b"", Some("u"), NOW).is_err());
     }
 
@@ -397,10 +398,10 @@ mod tests {
     fn a_malformed_response_never_accepts_the_client() {
         for wire in [HttpWire::Mast, HttpWire::Emqx] {
             for result in ["deny", "ignore"] {
-                assert!(matches!(
+                assert_matches!(
                     read(wire, &json!({ "result": result })),
                     Ok(Verdict::Deny | Verdict::Ignore)
-                ));
+                );
             }
             for bad in [json!({ "result": "yes" }), json!({ "result": true }), json!([]), json!("allow")] {
                 assert!(read(wire, &bad).is_err(), "{bad}");

@@ -12,7 +12,6 @@ use guard::Guarded;
 use mast_config::connector::Address;
 use percent_encoding::percent_decode_str;
 use rustls::pki_types::ServerName;
-use std::convert::Infallible;
 use std::sync::Arc;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
@@ -60,8 +59,8 @@ struct Negotiated;
 
 impl TlsConnect<Guarded> for Negotiated {
     type Stream = Guarded;
-    type Error = Infallible;
-    type Future = std::future::Ready<Result<Guarded, Infallible>>;
+    type Error = !;
+    type Future = std::future::Ready<Result<Guarded, !>>;
 
     fn connect(self, stream: Guarded) -> Self::Future {
         std::future::ready(Ok(stream))
