@@ -1,14 +1,15 @@
 #!/usr/bin/env bash
 # Installs Home Assistant into <target directory>/real-clients/home-assistant, for tests/home_assistant. It takes about 900 MB.
-# It needs micromamba, which provides a recent Python, and does nothing if this version is already installed.
+# It needs micromamba, which provides its Python, and does nothing if this version is already installed.
 set -euo pipefail
 cd "$(dirname "$0")/../.."
 # shellcheck source=tests/counterparts/building.sh
 source tests/counterparts/building.sh
 
+# Home Assistant pins versions of orjson, PyYAML and others that have no wheels for Python 3.15.
 PYTHON=3.14
-# tests/home_assistant/launcher.py uses internals of this version.
-PACKAGES=(homeassistant==2026.12.4 paho-mqtt==2.1.0 aiohasupervisor==0.11.0)
+# tests/home_assistant/launcher.py uses internals of this version. Its integrations require the other two exactly.
+PACKAGES=(homeassistant==2027.1.0 paho-mqtt==2.1.0 aiohasupervisor==0.12.0)
 
 home="$(realpath --canonicalize-missing "${CARGO_TARGET_DIR:-target}/real-clients/home-assistant")"
 wanted="$PYTHON ${PACKAGES[*]}"

@@ -61,15 +61,17 @@ class Hub:
     def add_integration(self, form: dict[str, str]) -> bool:
         """Returns whether Home Assistant accepted the form, for which it logs in to the broker."""
         flow = self.request("config/config_entries/flow", {"handler": "mqtt"})
+        path = f"config/config_entries/flow/{flow['flow_id']}"
+        # A menu offers a network connection or a Unix socket.
+        self.request(path, {"next_step_id": "broker"})
         values = {
             "broker": form["Broker"],
             "port": int(form["Port"]),
-            "protocol": form["MQTT protocol"],
             "username": form["Username"],
             "password": form["Password"],
             "other_settings": {"set_client_cert": False, "set_ca_cert": "off", "transport": "tcp"},
         }
-        return bool(self.request(f"config/config_entries/flow/{flow['flow_id']}", values)["type"] == "create_entry")
+        return bool(self.request(path, values)["type"] == "create_entry")
 
     def turn_on(self) -> None:
         self.request("services/switch/turn_on", {"entity_id": SWITCH})
