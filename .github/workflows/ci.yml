@@ -25,24 +25,29 @@ jobs:
     # The tests use Debian's packages, and create network namespaces and mounts as root. --init reaps the children of
     # the brokers that they kill.
     container:
-      image: rust:1.95-bookworm
+      image: rust:1.100-bookworm
       options: --privileged --init --shm-size 1g
     steps:
-      - uses: actions/checkout@v5
+      - uses: actions/checkout@v7
         with:
           persist-credentials: false
       - name: Trust the checkout, which belongs to the runner's user
         run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
-      - uses: actions/setup-node@v5
+      - uses: actions/setup-node@v7
         with:
-          node-version: 22
-      - uses: actions/setup-go@v6
+          node-version: 26
+      - uses: actions/setup-go@v7
         with:
-          go-version: stable
+          go-version: "1.27"
           cache: false
-      - uses: mamba-org/setup-micromamba@v2
+      - uses: actions/setup-java@v5
+        with:
+          distribution: temurin
+          java-version: 25
+      - uses: mamba-org/setup-micromamba@v3
         with:
           init-shell: none
+      - run: bash .ci/toolchains.sh python gcc maven >>"$GITHUB_PATH"
       - run: rustup component add clippy rustfmt
       - run: bash tests/setup.sh --system-packages
       - if: ${{ !inputs.long }}

@@ -17,9 +17,9 @@ jobs:
   simulation:
     runs-on: ubuntu-24.04
     timeout-minutes: 240
-    container: rust:1.95-bookworm
+    container: rust:1.100-bookworm
     steps:
-      - uses: actions/checkout@v5
+      - uses: actions/checkout@v7
         with:
           persist-credentials: false
       - run: sh sim/nightly
@@ -28,7 +28,7 @@ jobs:
     runs-on: ubuntu-24.04
     timeout-minutes: 180
     container:
-      image: rust:1.95-bookworm
+      image: rust:1.100-bookworm
       options: --init
     strategy:
       fail-fast: false
@@ -42,14 +42,18 @@ jobs:
       TOPOLOGY: ${{ matrix.topology }}
       SEEDS: ${{ matrix.seeds }}
     steps:
-      - uses: actions/checkout@v5
+      - uses: actions/checkout@v7
         with:
           persist-credentials: false
-      - uses: actions/setup-go@v6
+      - uses: actions/setup-go@v7
         with:
-          go-version: stable
+          go-version: "1.27"
           cache: false
-      - run: apt-get -qq update && apt-get -qq install -y python3 libfaketime postgresql
+      - uses: mamba-org/setup-micromamba@v3
+        with:
+          init-shell: none
+      - run: bash .ci/toolchains.sh python >>"$GITHUB_PATH"
+      - run: apt-get -qq update && apt-get -qq install -y libfaketime postgresql
       - run: cargo build --locked --bin mast
       - run: bash tests/counterparts/nats-server.sh
       - name: Run seeds that no earlier night has run
@@ -61,31 +65,34 @@ jobs:
     runs-on: ubuntu-24.04
     timeout-minutes: 90
     container:
-      image: rust:1.95-bookworm
+      image: rust:1.100-bookworm
       options: --init
     env:
       MAST_NATS_NEWEST: latest
     steps:
-      - uses: actions/checkout@v5
+      - uses: actions/checkout@v7
         with:
           persist-credentials: false
-      - uses: actions/setup-go@v6
+      - uses: actions/setup-go@v7
         with:
-          go-version: stable
+          go-version: "1.27"
           cache: false
-      - run: apt-get -qq update && apt-get -qq install -y python3-venv
+      - uses: mamba-org/setup-micromamba@v3
+        with:
+          init-shell: none
+      - run: bash .ci/toolchains.sh python >>"$GITHUB_PATH"
       - run: bash tests/counterparts/nats-server.sh --upgrade
       - run: bash tests/run.sh newest_nats
 
   advisories:
     runs-on: ubuntu-24.04
     timeout-minutes: 15
-    container: rust:1.95-bookworm
+    container: rust:1.100-bookworm
     steps:
-      - uses: actions/checkout@v5
+      - uses: actions/checkout@v7
         with:
           persist-credentials: false
-      - uses: mamba-org/setup-micromamba@v2
+      - uses: mamba-org/setup-micromamba@v3
         with:
           init-shell: none
       - run: bash .ci/safeguards.sh --advisories

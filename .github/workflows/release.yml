@@ -25,11 +25,11 @@ jobs:
     runs-on: ubuntu-24.04
     timeout-minutes: 180
     container:
-      image: rust:1.95-bookworm
+      image: rust:1.100-bookworm
       # buildah creates mounts.
       options: --privileged
     steps:
-      - uses: actions/checkout@v5
+      - uses: actions/checkout@v7
         with:
           persist-credentials: false
       - name: Trust the checkout, which belongs to the runner's user
@@ -42,15 +42,19 @@ jobs:
             echo "::error::the tag is $GITHUB_REF_NAME, but Cargo.toml has version $version"
             exit 1
           fi
+      - uses: mamba-org/setup-micromamba@v3
+        with:
+          init-shell: none
+      - run: bash .ci/toolchains.sh python >>"$GITHUB_PATH"
       - name: Install the tools
         env:
           DEBIAN_FRONTEND: noninteractive
         run: |
           apt-get -qq update
-          apt-get -qq install --no-install-recommends binutils buildah ca-certificates curl python3-venv rpm
+          apt-get -qq install --no-install-recommends binutils buildah ca-certificates curl rpm
           rustup target add x86_64-unknown-linux-musl aarch64-unknown-linux-musl
           python3 -m venv /opt/zig
-          /opt/zig/bin/pip install --quiet ziglang==0.14.1 'cargo-zigbuild==0.*'
+          /opt/zig/bin/pip install --quiet ziglang==0.17.1 'cargo-zigbuild==0.25.*'
           echo /opt/zig/bin >>"$GITHUB_PATH"
       - name: Build the release files
         env:
@@ -58,7 +62,7 @@ jobs:
         run: |
           bash shell/deploy/release.sh --registry "ghcr.io/${GITHUB_REPOSITORY_OWNER,,}" \
             --maintainer "${MAINTAINER:-$(git log -1 --format='%an <%ae>')}"
-      - uses: actions/upload-artifact@v4
+      - uses: actions/upload-artifact@v7
         with:
           name: release-files
           path: target/release-files
@@ -71,10 +75,10 @@ jobs:
     runs-on: ubuntu-24.04
     timeout-minutes: 15
     steps:
-      - uses: actions/checkout@v5
+      - uses: actions/checkout@v7
         with:
           persist-credentials: false
-      - uses: actions/download-artifact@v5
+      - uses: actions/download-artifact@v8
         with:
           name: release-files
           path: release-files
@@ -95,10 +99,10 @@ jobs:
       attestations: write
       id-token: write
     steps:
-      - uses: actions/checkout@v5
+      - uses: actions/checkout@v7
         with:
           persist-credentials: false
-      - uses: actions/download-artifact@v5
+      - uses: actions/download-artifact@v8
         with:
           name: release-files
           path: release-files
@@ -122,23 +126,23 @@ jobs:
         id: push
         run: bash shell/deploy/publish.sh release-files "ghcr.io/${GITHUB_REPOSITORY_OWNER,,}" | tee -a "$GITHUB_OUTPUT"
       - name: Attest the provenance of the files
-        uses: actions/attest-build-provenance@v3
+        uses: actions/attest-build-provenance@v4
         with:
           subject-checksums: release-files/SHA256SUMS
       - name: Attest the provenance of the image
-        uses: actions/attest-build-provenance@v3
+        uses: actions/attest-build-provenance@v4
         with:
           subject-name: ${{ steps.push.outputs.image }}
           subject-digest: ${{ steps.push.outputs.image_digest }}
           push-to-registry: true
       - name: Attest the provenance of the chart
-        uses: actions/attest-build-provenance@v3
+        uses: actions/attest-build-provenance@v4
         with:
           subject-name: ${{ steps.push.outputs.chart }}
           subject-digest: ${{ steps.push.outputs.chart_digest }}
           push-to-registry: true
       - name: Attest the SBOM of the image
-        uses: actions/attest-sbom@v3
+        uses: actions/attest-sbom@v4
         with:
           subject-name: ${{ steps.push.outputs.image }}
           subject-digest: ${{ steps.push.outputs.image_digest }}
