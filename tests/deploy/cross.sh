@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Builds a static mast for aarch64 and prints its path. The compiler's own aarch64 standard library is not needed: it is
-# built from conda-forge's rust-src. Tools are installed into <target directory>/deploy-tools.
+# built from the toolchain's rust-src, or else conda-forge's. Tools are installed into <target directory>/deploy-tools.
 #
 #   bash tests/deploy/cross.sh
 #   bash tests/deploy/cross.sh --check    only checks the types for armv7 and macOS
@@ -15,19 +15,21 @@ tools="$target/deploy-tools/cross"
 version="$(rustc --version | cut -d ' ' -f 2)"
 
 if [[ ! -f "$tools/installed-$version" ]]; then
-  command -v micromamba >/dev/null || {
-    echo "cross build: micromamba is missing; it is needed to install rust-src from conda-forge" >&2
-    exit 1
-  }
   rm -rf "$tools"
-  micromamba create --quiet --yes --no-deps --prefix "$tools/source" --override-channels -c conda-forge \
-    "rust-src=$version" >&2
+  source="$(rustc --print sysroot)"
+  if [[ ! -d "$source/lib/rustlib/src/rust/library" ]]; then
+    source="$tools/source"
+    micromamba create --quiet --yes --no-deps --prefix "$source" --override-channels -c conda-forge "rust-src=$version" >&2 || {
+      echo "cross build: micromamba cannot install rust-src $version from conda-forge; run: rustup component add rust-src" >&2
+      exit 1
+    }
+  fi
   python3 -m venv "$tools/zig"
-  "$tools/zig/bin/pip" install --quiet --disable-pip-version-check ziglang==0.14.1 cargo-zigbuild >&2
+  "$tools/zig/bin/pip" install --quiet --disable-pip-version-check ziglang==0.17.1 'cargo-zigbuild==0.25.*' >&2
   # Cargo looks for the source inside the toolchain, and the installed toolchain must stay as it is.
   cp -a "$(rustc --print sysroot)" "$tools/toolchain"
   rm -rf "$tools/toolchain/lib/rustlib/src"
-  ln -s "$tools/source/lib/rustlib/src" "$tools/toolchain/lib/rustlib/src"
+  ln -s "$source/lib/rustlib/src" "$tools/toolchain/lib/rustlib/src"
   touch "$tools/installed-$version"
 fi
 
