@@ -84,7 +84,8 @@ class ToyRelease(unittest.TestCase):
     def rejected_after(self, lines: list[str], old: str, new: str) -> dict[str, str]:
         sources = {name: (API_CRATE / f"toy/{name}.rs").read_text() for name in ("inner", "facade")}
         self.assertEqual("".join(sources.values()).count(old), 1)
-        directory = self.target / "debug/deps"
+        directory = self.target / "debug/build/changed/toy/out"
+        directory.mkdir(parents=True, exist_ok=True)
         for name, text in sources.items():
             command = ["rustc", "-", f"--crate-name={name}", "--crate-type=lib", "--edition=2024"]
             command += ["--emit=metadata", "--cap-lints=allow", "--extern=inner=libinner.rmeta"]

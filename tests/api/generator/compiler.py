@@ -81,7 +81,8 @@ class Compiler:
         file.write_text("\n".join([*lines, (API_CRATE / "src/support.rs").read_text()]))
         command = ["rustc", str(file), "--edition=2024", "--crate-type=lib", "--emit=metadata"]
         command += ["--cap-lints=allow", "--error-format=json", f"--out-dir={self.target}"]
-        command += [f"-Ldependency={self.target}/debug/deps"]
+        # Cargo gives each compiled crate its own directory.
+        command += [f"-Ldependency={directory}" for directory in self.target.glob("debug/build/*/*/out")]
         command += [f"--extern={name}={path}" for name, path in self.libraries.items()]
         result = subprocess.run(command, capture_output=True, text=True, check=False)
         errors: dict[str, str] = {}
