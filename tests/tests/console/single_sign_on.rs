@@ -23,7 +23,7 @@ fn merged(mut object: Value, more: &Value) -> Value {
 
 impl Provider {
     fn start() -> Provider {
-        let pair = rcgen::KeyPair::generate().expect("a P-256 key");
+        let pair = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).expect("a P-256 key");
         let point = pair.public_key_raw();
         let [x, y] = [&point[1..33], &point[33..]].map(|half| URL_SAFE_NO_PAD.encode(half));
         let token_response = Arc::<Mutex<Value>>::default();
