@@ -2,6 +2,7 @@
 
 use super::emqx::{accepts, assert_decisions, import, import_and_start, prepare, user};
 use crate::support::{assert_contains, sh};
+use mast_tests::Connect;
 use serde_json::json;
 
 const BUILT_IN: &str = "authentication = [{mechanism = password_based, backend = built_in_database}]\n";
@@ -33,6 +34,20 @@ fn users_come_from_json_and_spreadsheets_and_duplicates_are_reported() {
     );
     assert_decisions(&broker, "ann a publish 1 b deny\n bob b publish 1 b allow\n cy c publish 1 b deny");
     assert!(!accepts(&broker, user("eve", "e")));
+}
+
+#[test]
+fn quotes_are_part_of_a_password_in_a_file_that_emqx_can_read() {
+    let mut broker = prepare(BUILT_IN, ACL);
+    broker.write("emqx.csv", "user_id,password\nann,\"ann-pw\"\n");
+    broker.write("spreadsheet.csv", "user_id,password\nbob,\"b,pw\"\n");
+    assert_contains(
+        &import_and_start(&mut broker, "--acl acl.conf --users emqx.csv --users spreadsheet.csv", 3),
+        &["emqx.csv:2: user ann: quotes are part of", "X-Forwarded-For has an invalid address"],
+    );
+    assert!(!accepts(&broker, user("ann", "a")));
+    assert!(accepts(&broker, Connect::v5("a").login("ann", "\"ann-pw\"")));
+    assert!(accepts(&broker, Connect::v5("b").login("bob", "b,pw")));
 }
 
 #[test]
@@ -78,6 +93,7 @@ fn the_report_names_the_cause() {
         ("authentication.1 {backend = redis, precondition = a}", "redis: left out: mast cannot query it"),
         ("authentication.1 {bootstrap_file = etc/users.csv, bootstrap_type = hash}", "match bootstrap_type"),
         ("authentication.1.bootstrap_file = etc/headless.csv", "headless.csv: the first line must be"),
+        ("authentication_settings.ignore_backend_failures = true", "while an authenticator fails"),
         ("authentication = [{mechanism = cinfo}]", "mast has no authenticator of this kind"),
         ("authentication.1.bootstrap_file = etc/absent.csv", "bootstrap_file: left out: ./absent.csv"),
         ("authorization.sources = [{type = file, path = data/authz/acl.conf}]", "is outside EMQX's etc"),

@@ -46,7 +46,7 @@ fn bad_input_is_refused_with_its_name_and_cause() {
     let users = [
         ("echo ann,secret,false > bad", "the first line must be"),
         (r"printf 'user_id,password\na\n' > bad", "line 2: the row has fewer cells"),
-        (r#"printf 'user_id,password\na,"b\nc,d' > bad"#, "line 2: a cell has a line break"),
+        (r#"printf 'user_id;password\na;"b\nc;d' > bad"#, "line 2: a cell has a line break"),
         ("echo user_id,password,salt > bad", "must be named password_hash"),
         (r#"echo '[{"user_id": "a"}]' > bad"#, "entry 1 must have either"),
         (r#"(echo '[{"is_superuser":'; repeat [ 9999) > bad"#, "recursion limit"),

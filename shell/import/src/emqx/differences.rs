@@ -165,7 +165,7 @@ const DIFFERENCES: &[(When, &str, &str)] = &[
         When::Always,
         "WebSocket proxies",
         "X-Forwarded-For counts only from auth.trusted_proxies, which has the loopback addresses; add a proxy on another host, \
-         or rules and services see its address",
+         or rules and services see its address. A connection is refused if a trusted proxy's X-Forwarded-For has an invalid address",
     ),
     (
         When::Always,

@@ -71,6 +71,15 @@ pub(super) fn convert(plan: &mut Plan<'_>, config: &Node) {
         }
     }
     convert_qos0_queueing(plan, config);
+    let failures = "authentication_settings.ignore_backend_failures";
+    if config.flag(failures) == Some(true) {
+        plan.report.add(
+            Outcome::Decision,
+            config.place(),
+            failures,
+            "mast refuses a login while an authenticator fails",
+        );
+    }
     for (name, successor) in OBSOLETE {
         if let Some(node) = config.get(name) {
             node.mark_reported();

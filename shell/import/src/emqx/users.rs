@@ -69,6 +69,10 @@ impl Users {
                 let note = "not a superuser, because EMQX accepts only `true`, in lower case";
                 self.report(plan, &place, &row.name, note);
             }
+            if row.has_quotes {
+                let note = "quotes are part of its name or password, as in EMQX; remove any that a spreadsheet has added";
+                self.report(plan, &place, &row.name, note);
+            }
             let hash = match &row.credential {
                 Credential::Password(password) if password.is_empty() => Err("it has no password".into()),
                 Credential::Password(password) => hash_password(password.as_bytes()),

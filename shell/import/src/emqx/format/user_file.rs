@@ -33,6 +33,8 @@ pub struct Row {
     pub credential: Credential,
     pub superuser: Superuser,
     pub has_namespace: bool,
+    /// A cell starts with a quote, which was kept.
+    pub has_quotes: bool,
 }
 
 #[derive(Default)]
@@ -48,7 +50,11 @@ pub fn parse(text: &str) -> Result<UserFile, String> {
         None => Err("the file is empty".into()),
         Some('[' | '{') => parse_json(text),
         Some('`' | '/') => Err("the file starts with a comment or a code fence; remove it".into()),
-        Some(_) => parse_csv(text),
+        // EMQX has no quoting, so a file that it can read must keep its quotes.
+        Some(_) => match parse_csv(text, Quoting::Off) {
+            Ok(file) if !file.has_foreign_header => Ok(file),
+            _ => parse_csv(text, Quoting::On),
+        },
     }
 }
 
@@ -98,7 +104,14 @@ fn parse_json(text: &str) -> Result<UserFile, String> {
             other => Superuser::parse(&other.to_string()),
         };
         let has_namespace = user.namespace.is_some_and(|name| !name.is_empty());
-        file.rows.push(Row { line: 0, name: user.user_id, credential, superuser, has_namespace });
+        file.rows.push(Row {
+            line: 0,
+            name: user.user_id,
+            credential,
+            superuser,
+            has_namespace,
+            has_quotes: false,
+        });
     }
     Ok(file)
 }
@@ -107,7 +120,13 @@ fn column_name(cell: &str) -> String {
     cell.trim().trim_matches('"').trim().to_lowercase().replace(|c: char| c.is_whitespace() || c == '-', "_")
 }
 
-fn parse_csv(text: &str) -> Result<UserFile, String> {
+#[derive(Clone, Copy, PartialEq)]
+enum Quoting {
+    Off,
+    On,
+}
+
+fn parse_csv(text: &str, quoting: Quoting) -> Result<UserFile, String> {
     if let Some(index) = text.lines().position(|line| line.len() > MAX_LINE_BYTES) {
         return Err(format!("line {}: longer than 64 KiB", index + 1));
     }
@@ -120,6 +139,7 @@ fn parse_csv(text: &str) -> Result<UserFile, String> {
     let mut reader = csv::ReaderBuilder::new()
         .has_headers(false)
         .flexible(true)
+        .quoting(quoting == Quoting::On)
         .delimiter(delimiter.ok_or(NO_HEADER)? as u8)
         .from_reader(text.as_bytes());
     let mut header: Option<Header> = None;
@@ -141,7 +161,7 @@ fn parse_csv(text: &str) -> Result<UserFile, String> {
             // Concatenated files repeat their header.
             Some(header) if header.is_repeated_by(&record) => {}
             Some(_) if rows.len() == MAX_USERS => return Err(format!("more than {MAX_USERS} users")),
-            Some(header) => rows.push(header.row(line, &record).map_err(at_line)?),
+            Some(header) => rows.push(header.row(line, &record, quoting).map_err(at_line)?),
         }
     }
     let mut ignored_columns = header.ok_or(NO_HEADER)?.columns;
@@ -178,7 +198,7 @@ impl Header {
         self.columns.iter().zip(record).all(|(column, cell)| *column == column_name(cell))
     }
 
-    fn row(&self, line: usize, record: &StringRecord) -> Result<Row, &'static str> {
+    fn row(&self, line: usize, record: &StringRecord, quoting: Quoting) -> Result<Row, &'static str> {
         if record.as_slice().contains('\n') {
             return Err("a cell has a line break or an unclosed quote");
         }
@@ -220,6 +240,7 @@ impl Header {
             credential,
             superuser: Superuser::parse(text("is_superuser")),
             has_namespace: !text("namespace").is_empty(),
+            has_quotes: quoting == Quoting::Off && record.iter().any(|cell| cell.starts_with('"')),
         })
     }
 }
