@@ -34,6 +34,8 @@ const MATCH_ONE_BY_ONE: usize = 16;
 /// stores QoS 0.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ShardOptions {
+    /// See [`ShardOptions::await_predecessors`].
+    awaits_predecessors: Added<bool, 48>,
     /// See [`ShardOptions::hide_tenant_deletions`].
     hides_tenant_deletions: Added<bool, 47>,
     /// See [`ShardOptions::list_refused_filters`].
@@ -78,7 +80,7 @@ pub struct ShardOptions {
     presence: BTreeMap<TenantId, bool>,
 }
 
-crate::field::fields! { ShardOptions { hides_tenant_deletions, lists_refused_filters, delays_publishes, routes_unstored, answers_pings_early, spared_backlog_bytes, loaders, receipts, cursor_fields, emqx_prefixes, erasure_numbers, history_qos0, history_gaps, history_starts, checks_owners, qos0_backlog_bytes, erasures, services, sparkplug, cursor_pages, timeline, identities, adds_origin, hides_usernames, stored_qos0, declared, presence } }
+crate::field::fields! { ShardOptions { awaits_predecessors, hides_tenant_deletions, lists_refused_filters, delays_publishes, routes_unstored, answers_pings_early, spared_backlog_bytes, loaders, receipts, cursor_fields, emqx_prefixes, erasure_numbers, history_qos0, history_gaps, history_starts, checks_owners, qos0_backlog_bytes, erasures, services, sparkplug, cursor_pages, timeline, identities, adds_origin, hides_usernames, stored_qos0, declared, presence } }
 
 impl ShardOptions {
     /// Makes ages follow steady time. Set it before the first record is restored.
@@ -166,6 +168,16 @@ impl ShardOptions {
 
     pub(crate) fn lists_refused_filters(&self) -> bool {
         *self.lists_refused_filters
+    }
+
+    /// Makes a takeover wait briefly for the last QoS 0 publishes of a connection that its client has ended.
+    #[doc(hidden)]
+    pub fn await_predecessors(&mut self) {
+        *self.awaits_predecessors = true;
+    }
+
+    pub(crate) fn awaits_predecessors(&self) -> bool {
+        *self.awaits_predecessors
     }
 
     /// Makes a PINGREQ overtake the packets that wait for an authorization service.

@@ -67,4 +67,6 @@ pub(crate) enum Timer {
     Discards,
     /// Disconnects an MQTT 3.x client whose publish was refused.
     Refused(ConnId),
+    /// Ends a CONNECT's wait for this previous connection of its session.
+    Predecessor(ConnId),
 }

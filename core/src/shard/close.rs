@@ -119,6 +119,7 @@ impl Shard {
         }
         self.detach(id, session, will, was_online);
         self.end_parts(id);
+        self.successors.release(&mut self.cx, id);
     }
 
     /// Counts the QoS 0 messages that still waited in a closed connection's buffer. The client resends the others.

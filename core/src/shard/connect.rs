@@ -27,7 +27,7 @@ use crate::session::{Login, Session};
 use crate::shard::close::for_each_qos0;
 use crate::shard::owner_checks::{self, OwnerStatus};
 use crate::shard::presence;
-use crate::shard::{Shard, timeouts};
+use crate::shard::{Shard, successors, timeouts};
 use crate::store::port::{CommitResult, Refusal, Write};
 use crate::store::position::Seq;
 use crate::sys::Drop;
@@ -165,6 +165,9 @@ impl Shard {
             let busy = session.is_busy();
             let persistent = session.is_persistent();
             let predecessor = session.conn();
+            if predecessor.is_some_and(|former| successors::must_wait(self, id, admission, former)) {
+                return;
+            }
             // If the record is being written, the quota is checked after that write completes.
             let check = if busy {
                 QuotaCheck::Granted
@@ -178,12 +181,7 @@ impl Shard {
             if !session.is_busy()
                 && let Some(displaced) = session.conn()
             {
-                let replaying = session.has_scans();
-                self.cx.clients.counters.takeovers += 1;
-                self.cx.clients.counters.takeovers_replaying += u64::from(replaying);
-                self.cx.log(LogEvent::TakenOver { conn: displaced });
-                // [MQTT-3.1.4-3]
-                self.disconnect(displaced, Reason::SESSION_TAKEN_OVER);
+                self.disconnect_predecessor(displaced);
             }
             if let Some(session) = self.cx.clients.session(old).filter(|s| s.is_busy()) {
                 if let Some(displaced) = session.wait_for_record(id, Box::new(admission.clone())) {
@@ -313,6 +311,16 @@ impl Shard {
             Some(self.cx.commit(Op::Connect(Box::new(connecting)), writes, durability))
         };
         self.discards.count_after(&mut self.cx, commit, backlog);
+    }
+
+    /// Disconnects the connection whose session a CONNECT takes over [MQTT-3.1.4-3].
+    pub(super) fn disconnect_predecessor(&mut self, displaced: ConnId) {
+        let session = self.cx.clients.conn(displaced).map(|conn| conn.session());
+        let replaying = session.and_then(|id| self.cx.clients.session(id)).is_some_and(|s| s.has_scans());
+        self.cx.clients.counters.takeovers += 1;
+        self.cx.clients.counters.takeovers_replaying += u64::from(replaying);
+        self.cx.log(LogEvent::TakenOver { conn: displaced });
+        self.disconnect(displaced, Reason::SESSION_TAKEN_OVER);
     }
 
     /// Adds the session's record to a CONNECT's commit.

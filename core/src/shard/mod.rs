@@ -40,6 +40,7 @@ mod service_checks;
 mod stats;
 pub(crate) mod suback;
 mod subscribe;
+mod successors;
 mod timeouts;
 mod timers;
 mod unstored;
@@ -115,6 +116,7 @@ pub struct Shard {
     pub(crate) expiry: ExpirySweep,
     pub(crate) deadlines: Deadlines,
     pub(crate) redirects: Redirects,
+    successors: Added<successors::Successors, 10>,
     delayed: Added<delayed::Sequence, 9>,
     receipts: Added<Receipts, 8>,
     discards: Added<Discards, 7>,
@@ -148,7 +150,7 @@ pub struct Shard {
 
 crate::field::fields! {
     Shard {
-        cx, quotas, groups, scans, persistence, expiry, deadlines, redirects, delayed, receipts, discards, owner_checks, ended_replays, takeover_turns, claims, cluster, pending_acks, tokens, work, commits,
+        cx, quotas, groups, scans, persistence, expiry, deadlines, redirects, successors, delayed, receipts, discards, owner_checks, ended_replays, takeover_turns, claims, cluster, pending_acks, tokens, work, commits,
         restored, parts, schedule, publisher_cache, routes, started;
         fired(put_skipped, take_default), fanout_load(put_skipped, take_default), repeats(put_skipped, take_default)
     }
@@ -167,6 +169,7 @@ impl Shard {
             expiry: ExpirySweep::default(),
             deadlines: Deadlines::default(),
             redirects: Redirects::default(),
+            successors: Added::default(),
             delayed: Added::default(),
             receipts: Added::default(),
             discards: Added::default(),

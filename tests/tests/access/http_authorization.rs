@@ -96,6 +96,45 @@ fn a_client_that_publishes_and_disconnects_at_once_loses_nothing() {
 }
 
 #[test]
+fn a_reconnect_to_the_same_node_waits_for_the_last_publishes_of_the_previous_connection() {
+    for broker in node_and_cluster("") {
+        let service = emqx_service();
+        use_service(&broker, &service, "wire=emqx");
+        let mut reader = ann(Connect::v5("reader")).open(&broker);
+        reader.subscribe("allow/#", 0);
+        let node = broker.address();
+        let endings: [&[u8]; 4] = [&[0xE0, 0], &[], &[0xE0, 0], &[]];
+        for (number, ending) in endings.into_iter().enumerate() {
+            let mut writer = ann(Connect::v311("writer")).open_on(mast_tests::ws::tcp(node));
+            writer.publish("allow/slow", number.to_string(), 0);
+            writer.send_bytes(ending);
+        }
+        assert_eq!(
+            Vec::from_iter(reader.messages(4).iter().map(|message| message.text())),
+            ["0", "1", "2", "3"]
+        );
+        assert_eq!(broker.dropped("connection_closed"), 0.0);
+    }
+}
+
+#[test]
+fn a_silent_service_delays_a_reconnect_only_briefly() {
+    let gate = Arc::new(RwLock::new(()));
+    let service = service_behind(Arc::clone(&gate));
+    let broker = Broker::start();
+    use_service(&broker, &service, "wire=status timeout=10s");
+    let _closed = gate.write().expect("the gate");
+    let mut first = ann(Connect::v5("device")).open(&broker);
+    first.publish("a", "x", 0);
+    first.send_bytes(&[0xE0, 0]);
+    broker.until("the request", || service.seen().len() == 1);
+    ann(Connect::v5("device")).open(&broker).ping();
+    // A timeout of the service would give 0x89.
+    assert_eq!(first.recv().bytes[..3], [0xE0, 1, 0x8E]);
+    broker.until("the drop counter", || broker.dropped("connection_closed") == 1.0);
+}
+
+#[test]
 fn a_decision_expires() {
     let broker = Broker::with("");
     let is_first = AtomicBool::new(true);

@@ -153,6 +153,20 @@ fn qos_0_messages_that_a_takeover_discards_are_counted() {
 }
 
 #[test]
+fn a_reconnect_to_the_same_node_waits_for_the_throttled_publishes_of_the_previous_connection() {
+    let broker = Broker::with("[tenant_limits]\npublishes_per_second = 100");
+    let mut reader = broker.client("reader");
+    reader.subscribe("t", 0);
+    let node = broker.address();
+    let mut first = Connect::v5("c").open_on(mast_tests::ws::tcp(node));
+    let publishes = raw::publish5(0x30, b"t", None, &[], b"x").repeat(150);
+    first.send_bytes(&[&[0xC0, 0], &publishes[..], DISCONNECT].concat());
+    first.expect(PacketType::PingResp);
+    let _second = Connect::v5("c").open_on(mast_tests::ws::tcp(node));
+    assert_eq!(reader.messages(150).len(), 150);
+}
+
+#[test]
 fn an_immediate_reconnect_loses_no_publish_of_the_previous_connection_and_triggers_no_will() {
     let broker = Broker::with("[node]\nshards = 8");
     let mut reader = broker.client("reader");
