@@ -37,14 +37,16 @@ fn users_come_from_json_and_spreadsheets_and_duplicates_are_reported() {
 }
 
 #[test]
-fn quotes_are_part_of_a_password_in_a_file_that_emqx_can_read() {
+fn quotes_and_unusual_spaces_are_part_of_a_password_in_a_file_that_emqx_can_read() {
     let mut broker = prepare(BUILT_IN, ACL);
-    broker.write("emqx.csv", "user_id,password\nann,\"ann-pw\"\n");
+    broker.write("emqx.csv", "user_id,password\nann,\"ann-pw\"\ncy, cy-pw\u{a0} \n");
     broker.write("spreadsheet.csv", "user_id,password\nbob,\"b,pw\"\n");
     assert_contains(
         &import_and_start(&mut broker, "--acl acl.conf --users emqx.csv --users spreadsheet.csv", 3),
         &["emqx.csv:2: user ann: quotes are part of", "X-Forwarded-For has an invalid address"],
     );
+    assert!(!accepts(&broker, user("cy", "c")));
+    assert!(accepts(&broker, Connect::v5("c").login("cy", "cy-pw\u{a0}")));
     assert!(!accepts(&broker, user("ann", "a")));
     assert!(accepts(&broker, Connect::v5("a").login("ann", "\"ann-pw\"")));
     assert!(accepts(&broker, Connect::v5("b").login("bob", "b,pw")));

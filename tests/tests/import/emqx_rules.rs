@@ -188,6 +188,7 @@ fn the_report_names_what_differs_for_http_services_and_mqtt_defaults() {
             "long user names: ",
             "reserved user names: ",
             "whatever request_timeout says",
+            "quick reconnects: ",
             "0x00 instead of 0x10",
             "16 topic aliases",
             "/api/v5",

@@ -223,6 +223,12 @@ const DIFFERENCES: &[(When, &str, &str)] = &[
     ),
     (
         When::HttpAuthorization,
+        "quick reconnects",
+        "a new connection with the same client ID discards the unacknowledged publishes that still wait for the service; its \
+         CONNACK first waits up to 2 s if any has QoS 0",
+    ),
+    (
+        When::HttpAuthorization,
         "authorization of wills",
         "mast asks the service only at CONNECT, so a will is published even if the service would deny it by then",
     ),

@@ -52,7 +52,7 @@ pub fn parse(text: &str) -> Result<UserFile, String> {
         Some('`' | '/') => Err("the file starts with a comment or a code fence; remove it".into()),
         // EMQX has no quoting, so a file that it can read must keep its quotes.
         Some(_) => match parse_csv(text, Quoting::Off) {
-            Ok(file) if !file.has_foreign_header => Ok(file),
+            Ok(file) if !file.has_foreign_header && !first_line(text).contains('\t') => Ok(file),
             _ => parse_csv(text, Quoting::On),
         },
     }
@@ -116,6 +116,10 @@ fn parse_json(text: &str) -> Result<UserFile, String> {
     Ok(file)
 }
 
+fn first_line(text: &str) -> &str {
+    text.trim_start().lines().next().unwrap_or_default()
+}
+
 fn column_name(cell: &str) -> String {
     cell.trim().trim_matches('"').trim().to_lowercase().replace(|c: char| c.is_whitespace() || c == '-', "_")
 }
@@ -166,8 +170,7 @@ fn parse_csv(text: &str, quoting: Quoting) -> Result<UserFile, String> {
     }
     let mut ignored_columns = header.ok_or(NO_HEADER)?.columns;
     ignored_columns.retain(|name| !name.is_empty() && !COLUMNS.contains(&name.as_str()));
-    let first_line = text.trim_start().lines().next().unwrap_or_default();
-    let has_foreign_header = !first_line.split([',', ' ']).any(|cell| cell == "user_id");
+    let has_foreign_header = !first_line(text).split([',', ' ']).any(|cell| cell == "user_id");
     Ok(UserFile { rows, ignored_columns, has_foreign_header })
 }
 
@@ -217,7 +220,9 @@ impl Header {
         }
         let cell = |name: &str| {
             let index = self.columns.iter().position(|column| column == name)?;
-            record.get(index).map(str::trim)
+            // EMQX removes only plain spaces.
+            let is_padding = |c: char| c == ' ' || quoting == Quoting::On && c.is_whitespace();
+            record.get(index).map(|cell| cell.trim_matches(is_padding))
         };
         let text = |name: &str| cell(name).unwrap_or_default();
         let is_number = |name: &str| text(name).replace(',', ".").parse::<f64>().is_ok();
