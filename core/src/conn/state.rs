@@ -600,11 +600,6 @@ impl Conn {
         self.ended = true;
     }
 
-    /// Whether the client has closed its side.
-    pub const fn has_ended(&self) -> bool {
-        self.ended
-    }
-
     /// Whether the client's stream has ended, and all its complete packets are processed and acknowledged.
     pub fn is_finished(&self) -> bool {
         self.ended

@@ -1,14 +1,17 @@
-//! Holds a CONNECT while the session's previous connection, which its client has already ended, still has QoS 0 publishes to
-//! process. They may be waiting for an authorization service or a rate limit. A takeover would discard them, and the client
-//! does not send them again.
+//! Holds a CONNECT if the session's previous connection still has QoS 0 publishes to process, which may be waiting for an
+//! authorization service or a rate limit. A takeover would discard them, and the client does not send them again.
+//!
+//! The wait ends when that connection closes, not when its buffer is empty, because its socket may hold more publishes and a
+//! DISCONNECT.
 
-use crate::codec::{self, PacketType, Reason};
+use crate::codec::Reason;
 use crate::conn::Conn;
 use crate::conn::handshake::Admission;
 use crate::context::Context;
 use crate::ids::ConnId;
 use crate::pending::timer::Timer;
 use crate::shard::Shard;
+use crate::shard::close::for_each_qos0;
 use alloc::boxed::Box;
 use alloc::collections::BTreeMap;
 
@@ -46,29 +49,17 @@ impl Successors {
     }
 }
 
-/// Whether the client has sent DISCONNECT or closed its side after a QoS 0 publish that is still unprocessed.
-fn has_final_publishes(conn: &Conn) -> bool {
-    let mut input = conn.unprocessed();
-    let mut has_qos0 = false;
-    while let Ok(Some(frame)) = codec::cut(input, conn.max_packet_in()) {
-        if frame.first >> 4 == PacketType::Disconnect as u8 {
-            return has_qos0;
-        }
-        // The lowest bit is RETAIN.
-        has_qos0 |= frame.first & !1 == (PacketType::Publish as u8) << 4;
-        input = &input[frame.total..];
-    }
-    has_qos0 && conn.has_ended()
+fn has_waiting_qos0(conn: &Conn) -> bool {
+    let mut has_any = false;
+    for_each_qos0(conn.unprocessed(), conn.max_packet_in(), conn.version(), |_| has_any = true);
+    has_any
 }
 
 /// Returns true if the CONNECT has to wait for `predecessor`. Only the latest CONNECT waits.
 pub(super) fn must_wait(shard: &mut Shard, conn: ConnId, admission: &Admission, predecessor: ConnId) -> bool {
     let cx = &mut shard.cx;
     if !cx.options.awaits_predecessors()
-        || !cx
-            .clients
-            .conn(predecessor)
-            .is_some_and(|former| former.is_online() && has_final_publishes(former))
+        || !cx.clients.conn(predecessor).is_some_and(|former| former.is_online() && has_waiting_qos0(former))
     {
         return false;
     }

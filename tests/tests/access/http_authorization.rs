@@ -118,6 +118,23 @@ fn a_reconnect_to_the_same_node_waits_for_the_last_publishes_of_the_previous_con
 }
 
 #[test]
+fn a_reconnect_waits_for_a_burst_whose_disconnect_is_still_unread() {
+    let broker = Broker::start();
+    let service = emqx_service();
+    use_service(&broker, &service, "wire=emqx");
+    let mut reader = ann(Connect::v5("reader")).open(&broker);
+    reader.subscribe("allow/#", 0);
+    let mut first = ann(Connect::v311("writer")).will("allow/will", "", 0, false).open(&broker);
+    for _ in 0..60 {
+        first.publish("allow/slow", "x".repeat(1000), 0);
+    }
+    first.send_bytes(&[0xE0, 0]);
+    ann(Connect::v311("writer")).open(&broker).publish("allow/last", "", 0);
+    let topics = Vec::from_iter(reader.messages(61).into_iter().map(|message| message.topic));
+    assert_eq!(topics, [&["allow/slow"; 60][..], &["allow/last"]].concat());
+}
+
+#[test]
 fn a_silent_service_delays_a_reconnect_only_briefly() {
     let gate = Arc::new(RwLock::new(()));
     let service = service_behind(Arc::clone(&gate));
