@@ -34,6 +34,8 @@ const MATCH_ONE_BY_ONE: usize = 16;
 /// stores QoS 0.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ShardOptions {
+    /// See [`ShardOptions::store_purges`].
+    stores_purges: Added<bool, 49>,
     /// See [`ShardOptions::await_predecessors`].
     awaits_predecessors: Added<bool, 48>,
     /// See [`ShardOptions::hide_tenant_deletions`].
@@ -80,7 +82,7 @@ pub struct ShardOptions {
     presence: BTreeMap<TenantId, bool>,
 }
 
-crate::field::fields! { ShardOptions { awaits_predecessors, hides_tenant_deletions, lists_refused_filters, delays_publishes, routes_unstored, answers_pings_early, spared_backlog_bytes, loaders, receipts, cursor_fields, emqx_prefixes, erasure_numbers, history_qos0, history_gaps, history_starts, checks_owners, qos0_backlog_bytes, erasures, services, sparkplug, cursor_pages, timeline, identities, adds_origin, hides_usernames, stored_qos0, declared, presence } }
+crate::field::fields! { ShardOptions { stores_purges, awaits_predecessors, hides_tenant_deletions, lists_refused_filters, delays_publishes, routes_unstored, answers_pings_early, spared_backlog_bytes, loaders, receipts, cursor_fields, emqx_prefixes, erasure_numbers, history_qos0, history_gaps, history_starts, checks_owners, qos0_backlog_bytes, erasures, services, sparkplug, cursor_pages, timeline, identities, adds_origin, hides_usernames, stored_qos0, declared, presence } }
 
 impl ShardOptions {
     /// Makes ages follow steady time. Set it before the first record is restored.
@@ -170,7 +172,17 @@ impl ShardOptions {
         *self.lists_refused_filters
     }
 
-    /// Makes a takeover wait briefly for the last QoS 0 publishes of a connection that its client has ended.
+    /// Makes the response to a session's purge wait for the write of its cursor.
+    #[doc(hidden)]
+    pub fn store_purges(&mut self) {
+        *self.stores_purges = true;
+    }
+
+    pub(crate) fn stores_purges(&self) -> bool {
+        *self.stores_purges
+    }
+
+    /// Makes a takeover wait briefly if the previous connection has unprocessed QoS 0 publishes.
     #[doc(hidden)]
     pub fn await_predecessors(&mut self) {
         *self.awaits_predecessors = true;

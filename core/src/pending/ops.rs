@@ -282,6 +282,8 @@ pub(crate) enum AdminCommit {
     Once,
     /// One step of this tenant's deletion is complete.
     Tenant(TenantId),
+    /// A purge has dropped this many messages.
+    Purge(u64),
 }
 
 /// The purpose of a read for an admin request.

@@ -511,6 +511,14 @@ fn cursor_reached(cx: &mut Context, id: SessionId, version: u64) {
     }
 }
 
+/// A write that changes nothing, and completes after the shard's earlier writes. Any key would do.
+pub(crate) fn write_barrier() -> Write {
+    Write::Check {
+        key: Key::new(Space::Watermark, crate::tenant::registry::OWN, &[b"low-water"]),
+        expect: Expect::Any,
+    }
+}
+
 /// Makes a session's writes conditional on its record, so that a former owner's writes fail.
 pub(crate) fn make_conditional(cx: &mut Context, id: SessionId, writes: &mut Vec<Write>) {
     if !cx.is_clustered() || is_planted(Planted::EpochUnchecked) {

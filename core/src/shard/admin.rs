@@ -131,6 +131,8 @@ impl Shard {
             (CommitResult::Done { .. }, AdminCommit::Tenant(tenant)) => {
                 Answer::Left { count: self.remaining_of_tenant(tenant) }
             }
+            // The messages are gone even if the write has failed, and the next flush repeats it.
+            (_, AdminCommit::Purge(count)) => Answer::Inspected(crate::ask::inspect::Inspected::Count(count)),
             (CommitResult::Refused(_) | CommitResult::Unknown, _) => Answer::Failed(result.clone()),
         };
         self.cx.effects.push(Effect::Answer { token, answer });

@@ -1,17 +1,10 @@
 //! Acts on the store's notices.
 
 use crate::pending::ops::Op;
+use crate::persistence::write_barrier;
 use crate::shard::Shard;
 use crate::shard::cluster::trimming;
-use crate::store::key::{Key, Space};
 use crate::store::notice::StoreNotice;
-use crate::store::port::{Expect, Write};
-use crate::tenant::registry::OWN;
-
-/// A write that changes nothing, and completes after the shard's earlier writes. Any key would do.
-fn write_barrier() -> Write {
-    Write::Check { key: Key::new(Space::Watermark, OWN, &[b"low-water"]), expect: Expect::Any }
-}
 
 pub(super) fn handle(shard: &mut Shard, notice: StoreNotice) {
     let cx = &mut shard.cx;
