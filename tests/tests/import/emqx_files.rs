@@ -43,7 +43,11 @@ fn quotes_and_unusual_spaces_are_part_of_a_password_in_a_file_that_emqx_can_read
     broker.write("spreadsheet.csv", "user_id,password\nbob,\"b,pw\"\n");
     assert_contains(
         &import_and_start(&mut broker, "--acl acl.conf --users emqx.csv --users spreadsheet.csv", 3),
-        &["emqx.csv:2: user ann: quotes are part of", "X-Forwarded-For has an invalid address"],
+        &[
+            "emqx.csv:2: user ann: quotes are part of",
+            "spreadsheet.csv: quotes: removed",
+            "X-Forwarded-For has an invalid address",
+        ],
     );
     assert!(!accepts(&broker, user("cy", "c")));
     assert!(accepts(&broker, Connect::v5("c").login("cy", "cy-pw\u{a0}")));
@@ -120,7 +124,10 @@ fn the_report_names_the_cause() {
 fn the_report_names_the_differences_in_the_protocol() {
     let broker = prepare("authentication = []", ACL);
     let report = import(&broker, "emqx.conf --etc .", 0);
-    assert_contains(&report, &["invalid packets: ", "CONNACK codes: ", "overlapping subscriptions: "]);
+    assert_contains(
+        &report,
+        &["invalid packets: ", "CONNACK codes: ", "overlapping subscriptions: ", "message order: "],
+    );
     let settings = [
         "payload_format_check = false",
         "keep_alive_off = true",

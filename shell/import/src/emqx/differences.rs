@@ -35,6 +35,12 @@ const DIFFERENCES: &[(When, &str, &str)] = &[
          docs/devices.md#presence",
     ),
     (When::Always, "$SYS", "no client may publish to a topic that starts with it, whatever the rules say"),
+    (
+        When::Always,
+        "message order",
+        "a publisher's messages keep their order only on one topic and at one QoS; a retained or stored message can be overtaken \
+         by a later one on another topic or at another QoS",
+    ),
     (When::Unset("mqtt.max_packet_size"), "mqtt.max_packet_size", "the default is 4 MiB instead of 1 MiB"),
     (
         When::Always,

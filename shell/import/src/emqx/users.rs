@@ -54,6 +54,10 @@ impl Users {
             let names = format!("{:.200}", file.ignored_columns.join(", "));
             plan.report.add(Outcome::Decision, &origin, "ignored columns", names);
         }
+        if file.has_removed_quotes {
+            let note = "removed from all quoted cells, because EMQX could not read this file and a spreadsheet adds them";
+            plan.report.add(Outcome::Changed, &origin, "quotes", note);
+        }
         for row in file.rows {
             let place = origin.at(row.line);
             if row.has_namespace {

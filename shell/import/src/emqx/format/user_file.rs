@@ -43,6 +43,8 @@ pub struct UserFile {
     pub ignored_columns: Vec<String>,
     /// Whether EMQX itself would not recognise the header.
     pub has_foreign_header: bool,
+    /// Whether it has quotes, and was read as a spreadsheet's file.
+    pub has_removed_quotes: bool,
 }
 
 pub fn parse(text: &str) -> Result<UserFile, String> {
@@ -171,7 +173,8 @@ fn parse_csv(text: &str, quoting: Quoting) -> Result<UserFile, String> {
     let mut ignored_columns = header.ok_or(NO_HEADER)?.columns;
     ignored_columns.retain(|name| !name.is_empty() && !COLUMNS.contains(&name.as_str()));
     let has_foreign_header = !first_line(text).split([',', ' ']).any(|cell| cell == "user_id");
-    Ok(UserFile { rows, ignored_columns, has_foreign_header })
+    let has_removed_quotes = quoting == Quoting::On && text.contains('"');
+    Ok(UserFile { rows, ignored_columns, has_foreign_header, has_removed_quotes })
 }
 
 struct Header {
