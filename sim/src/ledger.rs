@@ -134,9 +134,6 @@ impl DeliveryTracker {
                 self.clients[client].tenant == tenant
                     && self.worker_filters[client].iter().any(|f| f == filter)
                     && (self.sessions[client].began_at > sent
-                        // Its session has ended with its connection, and the next one has not begun yet.
-                        || self.sessions[client].expiry == 0
-                            && self.sessions[client].left.is_some_and(|(at, _)| at > sent)
                         || may_linger
                             && self.sessions[client].incarnation > 1
                             && self.sessions[client].began_at + RECOVERY_US > sent)

@@ -36,6 +36,18 @@ pub(super) fn is_stored_in_order(publication: &Publication, later: &Publication)
         && (publication.acked_at.is_some() || publication.link == later.link)
 }
 
+/// Whether a member's session has ended since a QoS 2 message was sent. [`DeliveryTracker::may_hold_begun`] knows that only
+/// once the member has begun another session.
+fn has_ended_member(filter: &str, publication: &Publication, ledger: &DeliveryTracker) -> bool {
+    publication.qos == 2
+        && ledger.sessions.iter().enumerate().any(|(client, session)| {
+            ledger.clients[client].tenant == publication.tenant
+                && ledger.worker_filters(client).iter().any(|own| own == filter)
+                && session.expiry == 0
+                && session.left.is_some_and(|(at, _)| Some(at) > publication.sent_at)
+        })
+}
+
 impl Oracle for KeyOrder {
     fn name(&self) -> &'static str {
         "key order"
@@ -73,7 +85,8 @@ impl Oracle for KeyOrder {
         let backlogs = &ledger.interventions.backlogs;
         // So does a rewind.
         let may_be_rewound = backlogs.repeats(&filters[0], publication) > 0
-            && ledger.may_hold_begun(&filters[0], publication.tenant, publication);
+            && (ledger.may_hold_begun(&filters[0], publication.tenant, publication)
+                || has_ended_member(&filters[0], publication, ledger));
         // The group passes a removed message, which a stalled member may still read from its closed connection. A rewind also
         // brings purged messages back.
         let may_be_removed =
