@@ -6,6 +6,7 @@ pub(crate) mod lockout;
 mod meters;
 pub(crate) mod queue;
 pub(crate) mod read;
+pub(crate) mod stored_purge;
 
 /// Maximum number of sessions that one request examines.
 const MAX_SESSIONS_VISITED: usize = 4096;

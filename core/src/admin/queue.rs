@@ -1,16 +1,17 @@
 //! Shows and purges the messages that a session is owed.
 
+use crate::admin::stored_purge;
 use crate::ask::Answer;
 use crate::ask::inspect::{HistoryPage, Inspected};
 use crate::clients::{Clients, Followup};
 use crate::context::Context;
 use crate::delivery::{offline, pages};
 use crate::ids::{OpId, SessionId};
-use crate::pending::ops::{AdminCommit, AdminRead, Op, PeekProgress};
-use crate::persistence::{self, Persistence};
+use crate::pending::ops::{AdminRead, Op, PeekProgress};
+use crate::persistence::Persistence;
 use crate::quota::Quotas;
 use crate::session::feed::Source;
-use crate::store::port::{Durability, LogEntry, ReadResult};
+use crate::store::port::{LogEntry, ReadResult};
 use crate::store::position::Position;
 use crate::store::reads;
 use crate::sys::Drop;
@@ -147,23 +148,10 @@ fn purge_log(
         cx.clients.pump(id);
     }
     if cx.options.stores_purges() && cx.clients.session(id).is_some_and(|session| session.is_stored()) {
-        respond_when_stored(cx, token, id, count);
+        stored_purge::begin(cx, token, id, count);
         return None;
     }
     Some(Answer::Inspected(Inspected::Count(count)))
-}
-
-/// A crash before the cursor is stored would bring the purged messages back.
-fn respond_when_stored(cx: &mut Context, token: u64, id: SessionId, count: u64) {
-    let op = Op::Admin { token, purpose: AdminCommit::Purge(count) };
-    let cursor = if cx.clients.is_attached(id) { persistence::extra_cursor_write(cx, id) } else { None };
-    // An offline session's cursor is already being written.
-    let write = cursor.unwrap_or_else(persistence::write_barrier);
-    let mut writes = alloc::vec![write];
-    if cx.clients.is_attached(id) {
-        persistence::make_conditional(cx, id, &mut writes);
-    }
-    cx.commit(op, writes, Durability::Synced);
 }
 
 /// Continues an admin request after its read. Returns `None` if another read follows.

@@ -282,9 +282,23 @@ pub(crate) enum AdminCommit {
     Once,
     /// One step of this tenant's deletion is complete.
     Tenant(TenantId),
-    /// A purge has dropped this many messages.
-    Purge(u64),
+    /// A session's purge is stored, unless its cursor is still being written.
+    Purge(PendingPurge),
 }
+
+/// A purge whose messages are dropped, but whose cursor may not be stored yet.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct PendingPurge {
+    pub session: SessionId,
+    /// The number of dropped messages.
+    pub count: u64,
+    /// The number of commits so far.
+    pub attempts: u8,
+    /// The latest commit writes the cursor.
+    pub has_cursor: bool,
+}
+
+crate::field::fields! { PendingPurge { session, count, attempts, has_cursor } }
 
 /// The purpose of a read for an admin request.
 #[derive(Clone, Debug)]

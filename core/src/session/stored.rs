@@ -281,6 +281,11 @@ impl Stored {
         }
     }
 
+    /// Whether an offline session's cursor has yet to be written, or its write has not succeeded.
+    pub const fn has_unstored_offline_cursor(&self) -> bool {
+        self.leaving || self.changed_offline
+    }
+
     /// Records that the cursor changed while the session was offline.
     pub const fn mark_changed_offline(&mut self) {
         self.changed_offline = true;

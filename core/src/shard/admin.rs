@@ -131,8 +131,13 @@ impl Shard {
             (CommitResult::Done { .. }, AdminCommit::Tenant(tenant)) => {
                 Answer::Left { count: self.remaining_of_tenant(tenant) }
             }
-            // The messages are gone even if the write has failed, and the next flush repeats it.
-            (_, AdminCommit::Purge(count)) => Answer::Inspected(crate::ask::inspect::Inspected::Count(count)),
+            (_, AdminCommit::Purge(purge)) => {
+                let Some(answer) = crate::admin::stored_purge::committed(&mut self.cx, token, purge, result)
+                else {
+                    return;
+                };
+                answer
+            }
             (CommitResult::Refused(_) | CommitResult::Unknown, _) => Answer::Failed(result.clone()),
         };
         self.cx.effects.push(Effect::Answer { token, answer });

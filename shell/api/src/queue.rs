@@ -100,6 +100,12 @@ pub(super) fn response(
             Err(Problem::new(409, "busy", "this client is connecting or disconnecting", "try again"))
         }
         Answer::Busy => Err(Problem::new(409, "busy", format!("this {kind} is busy"), "try again")),
+        Answer::Failed(mast_core::store::port::CommitResult::Unknown) => Err(Problem::new(
+            503,
+            "store_unavailable",
+            "the store has not confirmed the change, so a crash may undo it",
+            "check /readyz, and repeat the request",
+        )),
         Answer::Failed(_) => Err(unreadable_log()),
         _ => Err(Problem::missing(kind)),
     }
