@@ -37,6 +37,7 @@ pub const SOMETIMES: &[&str] = &[
     "socket paused",
     "socket reset",
     "takeover",
+    "a reconnect waited for QoS 0 publishes",
     "QoS 0 was dropped for a slow consumer",
     "a message expired",
     "a drop was reported with its client",

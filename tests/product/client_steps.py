@@ -70,6 +70,20 @@ def publish(world, by="p", count=6, qos=1, to="m/#", size=0, expires=0):
         connection.close()
 
 
+@step("reconnects", by=["p", "q"])
+def publish_and_reconnect(world, by):
+    """Leaves without waiting for its QoS 0 publishes, which the new connection's takeover must not discard."""
+    first = world.connect(by, edge=by == "q")
+    topics = [TOPICS[0]] * 20
+    with world.authorizing(by, "publish", topics):
+        messages = world.new_messages(by, topics, 0)
+        packets = [mqtt.publish_packet(message.topic, message.payload, 0, 0, False, 0) for message in messages]
+        first.send(b"".join(packets) + b"\xe0\0")
+        second = world.connect(by, edge=by == "q")
+    first.wait_closed()
+    second.close()
+
+
 @step(weight=6, client=CLIENTS, session=["resume", "resume", "resume", "new", "clean"], edge=[0, 1], take=CREDITS)
 def connect(world, client, session="resume", edge=0, take="all"):
     """Takes the session over if the client is connected."""

@@ -74,6 +74,7 @@ INSERTED_FEATURES = {
     "services": 0.2,
     "delays": 0.15,
     "database": 0.1,
+    "reconnects": 0.3,
 }
 INSERTED_STEPS = 2
 # These put an inserted feature to use at the start.

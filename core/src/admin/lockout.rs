@@ -15,6 +15,8 @@ pub(crate) fn run(cx: &mut Context, token: u64, request: &Lockout) {
     let answer = match &request.action {
         LockoutAction::DiscardWill => discard_will(cx, request.tenant, &request.client),
         LockoutAction::NoteDeletedUser => note_deleted_user(cx, request.tenant, &request.client),
+        // The shard has done that.
+        LockoutAction::RefuseConnect(_) => Answer::Done,
     };
     cx.effects.push(Effect::Answer { token, answer });
 }

@@ -423,6 +423,20 @@ impl Conn {
     pub fn take_applicant(&mut self) -> (Box<str>, Option<IpAddr>) {
         *self.applicant.take().unwrap_or_default()
     }
+
+    /// `None` unless this is a client that waits for its CONNACK.
+    pub fn applicant(&self) -> Option<crate::ask::lockout::Applicant<'_>> {
+        let (client_id, source) =
+            self.applicant.as_deref().filter(|_| self.is_connecting() && !self.is_connector())?;
+        let user = self.username();
+        Some(crate::ask::lockout::Applicant {
+            conn: self.id(),
+            tenant: self.tenant(),
+            client_id,
+            user,
+            source: *source,
+        })
+    }
 }
 
 /// Input and backpressure.

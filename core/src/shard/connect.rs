@@ -181,7 +181,12 @@ impl Shard {
             if !session.is_busy()
                 && let Some(displaced) = session.conn()
             {
-                self.disconnect_predecessor(displaced);
+                let replaying = session.has_scans();
+                self.cx.clients.counters.takeovers += 1;
+                self.cx.clients.counters.takeovers_replaying += u64::from(replaying);
+                self.cx.log(LogEvent::TakenOver { conn: displaced });
+                // [MQTT-3.1.4-3]
+                self.disconnect(displaced, Reason::SESSION_TAKEN_OVER);
             }
             if let Some(session) = self.cx.clients.session(old).filter(|s| s.is_busy()) {
                 if let Some(displaced) = session.wait_for_record(id, Box::new(admission.clone())) {
@@ -311,16 +316,6 @@ impl Shard {
             Some(self.cx.commit(Op::Connect(Box::new(connecting)), writes, durability))
         };
         self.discards.count_after(&mut self.cx, commit, backlog);
-    }
-
-    /// Disconnects the connection whose session a CONNECT takes over [MQTT-3.1.4-3].
-    pub(super) fn disconnect_predecessor(&mut self, displaced: ConnId) {
-        let session = self.cx.clients.conn(displaced).map(|conn| conn.session());
-        let replaying = session.and_then(|id| self.cx.clients.session(id)).is_some_and(|s| s.has_scans());
-        self.cx.clients.counters.takeovers += 1;
-        self.cx.clients.counters.takeovers_replaying += u64::from(replaying);
-        self.cx.log(LogEvent::TakenOver { conn: displaced });
-        self.disconnect(displaced, Reason::SESSION_TAKEN_OVER);
     }
 
     /// Adds the session's record to a CONNECT's commit.

@@ -53,6 +53,7 @@ pub use crate::report::memory::MemorySweep;
 pub use schedule::FanoutBacklog;
 pub use stats::Census;
 
+use crate::ask::lockout::{Applicant, LockoutAction};
 use crate::cluster::moving::Redirects;
 use crate::conn::Conn;
 use crate::conn::outbuf::OutBuf;
@@ -245,6 +246,12 @@ impl Shard {
             }
             Event::Lockout { token, request } => {
                 self.set_time(now);
+                if let LockoutAction::RefuseConnect(conn) = request.action
+                    && self.is_still_connecting(conn)
+                    && self.client_on(conn).is_none()
+                {
+                    self.refuse_admission(conn, crate::codec::Reason::BANNED);
+                }
                 crate::admin::lockout::run(&mut self.cx, token, &request);
                 if let Some(id) = self.cx.tenants.client(request.tenant, &request.client) {
                     delayed::end_if_empty(self, id);
@@ -428,6 +435,20 @@ impl Shard {
     #[must_use]
     pub const fn repeats_handled(&self) -> u64 {
         self.repeats.handled()
+    }
+
+    /// The clients that wait for their CONNACK, and that no session lists as connected yet.
+    #[doc(hidden)]
+    pub fn applicants(&self) -> impl Iterator<Item = Applicant<'_>> {
+        let all = self.cx.clients.conns.iter().flatten().filter_map(|conn| conn.applicant());
+        all.filter(|applicant| self.client_on(applicant.conn).is_none())
+    }
+
+    /// For tests: whether a CONNECT waits for its session's previous connection.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn has_waiting_successor(&self) -> bool {
+        self.successors.has_waiting()
     }
 
     /// The tenant and client ID of the session that a connection is attached to.

@@ -9,7 +9,7 @@ use crate::pending::timer::Timer;
 use crate::persistence::{self, filters};
 use crate::report::sys_topics;
 use crate::session::deadlines::Due;
-use crate::shard::{Shard, log_needs, successors, timeouts};
+use crate::shard::{Shard, log_needs, timeouts};
 use crate::time::Mono;
 
 /// The interval of `Timer::Floor`, in ms. That timer is named after its first task, reporting the log's
@@ -146,7 +146,7 @@ impl Shard {
                     self.disconnect(id, reason);
                 }
             }
-            Timer::Predecessor(conn) => successors::timed_out(self, conn),
+            Timer::Predecessor(conn) => self.successors.time_out(&mut self.cx, conn),
             Timer::Backlog(session) => offline::backlog_due(&mut self.cx, session),
             Timer::OfflineMember { group, member } => {
                 self.groups.offline_member_due(&mut self.cx, group, member)

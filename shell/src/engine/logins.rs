@@ -94,6 +94,14 @@ impl TenantLogins for ShardLogins {
         self.authenticator.state.reloads()
     }
 
+    fn evictions(&self) -> u64 {
+        self.authenticator.state.bans.evictions()
+    }
+
+    fn is_banned(&self, applicant: &mast_core::ask::lockout::Applicant<'_>) -> bool {
+        self.authenticator.is_banned_applicant(applicant, self.clock.now())
+    }
+
     fn withdrawal(&self, basis: &LoginBasis) -> Option<&'static str> {
         self.authenticator.state.withdrawal(basis)
     }

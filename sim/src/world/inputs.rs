@@ -37,6 +37,9 @@ impl World {
         let now = self.clock();
         let Some((node, at)) = self.locate(shard) else { return };
         node.shards[at].apply(now, event);
+        if node.shards[at].has_waiting_successor() {
+            self.marks.hit("a reconnect waited for QoS 0 publishes");
+        }
         self.settle(shard);
         self.check_limits();
     }

@@ -286,6 +286,30 @@ fn a_connect_that_waits_for_the_service_does_not_escape_a_suspension() {
 }
 
 #[test]
+fn a_connect_that_waits_for_its_predecessor_does_not_escape_a_ban() {
+    let gate = Arc::new(RwLock::new(()));
+    let service = service_behind(Arc::clone(&gate));
+    let broker = Broker::start();
+    use_service(&broker, &service, "wire=status timeout=10s");
+    let _closed = gate.write().expect("the gate");
+    let mut first = ann(Connect::v5("device")).open(&broker);
+    first.publish("a", "x", 0);
+    broker.until("the request", || service.seen().len() == 1);
+
+    let socket = socket2::Socket::new(socket2::Domain::IPV4, socket2::Type::STREAM, None).expect("a socket");
+    socket.bind(&std::net::SocketAddr::from(([127, 0, 0, 77], 0)).into()).expect("bind");
+    socket.connect(&broker.address().into()).expect("connect");
+    let mut second = ann(Connect::v5("device")).start_on(std::net::TcpStream::from(socket));
+    // On a slow machine, the wait is over before this is seen.
+    broker.until("the admission", || {
+        broker.metric_sum("mast_tenant_connections") == 2.0 || broker.metric("mast_takeovers_total") == 1.0
+    });
+    sh(&broker, "mast ban add -t acme --source 127.0.0.77");
+    let reasons = Vec::from_iter(second.expect_closed().iter().map(|packet| packet.reason()));
+    std::assert_matches!(reasons[..], [0x8A] | [0, 0x98]);
+}
+
+#[test]
 fn a_namesake_does_not_inherit_the_subscriptions_of_a_superuser() {
     let broker = start_after(
         "mast passwd -c -b guests ann other",

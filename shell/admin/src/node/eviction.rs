@@ -21,13 +21,8 @@ pub async fn evict(admin: &Arc<Admin>, bans: &Bans, of: Option<&str>) -> Result<
     if bans.is_empty() {
         return Ok(0);
     }
-    // Two passes: a client whose CONNECT was waiting for its home shard's quota check during the first pass is
-    // connected by the second.
-    Ok(evict_once(admin, bans, of).await? + evict_once(admin, bans, of).await?)
-}
-
-/// One pass over the connected clients.
-async fn evict_once(admin: &Arc<Admin>, bans: &Bans, of: Option<&str>) -> Result<usize, TimedOut> {
+    // Before it handles its next request, each shard refuses the banned clients that still wait for their CONNACK.
+    admin.control.auth.bans.begin_eviction();
     let mut disconnected = 0;
     for name in of.map_or_else(|| admin.control.tenant_names(), |of| vec![of.to_owned()]) {
         let Some(tenant) = admin.control.tenant(&name) else { continue };

@@ -82,6 +82,8 @@ pub struct Bans {
     refused: [AtomicU64; BanKind::ALL.len()],
     /// Number of flapping bans issued so far, used to generate their ids.
     flapping_ban_count: AtomicU64,
+    /// See [`Bans::evictions`].
+    evictions: AtomicU64,
 }
 
 impl Bans {
@@ -116,6 +118,18 @@ impl Bans {
             Some(ban) => self.stored_mut().insert(ban),
             None => self.stored_mut().remove(id),
         }
+    }
+
+    /// Announces that the shards are about to be searched for banned clients.
+    #[doc(hidden)]
+    pub fn begin_eviction(&self) {
+        self.evictions.fetch_add(1, std::sync::atomic::Ordering::Release);
+    }
+
+    /// The number of such searches so far.
+    #[doc(hidden)]
+    pub fn evictions(&self) -> u64 {
+        self.evictions.load(std::sync::atomic::Ordering::Acquire)
     }
 
     /// Replaces all bans of the admin API.

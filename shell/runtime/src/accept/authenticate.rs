@@ -452,6 +452,19 @@ impl Authenticator {
         )
     }
 
+    /// Whether a client that waits for its CONNACK has been banned since its login.
+    #[doc(hidden)]
+    pub fn is_banned_applicant(&self, applicant: &mast_core::ask::lockout::Applicant<'_>, now: Now) -> bool {
+        let registry = self.registry.load();
+        self.is_banned(
+            registry.name(applicant.tenant),
+            applicant.client_id,
+            applicant.user,
+            applicant.source,
+            now,
+        )
+    }
+
     fn is_banned(
         &self,
         tenant: Option<&str>,

@@ -119,6 +119,8 @@ pub(crate) struct Driver {
     poll_again: bool,
     /// The number of reloads that the connections' logins have been checked against.
     checked_reloads: u64,
+    /// The number of searches for banned clients that the waiting CONNECTs have been checked against.
+    checked_evictions: u64,
     /// Reports the end of a drain.
     drained: Option<tokio::sync::oneshot::Sender<()>>,
 }

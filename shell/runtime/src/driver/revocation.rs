@@ -1,11 +1,14 @@
-//! Closes a connection when its client certificate is revoked, or a reload withdraws its login.
+//! Closes a connection when its client certificate is revoked, a reload withdraws its login, or it is banned before its CONNACK.
 
 use super::Driver;
 use super::conn::Closing;
 use mast_core::ask::Ask;
+use mast_core::ask::lockout::{Lockout, LockoutAction};
 use mast_core::codec::Reason;
 use mast_core::ids::ConnId;
+use mast_core::shard::event::Event;
 use mast_core::shard::input::Input;
+use mast_core::time::Now;
 use mast_net::auth::login_basis::LoginBasis;
 use std::task::Waker;
 
@@ -68,6 +71,25 @@ impl Driver {
         }
         for id in withdrawn {
             self.close_as_unauthorized(id);
+        }
+    }
+
+    /// Refuses the waiting CONNECTs of banned clients, which a search of the sessions cannot find. It does nothing unless such a
+    /// search has begun since the last call.
+    pub(super) fn refuse_banned_applicants(&mut self, now: Now) {
+        let Some(logins) = &self.setup.logins else { return };
+        let evictions = logins.evictions();
+        if std::mem::replace(&mut self.checked_evictions, evictions) == evictions {
+            return;
+        }
+        let banned = self.shard.applicants().filter(|applicant| logins.is_banned(applicant));
+        let requests = Vec::from_iter(banned.map(|applicant| Lockout {
+            tenant: applicant.tenant,
+            client: applicant.client_id.into(),
+            action: LockoutAction::RefuseConnect(applicant.conn),
+        }));
+        for request in requests {
+            self.shard.apply(now, Event::Lockout { token: NO_RESPONSE, request });
         }
     }
 

@@ -91,6 +91,16 @@ pub trait TenantLogins: Send + Sync {
     fn reloads(&self) -> u64 {
         0
     }
+    /// The number of searches for banned clients so far. Each sends requests to the shard.
+    #[doc(hidden)]
+    fn evictions(&self) -> u64 {
+        0
+    }
+    /// Whether a client has been banned since its login.
+    #[doc(hidden)]
+    fn is_banned(&self, _applicant: &mast_core::ask::lockout::Applicant<'_>) -> bool {
+        false
+    }
     /// Why the configuration would no longer accept a login.
     #[doc(hidden)]
     fn withdrawal(&self, _basis: &LoginBasis) -> Option<&'static str> {
@@ -250,6 +260,7 @@ async fn run_shard(
         setup: Arc::clone(&setup),
         poll_again: false,
         checked_reloads: 0,
+        checked_evictions: 0,
         drained: Some(drained_tx),
     };
     driver.apply_shard_options();
@@ -510,7 +521,10 @@ fn handle_message(driver: &mut Driver, now: Now, mail: ShardMessage) -> Option<C
             driver.feed_batched(now, Input::Reconfigure { settings, tenancy });
             driver.close_withdrawn_logins();
         }
-        ShardMessage::Ask(token, ask) => driver.feed_batched(now, Input::Ask { token, ask }),
+        ShardMessage::Ask(token, ask) => {
+            driver.refuse_banned_applicants(now);
+            driver.feed_batched(now, Input::Ask { token, ask });
+        }
         ShardMessage::Relieve { cut } => {
             if cut {
                 driver.apply_restrictions();
