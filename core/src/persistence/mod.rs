@@ -406,11 +406,12 @@ pub(crate) fn extra_cursor_write(cx: &mut Context, id: SessionId) -> Option<Writ
     write
 }
 
-/// The cursor that has to accompany a write of the record, which voids the entry in its page. That is needed only after
-/// the write at the disconnect has failed.
+/// The cursor that has to accompany a write of the record after the write at the disconnect has failed. An offline session's
+/// record vouches for its cursor, and any write of the record voids the entry in its page.
 pub(crate) fn unsaved_cursor_write(cx: &mut Context, id: SessionId) -> Option<Write> {
     let stored = cx.clients.session(id)?.stored();
-    if stored.names_page() && stored.is_leaving() { extra_cursor_write(cx, id) } else { None }
+    let is_needed = stored.is_leaving() && (stored.names_page() || cx.options.stores_cursors_with_records());
+    if is_needed { extra_cursor_write(cx, id) } else { None }
 }
 
 /// Writes a cursor that a packet is waiting for: now, or directly after the write in flight.
