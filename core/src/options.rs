@@ -34,6 +34,8 @@ const MATCH_ONE_BY_ONE: usize = 16;
 /// stores QoS 0.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ShardOptions {
+    /// See [`ShardOptions::order_downgrades`].
+    orders_downgrades: Added<bool, 51>,
     /// See [`ShardOptions::store_cursors_with_records`].
     stores_cursors_with_records: Added<bool, 50>,
     /// See [`ShardOptions::store_purges`].
@@ -84,7 +86,7 @@ pub struct ShardOptions {
     presence: BTreeMap<TenantId, bool>,
 }
 
-crate::field::fields! { ShardOptions { stores_cursors_with_records, stores_purges, awaits_predecessors, hides_tenant_deletions, lists_refused_filters, delays_publishes, routes_unstored, answers_pings_early, spared_backlog_bytes, loaders, receipts, cursor_fields, emqx_prefixes, erasure_numbers, history_qos0, history_gaps, history_starts, checks_owners, qos0_backlog_bytes, erasures, services, sparkplug, cursor_pages, timeline, identities, adds_origin, hides_usernames, stored_qos0, declared, presence } }
+crate::field::fields! { ShardOptions { orders_downgrades, stores_cursors_with_records, stores_purges, awaits_predecessors, hides_tenant_deletions, lists_refused_filters, delays_publishes, routes_unstored, answers_pings_early, spared_backlog_bytes, loaders, receipts, cursor_fields, emqx_prefixes, erasure_numbers, history_qos0, history_gaps, history_starts, checks_owners, qos0_backlog_bytes, erasures, services, sparkplug, cursor_pages, timeline, identities, adds_origin, hides_usernames, stored_qos0, declared, presence } }
 
 impl ShardOptions {
     /// Makes ages follow steady time. Set it before the first record is restored.
@@ -172,6 +174,16 @@ impl ShardOptions {
 
     pub(crate) fn lists_refused_filters(&self) -> bool {
         *self.lists_refused_filters
+    }
+
+    /// Keeps a QoS 0 message from overtaking the stored ones of a subscription that was lowered to QoS 0.
+    #[doc(hidden)]
+    pub fn order_downgrades(&mut self) {
+        *self.orders_downgrades = true;
+    }
+
+    pub(crate) fn orders_downgrades(&self) -> bool {
+        *self.orders_downgrades
     }
 
     /// Makes every write of a session's record include its cursor, until the cursor of its last disconnect is stored.

@@ -272,8 +272,14 @@ impl Clients {
         let keeps = (self.settings.keep_qos0 || origin::is_stored_qos0(item.parts.props))
             && session.is_persistent()
             && !session.receives_only_live(item.parts.props);
-        let overtakes = grant.qos > QoS::AtMostOnce
-            && (keeps && session.feed().is_behind() || session.feed().may_overtake(item.parts.topic));
+        let has_unread = keeps && session.feed().is_behind();
+        let overtakes = if grant.qos > QoS::AtMostOnce {
+            has_unread || session.feed().may_overtake(item.parts.topic)
+        } else {
+            has_unread
+                && options.orders_downgrades()
+                && session.has_downgraded_backlog(item.parts.topic, &self.head)
+        };
         // Pausing publishers is not enough to protect memory: a fan-out multiplies the messages that were already read.
         let tenant = conn.tenant();
         let is_restricted = || restrictions.of(tenant).is_some_and(|restriction| restriction.output);

@@ -15,6 +15,7 @@ impl World {
         options.set_origin(true);
         options.await_predecessors();
         options.store_purges();
+        options.order_downgrades();
         options.store_cursors_with_records();
         // The smallest socket buffer stands for a node that is short of memory.
         if self.scenario.knobs.out_high_water > 128 {

@@ -111,6 +111,16 @@ impl Session {
         }
     }
 
+    /// Whether a subscription for this topic was lowered to QoS 0, and has not read the backlog that it had then.
+    #[cold]
+    pub fn has_downgraded_backlog(&self, topic: &str, head: &Position) -> bool {
+        self.subscriptions().iter().any(|(filter, subscription)| {
+            subscription.downgrade().is_some_and(|downgrade| {
+                crate::topic::matches(filter, topic) && !self.feed().floor(head).covers_all(downgrade.until())
+            })
+        })
+    }
+
     /// The subscriptions for which the session reads the log, which excludes shared ones.
     pub fn durable_subscriptions(&self) -> impl Iterator<Item = (&Box<str>, &Subscription)> {
         self.subscriptions.iter().filter(|(filter, s)| {

@@ -62,6 +62,7 @@ impl Driver {
         options.answer_pings_early();
         options.await_predecessors();
         options.store_purges();
+        options.order_downgrades();
         options.store_cursors_with_records();
         options.set_qos0_backlog_bytes(qos0_backlog_bytes);
         options.set_spared_backlog_bytes(spared_backlog_bytes.clone());
