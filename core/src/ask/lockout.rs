@@ -2,7 +2,6 @@
 
 use crate::ids::{ConnId, TenantId};
 use alloc::boxed::Box;
-use core::net::IpAddr;
 
 /// A change to one session. Repeat it while the response is [`Answer::Busy`](super::Answer::Busy).
 #[derive(Clone, Debug)]
@@ -23,24 +22,8 @@ pub enum LockoutAction {
     DiscardWill,
     /// Marks the session, so that a later user with the same name does not inherit the decisions of an authorization service.
     NoteDeletedUser,
-    /// Refuses the CONNECT of this [`Applicant`] as banned.
+    /// Refuses the CONNECT of this [`Applicant`](crate::conn::applicant::Applicant) as banned.
     RefuseConnect(ConnId),
-}
-
-/// A client that has logged in, and whose CONNECT is waiting, as for the store or for its previous connection.
-#[derive(Clone, Copy, Debug)]
-#[non_exhaustive]
-pub struct Applicant<'a> {
-    /// Its connection.
-    pub conn: ConnId,
-    /// Its tenant.
-    pub tenant: TenantId,
-    /// Its client ID.
-    pub client_id: &'a str,
-    /// `None` if it is anonymous.
-    pub user: Option<&'a str>,
-    /// Its address.
-    pub source: Option<IpAddr>,
 }
 
 crate::field::fields! { Lockout { tenant, client, action } }

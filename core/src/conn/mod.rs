@@ -8,6 +8,8 @@ pub mod service;
 
 pub(crate) mod acks;
 pub(crate) mod alias;
+#[doc(hidden)]
+pub mod applicant;
 pub(crate) mod decisions;
 pub(crate) mod disconnected;
 pub(crate) mod message_id;

@@ -425,11 +425,11 @@ impl Conn {
     }
 
     /// `None` unless this is a client that waits for its CONNACK.
-    pub fn applicant(&self) -> Option<crate::ask::lockout::Applicant<'_>> {
+    pub fn applicant(&self) -> Option<super::applicant::Applicant<'_>> {
         let (client_id, source) =
             self.applicant.as_deref().filter(|_| self.is_connecting() && !self.is_connector())?;
         let user = self.username();
-        Some(crate::ask::lockout::Applicant {
+        Some(super::applicant::Applicant {
             conn: self.id(),
             tenant: self.tenant(),
             client_id,

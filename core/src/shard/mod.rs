@@ -53,9 +53,10 @@ pub use crate::report::memory::MemorySweep;
 pub use schedule::FanoutBacklog;
 pub use stats::Census;
 
-use crate::ask::lockout::{Applicant, LockoutAction};
+use crate::ask::lockout::LockoutAction;
 use crate::cluster::moving::Redirects;
 use crate::conn::Conn;
+use crate::conn::applicant::Applicant;
 use crate::conn::outbuf::OutBuf;
 use crate::context::Context;
 use crate::delivery::discards::Discards;

@@ -98,7 +98,7 @@ impl TenantLogins for ShardLogins {
         self.authenticator.state.bans.evictions()
     }
 
-    fn is_banned(&self, applicant: &mast_core::ask::lockout::Applicant<'_>) -> bool {
+    fn is_banned(&self, applicant: &mast_core::conn::applicant::Applicant<'_>) -> bool {
         self.authenticator.is_banned_applicant(applicant, self.clock.now())
     }
 

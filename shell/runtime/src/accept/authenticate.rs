@@ -454,7 +454,11 @@ impl Authenticator {
 
     /// Whether a client that waits for its CONNACK has been banned since its login.
     #[doc(hidden)]
-    pub fn is_banned_applicant(&self, applicant: &mast_core::ask::lockout::Applicant<'_>, now: Now) -> bool {
+    pub fn is_banned_applicant(
+        &self,
+        applicant: &mast_core::conn::applicant::Applicant<'_>,
+        now: Now,
+    ) -> bool {
         let registry = self.registry.load();
         self.is_banned(
             registry.name(applicant.tenant),

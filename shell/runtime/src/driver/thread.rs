@@ -98,7 +98,7 @@ pub trait TenantLogins: Send + Sync {
     }
     /// Whether a client has been banned since its login.
     #[doc(hidden)]
-    fn is_banned(&self, _applicant: &mast_core::ask::lockout::Applicant<'_>) -> bool {
+    fn is_banned(&self, _applicant: &mast_core::conn::applicant::Applicant<'_>) -> bool {
         false
     }
     /// Why the configuration would no longer accept a login.
