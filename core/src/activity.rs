@@ -67,9 +67,7 @@ pub enum Kind {
 }
 
 /// A sample of one client's messages.
-#[doc(hidden)]
 #[derive(Clone, Debug)]
-#[non_exhaustive]
 pub struct Publication {
     pub tenant: TenantId,
     pub client: Box<str>,
@@ -81,9 +79,7 @@ pub struct Publication {
 }
 
 /// What clients have published since the driver last took this.
-#[doc(hidden)]
 #[derive(Debug, Default)]
-#[non_exhaustive]
 pub struct Publications {
     pub samples: Vec<Publication>,
     /// The messages that certainly had neither a connected subscriber nor a queue, and were not retained.
@@ -144,7 +140,6 @@ impl Recorder {
     }
 
     /// Removes the samples with their publishers. [`Recorder::take`] would return them without.
-    #[doc(hidden)]
     pub fn take_publications(&mut self) -> Publications {
         core::mem::take(&mut self.publications)
     }

@@ -47,7 +47,6 @@ pub fn is_service_group(group: &str) -> bool {
 
 /// Selects the messages that stay in order. All unacknowledged messages with one key are with one member.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum OrderKey {
     /// Messages go to any member.
     #[default]
@@ -62,7 +61,6 @@ pub enum OrderKey {
 
 /// The text is not an [`OrderKey`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct InvalidOrderKey;
 
 impl fmt::Display for InvalidOrderKey {
@@ -108,7 +106,6 @@ impl OrderKey {
 
 /// How a declared group delivers, and how much it keeps.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct GroupPolicy {
     /// A shared subscription with the group's name and another filter is a separate, undeclared group.
     pub filter: Box<str>,
@@ -145,7 +142,6 @@ impl GroupPolicy {
 
 /// What a shard needs to know about a stream.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct StreamPolicy {
     /// No other stream of the tenant overlaps it.
     pub filter: Box<str>,

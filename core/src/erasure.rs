@@ -35,7 +35,6 @@ pub enum Boundary {
 
 impl Boundary {
     /// Decodes a record without a number. Each span is given by its first and last millisecond.
-    #[doc(hidden)]
     #[must_use]
     pub fn of_times(until: Wall, spans: Vec<[Wall; 2]>) -> Boundary {
         if spans.is_empty() { Boundary::Time(until) } else { Boundary::TimeAndSpans(until, spans) }

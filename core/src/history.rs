@@ -42,7 +42,6 @@ const UNITS: [(&str, u64); 6] =
 
 /// The first message to read.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Start {
     /// The oldest that is kept.
     Earliest,
@@ -54,7 +53,6 @@ pub enum Start {
 
 /// Why a text is not a [`Start`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum StartError {
     /// It has none of the accepted forms.
     Malformed,
@@ -114,7 +112,6 @@ pub fn parse_time(text: &str, now: Wall) -> Option<Wall> {
 }
 
 /// Parses a duration such as `2h` or `1h30m` into milliseconds.
-#[doc(hidden)]
 pub fn parse_age(mut text: &str) -> Option<u64> {
     let mut total = None;
     while !text.is_empty() {
@@ -143,7 +140,6 @@ fn parse_position(text: &str) -> Option<Position> {
 }
 
 /// Tells one history from another with the same filter: a deleted stream's, or that of before a restore.
-#[doc(hidden)]
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct StreamIdentity {
     tag: String,
@@ -185,7 +181,6 @@ pub(crate) fn has_tag(position: &str) -> bool {
 }
 
 /// Whether a text is the position before all messages of any log.
-#[doc(hidden)]
 #[must_use]
 pub fn is_log_start(text: &str) -> bool {
     text == "@0"

@@ -11,26 +11,20 @@ use core::net::IpAddr;
 /// from presence and events, but grants nothing: reserved topics and trusted origins also need the user `$connector`.
 pub const CONNECTOR_PREFIX: &str = "$connector/";
 /// Begins the name that a shared connector has in each of its tenants.
-#[doc(hidden)]
 pub const SHARED_MARK: char = '@';
 /// Begins the client IDs of a service's links. It starts like those of shared connectors, and no connector's name has a `$`.
-#[doc(hidden)]
 pub const SERVICE_CLIENT_PREFIX: &str = "$connector/@$service/";
 /// Followed by a service's name, this is its user in rules and origins.
-#[doc(hidden)]
 pub const SERVICE_USER_PREFIX: &str = "service:";
 /// Begins the client IDs of the anchors of a service's groups.
 const SERVICE_ANCHOR_PREFIX: &str = "$connector/$group/$service:";
 /// Only connectors can publish or subscribe under this prefix.
 pub(crate) const RESERVED_PREFIX: &str = "$SYS-connector/";
 /// The topic on which the broker publishes raised and cleared alarms.
-#[doc(hidden)]
 pub const ALARM_TOPIC: &str = "$SYS-alarms";
 /// Begins the ID of the client that publishes them. No connector has an empty name, so a bridge cannot forge an alarm.
-#[doc(hidden)]
 pub const ALARM_CLIENT: &str = "$connector//alarms/";
 /// Begins the ID of a client that publishes or receives replies for a caller of the HTTP API. Rules see the rest of the ID.
-#[doc(hidden)]
 pub const HTTP_CLIENT_PREFIX: &str = "$connector//http/";
 /// The start of the client ID of a session that holds a delayed publish. Some numbers, `/` and the publisher's client ID follow.
 pub(crate) const DELAYED_CLIENT_PREFIX: &str = "$connector//delayed/";
@@ -52,7 +46,6 @@ pub(crate) fn is_shared_session(client_id: &str) -> bool {
 }
 
 /// Whether a session is a service's link, or the anchor of one of its groups. No other may join those groups.
-#[doc(hidden)]
 #[must_use]
 pub fn is_service_session(client_id: &str) -> bool {
     client_id.starts_with(SERVICE_CLIENT_PREFIX) || client_id.starts_with(SERVICE_ANCHOR_PREFIX)
@@ -75,7 +68,6 @@ pub(crate) fn is_http_session(client_id: &str) -> bool {
 }
 
 /// The client ID of the publisher, if the session holds a delayed publish. Otherwise the session's own.
-#[doc(hidden)]
 #[must_use]
 pub fn publisher_of(client_id: &str) -> &str {
     client_id
@@ -95,19 +87,15 @@ pub(crate) fn is_counted_filter(client_id: &str, filter: &str) -> bool {
 }
 
 /// The user of connectors and of the broker's other sessions.
-#[doc(hidden)]
 pub const CONNECTOR_USER: &str = "$connector";
 /// The name under which allow rules see a tenant's own connector. Deny rules also see it as [`CONNECTOR_USER`].
 pub(crate) const TENANT_CONNECTOR_USER: &str = "$tenant-connector";
 /// Begins the user name of a client that a console user or an API token has opened.
-#[doc(hidden)]
 pub const CONSOLE_USER_PREFIX: &str = "console:";
 /// Why [`is_reserved_user`] refuses a name.
-#[doc(hidden)]
 pub const RESERVED_USER_REASON: &str = "the user name is reserved for the broker's own clients";
 
 /// Whether rules take this user name for one of the broker's own clients. No login may have it.
-#[doc(hidden)]
 #[must_use]
 pub fn is_reserved_user(name: &str) -> bool {
     name == CONNECTOR_USER || name == TENANT_CONNECTOR_USER || name.starts_with(CONSOLE_USER_PREFIX)
@@ -123,7 +111,6 @@ const FILE_CONNECTOR: &str = "\0file-connector";
 const TENANT_CONNECTOR: &str = "\0tenant-connector";
 
 /// Who decides a connector's settings.
-#[doc(hidden)]
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ConnectorOwner {
     /// The operator, in the configuration file.
@@ -216,14 +203,12 @@ impl Claims {
     }
 
     /// Names the listener whose own access control list applies, in place of any that the credential named.
-    #[doc(hidden)]
     #[must_use]
     pub fn with_listener(self, listener: Option<&str>) -> Claims {
         self.with_attribute(LISTENER, listener)
     }
 
     /// Sets the mount point of the client's listener, in place of any that the credential named.
-    #[doc(hidden)]
     #[must_use]
     pub fn with_mount_point(self, prefix: Option<&str>) -> Claims {
         self.with_attribute(MOUNT_POINT, prefix)
@@ -266,7 +251,6 @@ impl Claims {
     }
 
     /// Marks a login with an enrollment code, whose CONNACK names the device's future login.
-    #[doc(hidden)]
     #[must_use]
     pub fn with_enrollment(self) -> Claims {
         self.with_attribute(ENROLLMENT, Some(""))
@@ -277,7 +261,6 @@ impl Claims {
     }
 
     /// Marks the session of a connector with its owner.
-    #[doc(hidden)]
     #[must_use]
     pub fn with_connector_owner(mut self, owner: ConnectorOwner) -> Claims {
         let mark = match owner {

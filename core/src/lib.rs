@@ -12,25 +12,19 @@ extern crate alloc;
 #[cfg(test)]
 extern crate std;
 
-#[doc(hidden)]
 pub mod activity;
 pub mod ask;
 pub mod authz;
 pub mod cluster;
 pub mod codec;
 pub mod conn;
-#[doc(hidden)]
 pub mod connector;
-#[doc(hidden)]
 pub mod declared;
-#[doc(hidden)]
 pub mod erasure;
-#[doc(hidden)]
 pub mod history;
 pub mod identity;
 pub mod ids;
 pub mod message;
-#[doc(hidden)]
 pub mod options;
 pub mod origin;
 pub mod planted;
@@ -43,7 +37,6 @@ pub mod store;
 pub mod sys;
 pub mod tenant;
 pub mod time;
-#[doc(hidden)]
 pub mod timeline;
 pub mod timer;
 pub mod topic;
@@ -77,10 +70,8 @@ mod sparse;
 mod split_table;
 mod tenant_state;
 
-#[doc(hidden)]
 pub use session::{import, retained_summary, transfer};
 
 pub use released::intake;
 
-#[doc(hidden)]
 pub use session::erased_will;

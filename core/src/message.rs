@@ -111,7 +111,6 @@ impl Message {
     }
 
     /// Like [`Message::topic`], without the cost of checking UTF-8.
-    #[doc(hidden)]
     #[inline]
     #[must_use]
     pub fn topic_bytes(&self) -> &[u8] {

@@ -100,7 +100,6 @@ impl ShardOptions {
 
     /// Names the owner of the sessions and groups that a restore is still writing. It has no lease, yet the shards leave its
     /// records alone. They take them over once the options no longer name it.
-    #[doc(hidden)]
     pub fn add_loader(&mut self, node: NodeId) {
         self.loaders.insert(node, true);
     }
@@ -114,7 +113,6 @@ impl ShardOptions {
     }
 
     /// Promises that the driver responds to [`Shard::owner_check`](crate::shard::Shard::owner_check).
-    #[doc(hidden)]
     pub fn check_owners(&mut self) {
         *self.checks_owners = true;
     }
@@ -124,14 +122,12 @@ impl ShardOptions {
     }
 
     /// The most memory that one receiver's QoS 0 messages may use while its socket buffer is full. The default is none.
-    #[doc(hidden)]
     pub fn set_qos0_backlog_bytes(&mut self, bytes: usize) {
         *self.qos0_backlog_bytes = bytes;
     }
 
     /// Makes a single node whose store is full still deliver QoS 0 messages, retained messages and wills to connected
     /// subscribers, at QoS 0.
-    #[doc(hidden)]
     pub fn route_unstored(&mut self) {
         *self.routes_unstored = true;
     }
@@ -141,7 +137,6 @@ impl ShardOptions {
     }
 
     /// Makes `$delayed/SECONDS/TOPIC` a delayed publish, if EMQX's prefixes are on.
-    #[doc(hidden)]
     pub fn delay_publishes(&mut self) {
         *self.delays_publishes = true;
     }
@@ -157,7 +152,6 @@ impl ShardOptions {
     }
 
     /// Keeps the removal of a deleted tenant's retained messages from the subscribers that it still has.
-    #[doc(hidden)]
     pub fn hide_tenant_deletions(&mut self) {
         *self.hides_tenant_deletions = true;
     }
@@ -167,7 +161,6 @@ impl ShardOptions {
     }
 
     /// Lists the filters that limits refuse among the denials.
-    #[doc(hidden)]
     pub fn list_refused_filters(&mut self) {
         *self.lists_refused_filters = true;
     }
@@ -177,7 +170,6 @@ impl ShardOptions {
     }
 
     /// Keeps a QoS 0 message from overtaking the stored ones of a subscription that was lowered to QoS 0.
-    #[doc(hidden)]
     pub fn order_downgrades(&mut self) {
         *self.orders_downgrades = true;
     }
@@ -187,7 +179,6 @@ impl ShardOptions {
     }
 
     /// Makes every write of a session's record include its cursor, until the cursor of its last disconnect is stored.
-    #[doc(hidden)]
     pub fn store_cursors_with_records(&mut self) {
         *self.stores_cursors_with_records = true;
     }
@@ -197,7 +188,6 @@ impl ShardOptions {
     }
 
     /// Makes the response to a session's purge wait for the write of its cursor.
-    #[doc(hidden)]
     pub fn store_purges(&mut self) {
         *self.stores_purges = true;
     }
@@ -207,7 +197,6 @@ impl ShardOptions {
     }
 
     /// Makes a takeover wait briefly if the previous connection has unprocessed QoS 0 publishes.
-    #[doc(hidden)]
     pub fn await_predecessors(&mut self) {
         *self.awaits_predecessors = true;
     }
@@ -217,7 +206,6 @@ impl ShardOptions {
     }
 
     /// Makes a PINGREQ overtake the packets that wait for an authorization service.
-    #[doc(hidden)]
     pub fn answer_pings_early(&mut self) {
         *self.answers_pings_early = true;
     }
@@ -227,7 +215,6 @@ impl ShardOptions {
     }
 
     /// Sets exceptions to [`ShardOptions::set_qos0_backlog_bytes`].
-    #[doc(hidden)]
     pub fn set_spared_backlog_bytes(&mut self, bytes: BTreeMap<TenantId, usize>) {
         *self.spared_backlog_bytes = bytes;
     }
@@ -237,7 +224,6 @@ impl ShardOptions {
     }
 
     /// Whether `$queue/` is a shared subscription, `$exclusive/` is refused, and `$delayed/` is reserved.
-    #[doc(hidden)]
     pub fn set_emqx_prefixes(&mut self, on: bool) {
         *self.emqx_prefixes = on;
     }
@@ -252,7 +238,6 @@ impl ShardOptions {
     }
 
     /// Whether the store reads cursor pages. It must not be turned off again.
-    #[doc(hidden)]
     pub fn set_cursor_pages(&mut self, on: bool) {
         *self.cursor_pages = on;
     }
@@ -262,7 +247,6 @@ impl ShardOptions {
     }
 
     /// Whether every node of the cluster reads the optional fields of a group's cursor.
-    #[doc(hidden)]
     pub fn set_cursor_fields(&mut self, on: bool) {
         *self.cursor_fields = on;
     }
@@ -298,7 +282,6 @@ impl ShardOptions {
     }
 
     /// Stores the QoS 0 messages of a stream's `filter`, without queuing them for clients.
-    #[doc(hidden)]
     pub fn store_qos0_in_history(&mut self, tenant: TenantId, filter: &str) {
         self.history_qos0.entry(tenant).or_default().insert(filter.into(), true);
     }
@@ -318,7 +301,6 @@ impl ShardOptions {
     }
 
     /// Makes the replays of a stream report a gap if they start before this time.
-    #[doc(hidden)]
     pub fn add_history_gap(&mut self, tenant: TenantId, filter: &str, before: Wall) {
         self.history_gaps.entry(tenant).or_default().insert(filter.into(), before);
     }
@@ -328,7 +310,6 @@ impl ShardOptions {
     }
 
     /// Notes where the log ended when the stream with this filter was created or restored.
-    #[doc(hidden)]
     pub fn start_history_after(&mut self, tenant: TenantId, filter: &str, start: Position) {
         self.history_starts.entry(tenant).or_default().insert(filter.into(), start);
     }
@@ -341,13 +322,11 @@ impl ShardOptions {
     }
 
     /// Makes the messages that an erasure covers unreadable.
-    #[doc(hidden)]
     pub fn add_erasure(&mut self, tenant: TenantId, erasure: Erasure) {
         Arc::make_mut(self.erasures.entry(tenant).or_default()).push(erasure);
     }
 
     /// Makes a tenant's new messages follow its erasure with this number, whether or not that has finished.
-    #[doc(hidden)]
     pub fn raise_erasure_number(&mut self, tenant: TenantId, number: u64) {
         let latest = self.erasure_numbers.entry(tenant).or_default();
         *latest = number.max(*latest);
@@ -383,7 +362,6 @@ impl ShardOptions {
     }
 
     /// Sends a tenant's publishes and subscriptions to its authorization service. A new `revision` discards the cached decisions.
-    #[doc(hidden)]
     pub fn use_service(&mut self, tenant: TenantId, revision: u64, cache_ttl_ms: u64) {
         self.services.insert(tenant, ServicePolicy { revision, cache_ttl_ms });
     }
@@ -404,7 +382,6 @@ impl ShardOptions {
     }
 
     /// Keeps a tenant's Sparkplug birth certificates.
-    #[doc(hidden)]
     pub fn keep_births(&mut self, tenant: TenantId) {
         self.sparkplug.insert(tenant, true);
     }
@@ -419,7 +396,6 @@ impl ShardOptions {
     }
 
     /// Publishes the outcomes of a tenant's commands under `$receipts/`. It needs [origins](ShardOptions::set_origin).
-    #[doc(hidden)]
     pub fn send_receipts(&mut self, tenant: TenantId) {
         self.receipts.insert(tenant, true);
     }
@@ -434,20 +410,17 @@ impl ShardOptions {
     }
 
     /// Declares a group of a tenant.
-    #[doc(hidden)]
     pub fn declare_group(&mut self, tenant: TenantId, name: &str, policy: GroupPolicy) {
         self.declared.entry(tenant).or_default().groups.insert(name.into(), policy);
     }
 
     /// Declares a stream of a tenant.
-    #[doc(hidden)]
     pub fn declare_stream(&mut self, tenant: TenantId, policy: StreamPolicy) {
         self.declared.entry(tenant).or_default().streams.push(policy);
     }
 
     #[inline]
     /// Identifies the history of the stream with this filter.
-    #[doc(hidden)]
     pub fn identify_stream(&mut self, tenant: TenantId, filter: &str, identity: StreamIdentity) {
         self.identities.entry(tenant).or_default().insert(filter.into(), identity);
     }

@@ -32,12 +32,10 @@ const ERASURE_NUMBER: u8 = 1;
 /// The tag of [`Origin::hops`], a u8.
 const HOPS: u8 = 2;
 /// Ends the client ID with which a local connector publishes. Each of its payloads starts with the copy's origin.
-#[doc(hidden)]
 pub const COPIES_SUFFIX: &str = "/copies";
 
 /// Who published a message, and when.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Origin<'a> {
     /// When the broker received it. For a will, when the broker published it.
     pub time: Wall,
@@ -51,13 +49,10 @@ pub struct Origin<'a> {
     /// The message has QoS 0, and a [filter](crate::options::ShardOptions) asked for it to be stored.
     pub is_stored_qos0: bool,
     /// Only a stream asked for this QoS 0 message to be stored. It is not queued for a client, and no backlog limit counts it.
-    #[doc(hidden)]
     pub is_history_only: bool,
     /// The number of its tenant's latest [erasure](crate::erasure) when the broker received it; 0 if there was none.
-    #[doc(hidden)]
     pub erasure_number: u64,
     /// How many local connectors have copied the message. A copy has the names and the erasure number of its original.
-    #[doc(hidden)]
     pub hops: u8,
 }
 
@@ -106,7 +101,6 @@ impl<'a> Origin<'a> {
     }
 
     /// Whether its encoded form has optional fields.
-    #[doc(hidden)]
     #[must_use]
     pub const fn has_fields(&self) -> bool {
         self.erasure_number != 0 || self.hops != 0
@@ -271,7 +265,6 @@ pub(crate) fn is_stored_qos0(stored: &[u8]) -> bool {
 }
 
 /// [`Origin::is_history_only`], without checking the names.
-#[doc(hidden)]
 #[inline]
 #[must_use]
 pub fn is_history_only(stored: &[u8]) -> bool {

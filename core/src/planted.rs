@@ -89,8 +89,6 @@ pub(crate) const fn is_planted(_: Planted) -> bool {
 /// the feature `planted` can inject one; other builds contain none of them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
-#[non_exhaustive]
-#[doc(hidden)]
 pub enum ClusterBug {
     /// The background cleanup purges the log before it has copied the messages to the offline queues.
     PurgeBeforeCopy = 1,

@@ -129,7 +129,6 @@ pub struct Settings {
     /// Client ID patterns, with `*`, of applications whose credential names no type.
     pub application_clients: Vec<Box<str>>,
     /// The client events that each tenant's connectors want, as bits.
-    #[doc(hidden)]
     pub client_events: BTreeMap<TenantId, u8>,
     /// Maximum size of a will's topic, properties and payload, in bytes.
     pub max_will_size: u32,

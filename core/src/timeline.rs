@@ -12,7 +12,6 @@ pub const MIN_STEP_MS: u64 = 500;
 
 /// A span of steady time in which the clock was not set. Neighbours overlap, because a step is noticed only afterwards.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Period {
     pub from: Wall,
     pub until: Wall,
@@ -91,7 +90,6 @@ impl Timeline {
     }
 
     /// The milliseconds that have certainly passed since the clock showed `stamp`, which it may have done more than once.
-    #[doc(hidden)]
     pub fn least_age(&self, stamp: Wall, now: Now) -> u64 {
         // They differ by the drift that is too small to count as a step.
         let steady = self.steady(now).min(self.current().steady_time(now.wall));
@@ -110,7 +108,6 @@ impl Timeline {
     }
 
     /// Whether the clock was set to before `time` after it had shown it.
-    #[doc(hidden)]
     pub fn was_set_before(&self, time: Wall) -> bool {
         self.periods_since(time).iter().skip(1).any(|period| period.system_time(period.from) < time)
     }

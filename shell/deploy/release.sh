@@ -380,9 +380,6 @@ trap clean_up EXIT
 dist="$work/dist"
 mkdir "$dist"
 
-# A release that is built from this source must not break the Rust API of the last one.
-((${#prebuilt[@]} == ${#arches[@]})) || bash tests/api.sh
-
 for arch in "${arches[@]}"; do
   fetch_nats_server "$arch"
 done

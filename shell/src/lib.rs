@@ -17,30 +17,14 @@
 //! broker.stop()?;
 //! # Ok::<(), Box<dyn std::error::Error>>(())
 //! ```
-//!
-//! See [`embed`]. The other modules are the broker's internals; the feature `document-internals` shows them. Those of
-//! earlier releases keep working. Hidden items that were added since, and the crates that make up the shell, are not stable.
 
-pub mod embed;
-
-pub use embed::{Broker, Builder, Error};
-
-#[cfg_attr(not(feature = "document-internals"), doc(hidden))]
 pub mod banner;
-#[cfg_attr(not(feature = "document-internals"), doc(hidden))]
 pub mod cli;
-#[cfg_attr(not(feature = "document-internals"), doc(hidden))]
 pub mod doctor;
-#[cfg_attr(not(feature = "document-internals"), doc(hidden))]
+mod embed;
 pub mod engine;
 mod identity;
 mod ownership;
-mod released;
-#[cfg_attr(not(feature = "document-internals"), doc(hidden))]
 pub mod serve;
 
-#[cfg_attr(not(feature = "document-internals"), doc(hidden))]
-pub use released::{
-    accept, admin, auth, bench, client, clock, cluster, config, driver, import, listen, mailbox, nats, obs,
-    platform, rate, recording, store, store_handle,
-};
+pub use embed::{Broker, Builder, Error};

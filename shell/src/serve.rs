@@ -63,7 +63,6 @@ pub trait Engine {
     fn drain(&mut self) -> impl Future<Output = ()>;
 
     /// Why a part of the engine has failed during [`Engine::drain`], if one has.
-    #[doc(hidden)]
     fn drain_failure(&mut self) -> Option<String> {
         None
     }

@@ -78,7 +78,7 @@ fn users_are_added_changed_and_deleted() {
         "-c overwrites nothing"
     );
     assert_eq!(code(&mast(dir.path(), &["passwd", "pw", "ann"], "two\n")), 0);
-    let file = mast::auth::PasswordFile::read(&dir.path().join("pw")).expect("a good file");
+    let file = mast_net::auth::PasswordFile::read(&dir.path().join("pw")).expect("a good file");
     let hash = file.find("ann").expect("a user");
     assert!(file.len() == 1 && hash.verify(b"two") && !hash.verify(b"one"));
     assert_eq!(code(&mast(dir.path(), &["passwd", "-D", "pw", "ann"], "")), 0);

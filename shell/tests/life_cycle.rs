@@ -6,10 +6,8 @@ use std::{
     sync::{Arc, mpsc},
 };
 
-use mast::{
-    config::{Config, Place, Sources},
-    serve::{Context, Engine, run},
-};
+use mast::serve::{Context, Engine, run};
+use mast_config::{Config, Place, Sources};
 use rustix::process::{Signal, getpid, kill_process};
 
 #[derive(Debug, PartialEq, Eq)]

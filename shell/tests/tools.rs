@@ -148,7 +148,7 @@ fn doctor_verifies_the_store_and_reports_a_damaged_file() {
     let store = dir.path().join("data/store");
     let files = std::fs::read_dir(&store).expect("the store").flatten();
     let names: Vec<_> = files.filter_map(|f| f.file_name().into_string().ok()).collect();
-    let journal = names.iter().find(|n| mast::store::segment::id_of(n).is_some()).expect("a journal file");
+    let journal = names.iter().find(|n| mast_store::segment::id_of(n).is_some()).expect("a journal file");
     std::fs::write(store.join(journal), b"nonsense").expect("write");
     let (code, out) = doctor(dir.path(), &config_on_free_port(""));
     assert!(code == 1 && out.contains(journal.as_str()), "{out}");

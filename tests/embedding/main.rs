@@ -3,7 +3,6 @@
 mod client;
 mod guide;
 mod process;
-mod surface;
 
 use client::{Client, http};
 use mast::{Broker, Error};

@@ -27,7 +27,6 @@ def jobs(target: Path, seeds: int, long: bool) -> list[Job]:
 def compilations() -> list[Job]:
     """These take no slot, because they yield to the tests, and cargo's lock lets only one of them compile at a time."""
     nice = ["nice", "-n", str(NICENESS)]
-    # The workspace includes tests/api, so this also checks the released Rust API.
     clippy = ["cargo", "clippy", "--quiet", "--workspace", "--all-targets", "--locked", "--", "-D", "warnings"]
     # .ci/run fuzzes afterwards: under load, the fuzzers would try fewer inputs in their fixed time.
     fuzz = ["bash", "-c", 'MAST_FUZZ_BUILD_ONLY=1 exec bash fuzz/run.sh "${MAST_FUZZ_SECONDS:-6}"']
@@ -44,7 +43,6 @@ def scripts() -> list[Job]:
         Job("scripts::packages", packages, ROOT, slots=2, shows_output=True),
         Job("scripts::chart_and_metrics", ["bash", "tests/deploy/check.sh", "--quick"], ROOT, slots=2),
         Job("scripts::console_api_types", ["node", "scripts/api-types.js", "--check"], ROOT / "shell/console"),
-        Job("scripts::api_check_finds_breaks", ["bash", "tests/api.sh", "--self-test"], ROOT, cpu_bound=True),
     ]
 
 

@@ -16,7 +16,6 @@ pub struct Lockout {
 
 /// What a [`Lockout`] does.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum LockoutAction {
     /// Drops the will if it has a delay, and counts it.
     DiscardWill,

@@ -4,9 +4,7 @@
 //! [`Ask::Connections`] and [`Ask::Nodes`] cover all tenants; they return only numbers, for the admin layer's
 //! own use.
 
-#[doc(hidden)]
 pub mod inspect;
-#[doc(hidden)]
 pub mod lockout;
 
 pub use crate::conn::disconnected::Disconnected;
@@ -39,7 +37,6 @@ pub struct SessionFilter {
 /// An admin query or command.
 #[derive(Clone, Debug)]
 pub enum Ask {
-    #[doc(hidden)]
     Inspect(inspect::Inspection),
     /// Does nothing. The response confirms that all earlier inputs have been handled.
     Fence,
@@ -164,7 +161,6 @@ pub enum Ask {
 /// The response to an [`Ask`].
 #[derive(Clone, Debug)]
 pub enum Answer {
-    #[doc(hidden)]
     Inspected(inspect::Inspected),
     /// The request succeeded.
     Done,

@@ -52,7 +52,6 @@ impl Claims {
     }
 
     /// Adds the credential's ACL, if it has one. An empty ACL grants nothing.
-    #[doc(hidden)]
     #[must_use]
     pub fn with_acl(mut self, acl: Option<&[CredentialRule]>) -> Claims {
         if let Some(rules) = acl {

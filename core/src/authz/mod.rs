@@ -10,7 +10,6 @@
 //! deny rule covers it entirely, or no allow rule overlaps it. Any other filter is accepted, and each delivery is
 //! checked against its topic with [`Access::Receive`].
 
-#[doc(hidden)]
 pub mod client_binding;
 mod clients;
 mod condition;
@@ -23,7 +22,6 @@ pub mod network;
 pub mod ordered;
 mod policy;
 mod principal;
-#[doc(hidden)]
 pub mod reading;
 
 mod shadowing;

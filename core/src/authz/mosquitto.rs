@@ -113,7 +113,6 @@ impl Acl {
     }
 
     /// The first `pattern` line that grants topics by client ID, and not also by user.
-    #[doc(hidden)]
     #[must_use]
     pub fn client_id_pattern(&self) -> Option<&Rule> {
         let mut patterns = self.patterns.iter().filter_map(|index| self.rules.get(*index as usize));

@@ -389,7 +389,6 @@ impl Principal {
     }
 
     /// Denies reading the messages that these erasures cover.
-    #[doc(hidden)]
     pub fn withhold(&mut self, erasures: Arc<Vec<Erasure>>) {
         self.reads_all &= erasures.is_empty();
         *self.erasures = Some(erasures);

@@ -8,7 +8,6 @@ use crate::{erasure, origin, sparkplug};
 
 /// The topic whose rules apply to a message. A dead letter or a rewound message travels on a reserved topic, and has its own
 /// in its properties.
-#[doc(hidden)]
 pub fn ruled_topic<'a>(topic: &'a str, stored_props: &'a [u8]) -> &'a str {
     if !topic.starts_with(RESERVED_PREFIX) {
         return topic;
@@ -19,13 +18,11 @@ pub fn ruled_topic<'a>(topic: &'a str, stored_props: &'a [u8]) -> &'a str {
 
 impl Principal {
     /// Whether it may read a message with this topic and these properties.
-    #[doc(hidden)]
     pub fn may_read(&self, topic: &str, stored_props: &[u8]) -> bool {
         !self.is_erased(topic, stored_props) && self.check_topic(ruled_topic(topic, stored_props)).allowed
     }
 
     /// Whether the rules let it read a topic.
-    #[doc(hidden)]
     pub fn check_topic(&self, topic: &str) -> Verdict {
         if self.is_outside_mount_point(topic) {
             return Verdict { allowed: false, layer: Layer::Listener, rule: None };
@@ -39,7 +36,6 @@ impl Principal {
     }
 
     /// Whether a message has been erased, or is being erased.
-    #[doc(hidden)]
     pub fn is_erased(&self, topic: &str, stored_props: &[u8]) -> bool {
         erasure::is_erased(self.erasures(), topic, stored_props)
     }

@@ -133,7 +133,6 @@ impl Template {
     ///
     /// # Errors
     /// A message that names the placeholder.
-    #[doc(hidden)]
     pub fn check_placeholders(&self) -> Result<(), String> {
         for part in &self.parts {
             if let Part::Attribute(name) = part

@@ -18,7 +18,6 @@ const NARROW_INTERVAL_MS: u64 = 30_000;
 
 /// The exact filters that a shard has requested, for a store that can be more selective than shapes.
 #[derive(Clone, Debug, Default)]
-#[non_exhaustive]
 pub struct FilterReport {
     /// They may repeat earlier ones.
     pub filters: Vec<(TenantId, Box<str>)>,

@@ -2,11 +2,9 @@
 //! that a shard needs, and the formats of messages and records.
 
 pub mod moving;
-#[doc(hidden)]
 pub mod records;
 pub mod wire;
 
-#[doc(hidden)]
 pub mod cursor_page;
 pub(crate) mod custody;
 pub(crate) mod demand;
@@ -17,7 +15,6 @@ use crate::ids::NodeId;
 use crate::store::key::{Key, Space};
 use crate::tenant::registry::OWN;
 
-#[doc(hidden)]
 pub use demand::FilterReport;
 
 /// Broadcasts between nodes.

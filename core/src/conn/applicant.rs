@@ -5,7 +5,6 @@ use core::net::IpAddr;
 
 /// A client that has logged in, and whose CONNECT is waiting, as for the store or for its previous connection.
 #[derive(Clone, Copy, Debug)]
-#[non_exhaustive]
 pub struct Applicant<'a> {
     /// Its connection.
     pub conn: ConnId,

@@ -3,12 +3,10 @@
 pub(crate) mod flow_control;
 pub mod handshake;
 pub mod outbuf;
-#[doc(hidden)]
 pub mod service;
 
 pub(crate) mod acks;
 pub(crate) mod alias;
-#[doc(hidden)]
 pub mod applicant;
 pub(crate) mod decisions;
 pub(crate) mod disconnected;

@@ -5,12 +5,10 @@ use crate::message::QoS;
 use alloc::boxed::Box;
 
 /// The longest that an operation waits for its decision, including its time in the queue of a busy service.
-#[doc(hidden)]
 pub const MAX_WAIT_MS: u64 = 300_000;
 
 /// A publish, or one filter of a SUBSCRIBE.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Operation {
     /// The topic, or the filter without the prefix of a shared subscription or replay.
     pub topic: Box<str>,
@@ -24,7 +22,6 @@ pub struct Operation {
 
 /// An operation and its client.
 #[derive(Clone, Debug)]
-#[non_exhaustive]
 pub struct ServiceRequest {
     /// The client ID.
     pub client_id: Box<str>,
@@ -43,7 +40,6 @@ crate::field::fields! {
 
 /// The result of a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Decision {
     /// The operation may proceed.
     Allowed,

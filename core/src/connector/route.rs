@@ -235,7 +235,6 @@ impl Routes {
     }
 
     /// The filters of the outbound routes, as the target names them.
-    #[doc(hidden)]
     pub fn renamed_filters(&self) -> impl Iterator<Item = &str> {
         self.except(Direction::In).map(|route| &*route.remote.filter)
     }

@@ -15,7 +15,6 @@ mod steps;
 mod types;
 
 pub use crate::field::Payloads;
-#[doc(hidden)]
 pub use listing::Listing;
 pub use player::{Difference, Played, Player, Present, Seen};
 
@@ -229,7 +228,6 @@ impl Recorded {
     }
 
     /// See [`Shard::apply`].
-    #[doc(hidden)]
     pub fn apply(&mut self, now: Now, event: Event<'_>) {
         if let Some(recorder) = &mut self.recorder {
             recorder.event(now, &event);
@@ -247,7 +245,6 @@ impl Recorded {
     }
 
     /// Handles [`Input::Restore`] for each of the records.
-    #[doc(hidden)]
     pub fn restore_all(&mut self, now: Now, records: &[crate::store::port::Restored]) {
         for record in records {
             if let Some(recorder) = &mut self.recorder {
@@ -278,7 +275,6 @@ impl Recorded {
     }
 
     /// See [`Shard::take_requests`].
-    #[doc(hidden)]
     #[inline]
     pub fn take_requests(&mut self) -> impl Iterator<Item = DriverRequest> + use<> {
         self.shard.take_requests()
@@ -305,13 +301,11 @@ impl Recorded {
     }
 
     /// See [`Shard::activity`].
-    #[doc(hidden)]
     pub fn activity(&mut self) -> &mut crate::activity::Recorder {
         self.shard.activity()
     }
 
     /// See [`Shard::take_log_needs`].
-    #[doc(hidden)]
     pub fn take_log_needs(&mut self) -> Option<crate::store::needs::LogNeeds> {
         self.shard.take_log_needs()
     }

@@ -9,7 +9,6 @@ pub mod import;
 pub mod retained_summary;
 pub mod transfer;
 
-#[doc(hidden)]
 pub mod erased_will;
 
 pub(crate) mod backlog;

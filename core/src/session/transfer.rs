@@ -14,7 +14,6 @@ mod replays;
 mod tally;
 mod times;
 
-#[doc(hidden)]
 pub use tally::Tally;
 
 use super::downgrade::Downgrade;
@@ -390,7 +389,6 @@ impl Transfer {
     }
 
     /// The deliveries that have been planned.
-    #[doc(hidden)]
     #[must_use]
     pub const fn tally(&self) -> Tally {
         self.tally

@@ -14,7 +14,6 @@ use crate::tenant::memory::Restrictions;
 
 /// The argument of [`Shard::apply`](super::Shard::apply).
 #[derive(Debug)]
-#[non_exhaustive]
 #[expect(clippy::large_enum_variant, reason = "boxing the options would change a released variant")]
 pub enum Event<'a> {
     /// One of the released inputs.
@@ -28,10 +27,8 @@ pub enum Event<'a> {
     /// The response to [`DriverRequest::Authorize`].
     Decided(OpId, Decision),
     /// Precedes the admission of a connection whose user is in a password file or in the store.
-    #[doc(hidden)]
     ListedUser(ConnId),
     /// The response to [`Shard::owner_check`](super::Shard::owner_check).
-    #[doc(hidden)]
     OwnerChecked {
         /// The connection that waits.
         conn: ConnId,
@@ -39,7 +36,6 @@ pub enum Event<'a> {
         status: OwnerStatus,
     },
     /// An admin request that the released `Ask` has no variant for.
-    #[doc(hidden)]
     Lockout {
         /// Identifies the response, as in [`Input::Ask`].
         token: u64,

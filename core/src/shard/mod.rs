@@ -3,7 +3,6 @@
 //! Driver contract: one [`Shard::handle`], then [`Shard::poll`] until [`Step::Idle`], executing the
 //! effects and writing the dirty sockets in between; then wait for the wake-up time or an input.
 
-#[doc(hidden)]
 pub mod event;
 pub mod input;
 
@@ -22,10 +21,8 @@ pub(crate) mod fence;
 mod lifecycle;
 mod log_needs;
 mod notices;
-#[doc(hidden)]
 pub mod owner_checks;
 mod parts;
-#[doc(hidden)]
 pub mod preflight;
 mod presence;
 mod publish;
@@ -213,7 +210,6 @@ impl Shard {
     }
 
     /// Processes one event. [`Shard::poll`] returns the resulting effects.
-    #[doc(hidden)]
     pub fn apply(&mut self, now: Now, event: Event<'_>) {
         match event {
             Event::Input(input) => self.handle(now, input),
@@ -405,14 +401,12 @@ impl Shard {
     }
 
     /// Takes the requests of the last poll.
-    #[doc(hidden)]
     #[inline]
     pub fn take_requests(&mut self) -> impl Iterator<Item = DriverRequest> + use<> {
         core::mem::take(&mut self.cx.requests).into_iter().map(|(_, request)| request)
     }
 
     /// The next request that the driver has yet to respond to with [`Event::OwnerChecked`].
-    #[doc(hidden)]
     #[must_use]
     pub fn owner_check(&self) -> Option<owner_checks::OwnerCheck<'_>> {
         self.owner_checks.first_waiting()
@@ -426,34 +420,29 @@ impl Shard {
     }
 
     /// For tests: makes every PUBLISH take the general path.
-    #[doc(hidden)]
     pub const fn disable_repeats(&mut self) {
         self.repeats.disable();
     }
 
     /// For tests: the number of PUBLISH packets that took the fast path for repeats.
-    #[doc(hidden)]
     #[must_use]
     pub const fn repeats_handled(&self) -> u64 {
         self.repeats.handled()
     }
 
     /// The clients that wait for their CONNACK, and that no session lists as connected yet.
-    #[doc(hidden)]
     pub fn applicants(&self) -> impl Iterator<Item = Applicant<'_>> {
         let all = self.cx.clients.conns.iter().flatten().filter_map(|conn| conn.applicant());
         all.filter(|applicant| self.client_on(applicant.conn).is_none())
     }
 
     /// For tests: whether a CONNECT waits for its session's previous connection.
-    #[doc(hidden)]
     #[must_use]
     pub fn has_waiting_successor(&self) -> bool {
         self.successors.has_waiting()
     }
 
     /// The tenant and client ID of the session that a connection is attached to.
-    #[doc(hidden)]
     #[must_use]
     pub fn client_on(&self, id: ConnId) -> Option<(crate::ids::TenantId, alloc::boxed::Box<str>)> {
         let conn = self.cx.clients.conns.get(id.idx as usize)?.as_ref()?;
@@ -462,7 +451,6 @@ impl Shard {
     }
 
     /// The estimated memory of the subscriptions that a CONNECT would resume or end. The time for that grows with it.
-    #[doc(hidden)]
     #[must_use]
     pub fn subscription_bytes_for(&self, admission: &crate::conn::handshake::Admission) -> u64 {
         let id = self.cx.tenants.client(admission.identity.tenant, &admission.client_id);
@@ -472,7 +460,6 @@ impl Shard {
     }
 
     /// The received bytes of a connection that are not processed yet. They start at a packet.
-    #[doc(hidden)]
     pub fn unprocessed(&self, id: ConnId) -> &[u8] {
         self.cx
             .clients
@@ -575,7 +562,6 @@ impl Shard {
     }
 
     /// What clients have done. It is collected only on request, and has no influence on any output.
-    #[doc(hidden)]
     pub const fn activity(&mut self) -> &mut crate::activity::Recorder {
         &mut self.cx.activity
     }

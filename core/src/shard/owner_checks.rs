@@ -10,7 +10,6 @@ use alloc::collections::{BTreeMap, BTreeSet};
 
 /// A request to the driver, which responds with [`Event::OwnerChecked`](super::event::Event::OwnerChecked).
 #[derive(Clone, Copy, Debug)]
-#[non_exhaustive]
 pub struct OwnerCheck<'a> {
     /// The connection that waits.
     pub conn: ConnId,
@@ -28,7 +27,6 @@ pub struct OwnerCheck<'a> {
 
 /// What the driver knows about a session's owner.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum OwnerStatus {
     /// It exists or may exist, so the newcomer is refused.
     Protected,

@@ -102,7 +102,6 @@ impl Schedule {
 
 /// An estimate of the fan-outs that wait in a shard, for the driver's backpressure.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct FanoutBacklog {
     /// The messages in the queue.
     pub messages: usize,

@@ -41,13 +41,11 @@ pub struct Census {
 impl Shard {
     /// The driver of a single node passes this to the store with the low-water marks. `None` during a restore. It has no
     /// influence on any output.
-    #[doc(hidden)]
     pub fn take_log_needs(&mut self) -> Option<crate::store::needs::LogNeeds> {
         super::log_needs::take(&mut self.cx, &self.groups, &self.discards)
     }
 
     /// The messages that the store has to count for a pending read.
-    #[doc(hidden)]
     #[must_use]
     pub fn backlog_scope(&self, op: crate::ids::OpId) -> BacklogScope {
         crate::delivery::scope::of_session_read(&self.cx, &self.discards, op).unwrap_or(BacklogScope::All)
@@ -60,7 +58,6 @@ impl Shard {
     }
 
     /// The number of receipts that this shard has stored, by status.
-    #[doc(hidden)]
     #[must_use]
     pub fn receipt_counts(&self) -> alloc::vec::Vec<(&'static str, u64)> {
         self.receipts.counts()
@@ -78,7 +75,6 @@ impl Shard {
         ids.filter_map(|id| Some((&*self.cx.tenants.get(id.0 as usize)?.name, self.cx.clients.drops.of(id)?)))
     }
 
-    #[doc(hidden)]
     #[inline]
     #[must_use]
     pub fn drop_counts(&self) -> crate::sys::drops::DropCounts {

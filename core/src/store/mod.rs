@@ -5,11 +5,8 @@
 //! test suite.
 
 pub mod key;
-#[doc(hidden)]
 pub mod needs;
-#[doc(hidden)]
 pub mod notice;
-#[doc(hidden)]
 pub mod partitioned;
 pub mod port;
 pub mod position;

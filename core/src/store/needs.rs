@@ -15,7 +15,6 @@ const MAX_FILTERS: usize = 4096;
 
 /// The report of one shard. A message up to `head` is needed only if it is listed here.
 #[derive(Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct LogNeeds {
     pub head: u64,
     pub tenants: BTreeMap<TenantId, TenantNeeds>,
@@ -27,13 +26,11 @@ pub struct LogNeeds {
 
 impl LogNeeds {
     /// Notes that a discarded backlog, which ends at the sequence `end`, is listed only until it has been counted.
-    #[doc(hidden)]
     pub fn add_discarded(&mut self, end: u64) {
         self.discarded_end = Some(self.discarded_end.map_or(end, |other| other.min(end)));
     }
 
     /// Whether such a backlog ends at or before `seq`.
-    #[doc(hidden)]
     #[must_use]
     pub fn has_discarded_upto(&self, seq: u64) -> bool {
         self.discarded_end.is_some_and(|end| end <= seq)
@@ -41,7 +38,6 @@ impl LogNeeds {
 }
 
 #[derive(Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct TenantNeeds {
     /// By filter. Here a wildcard also matches a topic that starts with `$`.
     pub sessions: BTreeMap<Box<str>, Need>,
@@ -53,7 +49,6 @@ pub struct TenantNeeds {
 
 /// The messages of a filter after a sequence.
 #[derive(Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Need {
     pub after: u64,
     /// The client ID or group name of the reader that is furthest behind.

@@ -6,7 +6,6 @@ use alloc::vec::Vec;
 
 /// One event of the store.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 #[allow(missing_docs, reason = "each variant describes its fields")]
 pub enum StoreNotice {
     /// The log is about to be trimmed. Each shard replies with [`Query::LowWater`](super::partitioned::Query).

@@ -147,7 +147,6 @@ pub enum Response {
 
 /// The logged messages that a reader receives, and can therefore lose. The released [`Read`] has no field for it, so the
 /// driver passes it to the store separately.
-#[doc(hidden)]
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum BacklogScope {
     /// Without the messages that [only a history](crate::origin::Origin::is_history_only) holds. A client receives those
@@ -175,7 +174,6 @@ impl BacklogScope {
 
 /// The purpose of a [`Query::Bound`] or [`Read::Bound`]. These released types carry it in their `max_count`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Measurement {
     /// Counts the reader's messages, for an operator. A cluster may estimate a long backlog.
     Count,
@@ -191,7 +189,6 @@ impl Measurement {
     const COUNT: u64 = u32::MAX as u64;
 
     /// The messages that it measures for a reader with this scope.
-    #[doc(hidden)]
     #[must_use]
     pub const fn scope(self, reader: BacklogScope) -> BacklogScope {
         match self {

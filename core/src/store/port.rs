@@ -149,7 +149,6 @@ pub enum Read {
     /// requesting shard. Only a cluster store supports it.
     Barrier,
     /// A request that only a partitioned store receives.
-    #[doc(hidden)]
     Partitioned(Box<super::partitioned::Query>),
 }
 
@@ -176,11 +175,9 @@ pub struct LogRead {
 
 impl LogRead {
     /// The value of `now` with which no message is skipped as expired.
-    #[doc(hidden)]
     pub const WITH_EXPIRED: Wall = Wall(0);
 
     /// Also returns expired messages, so that the reader can count them.
-    #[doc(hidden)]
     #[must_use]
     pub fn with_expired(self) -> LogRead {
         LogRead { now: LogRead::WITH_EXPIRED, ..self }
@@ -230,7 +227,6 @@ pub enum ReadResult {
     /// The store could not read.
     Failed(Refusal),
     /// The response to [`Read::Partitioned`].
-    #[doc(hidden)]
     Partitioned(Box<super::partitioned::Response>),
 }
 

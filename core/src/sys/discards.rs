@@ -12,7 +12,6 @@ const MAX_ENTRIES: usize = 32;
 
 /// Why a backlog was discarded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Cause {
     /// The client unsubscribed, or the last member left a shared subscription.
     Unsubscribed,
@@ -65,7 +64,6 @@ impl DiscardTotals {
 
 /// The discarded messages that have the same cause and receiver.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Discarded {
     /// Whether the receiver was a client or a group.
     pub role: Role,

@@ -190,7 +190,6 @@ impl TenantDrops {
     }
 
     /// The discarded backlogs, which the other totals and entries exclude.
-    #[doc(hidden)]
     #[must_use]
     pub fn discards(&self) -> &TenantDiscards {
         &self.discards
@@ -261,9 +260,7 @@ impl TenantDrops {
 }
 
 /// A shard's running sums over all tenants, from which its driver learns of new drops.
-#[doc(hidden)]
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct DropCounts {
     /// Messages of backlogs that were discarded or cut at a reconnect, which is stored without waiting for a flush.
     pub backlogs: u64,

@@ -1,7 +1,6 @@
 //! Counters of a shard and its tenants, from which `$SYS` and the metrics are derived.
 
 pub(crate) mod connections;
-#[doc(hidden)]
 pub mod discards;
 pub mod drops;
 pub(crate) mod traffic;

@@ -5,7 +5,6 @@ use alloc::collections::BTreeMap;
 
 /// An estimate of a tenant's memory, in bytes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Footprint {
     /// Connections, sessions and wills.
     pub clients: u64,
@@ -41,7 +40,6 @@ impl Footprint {
 
 /// What a shard does to stop one tenant's memory from growing.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Restriction {
     /// Refuse new subscriptions, and long bursts of unreleased QoS 2 messages.
     pub subscriptions: bool,

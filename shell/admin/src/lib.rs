@@ -75,35 +75,23 @@ pub struct Admin {
     pub edge: OnceLock<Arc<Edge>>,
     deletions: Deletions,
     backlogs: backlogs::Backlogs,
-    #[doc(hidden)]
     pub connectors: connectors::Connectors,
-    #[doc(hidden)]
     pub history: history::History,
-    #[doc(hidden)]
     pub shard_options: shard_options::Sources,
     activity: activity::Collection,
-    #[doc(hidden)]
     pub past_alarms: alarms::AlarmHistory,
-    #[doc(hidden)]
     pub backups: backup_schedule::BackupSchedule,
-    #[doc(hidden)]
     pub erasures: erasures::Progress,
     plan_failure: jobs::plans::Failure,
-    #[doc(hidden)]
     pub restores: jobs::restore::online::Restores,
-    #[doc(hidden)]
     pub services: resources::services::Services,
     login_throttle: identity::Throttle,
     ended_logins: ended_logins::EndedLogins,
-    #[doc(hidden)]
     pub traces: traces::Traces,
     /// Set once the node accepts clients.
     usage: OnceLock<usage::Usage>,
-    #[doc(hidden)]
     pub websockets: request_pools::WebSockets,
-    #[doc(hidden)]
     pub request_pools: request_pools::RequestPools,
-    #[doc(hidden)]
     pub http_clients: node::http_clients::HttpClients,
     process: OnceLock<process::Process>,
     clock: Clock,
@@ -118,13 +106,11 @@ pub struct Admin {
 
 impl Admin {
     /// Sends requests to this node's shards.
-    #[doc(hidden)]
     pub const fn shard_rpc(&self) -> &ShardRpc {
         &self.desk
     }
 
     /// The listeners that were created through the API, open or not.
-    #[doc(hidden)]
     pub const fn listeners(&self) -> &StoredListeners {
         &self.doors
     }
@@ -189,7 +175,6 @@ impl Admin {
         self.state.write().unwrap_or_else(std::sync::PoisonError::into_inner)
     }
 
-    #[doc(hidden)]
     pub fn catalog(&self) -> MutexGuard<'_, Catalog> {
         self.catalog.lock().unwrap_or_else(std::sync::PoisonError::into_inner)
     }
@@ -200,7 +185,6 @@ impl Admin {
     }
 
     /// Whether this node does the jobs that only one node of a cluster has to do.
-    #[doc(hidden)]
     pub async fn is_responsible(&self) -> Result<bool, shard_rpc::TimedOut> {
         if !self.is_shared() {
             return Ok(true);
@@ -210,7 +194,6 @@ impl Admin {
     }
 
     /// Fails in a cluster that may have an edge that cannot read the records of `level`. `feature` names them.
-    #[doc(hidden)]
     pub fn require_format_level(&self, level: u64, feature: &str) -> Result<(), Problem> {
         if self.control.shared_store().is_none_or(|store| store.log().is_some_and(|log| log.supports(level)))
         {

@@ -117,7 +117,6 @@ impl Process {
 
 impl Admin {
     /// The open TLS listeners by name, including the admin endpoint.
-    #[doc(hidden)]
     pub fn tls_listeners(&self) -> impl Iterator<Item = (String, Arc<TlsListener>)> {
         self.process
             .get()
@@ -127,7 +126,6 @@ impl Admin {
     }
 
     /// Each TLS listener with the expiry of its certificate, in seconds since 1970.
-    #[doc(hidden)]
     pub fn certificates(&self) -> Vec<(String, u64)> {
         self.tls_listeners()
             .filter_map(|(name, tls)| Some((name, tls.expires(self.clock.now().wall)?)))
@@ -135,7 +133,6 @@ impl Admin {
     }
 
     /// Whether `/metrics` needs no token although someone is confined to a tenant by a token, an account or single sign-on.
-    #[doc(hidden)]
     pub fn exposes_tenants(&self) -> bool {
         let (config, state, now) = (self.control.config(), self.state(), self.now());
         let mut tokens = state.tokens.values().map(|token| &token.value);
@@ -146,13 +143,11 @@ impl Admin {
                 || config.oidc.issuer.is_some() && mappings.any(|(_, tenant, _)| tenant.is_some()))
     }
 
-    #[doc(hidden)]
     pub fn health_problems(&self) -> Vec<String> {
         self.process.get().map(|process| process.health.problems()).unwrap_or_default()
     }
 
     /// Reloads the configuration and returns the outcome. `None` while the process starts or stops.
-    #[doc(hidden)]
     pub async fn reload(&self) -> Option<Outcome> {
         let (reply, outcome) = oneshot::channel();
         self.process.get()?.reloads.send(reply).await.ok()?;

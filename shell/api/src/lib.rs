@@ -64,7 +64,6 @@ pub mod recordings;
 pub mod released;
 pub mod reload;
 mod request;
-#[doc(hidden)]
 pub mod restore;
 pub mod retained;
 pub mod rotations;

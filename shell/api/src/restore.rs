@@ -21,7 +21,6 @@ const PART_OVERHEAD: u64 = 64;
 /// Announces the upload of a tenant's backup.
 #[derive(Debug, Serialize, Deserialize, utoipa::ToSchema)]
 #[serde(deny_unknown_fields)]
-#[non_exhaustive]
 pub struct RestoreRequest {
     /// The tenant in the backup.
     pub tenant: String,

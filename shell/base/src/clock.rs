@@ -29,7 +29,6 @@ impl Clock {
     }
 
     /// The wall time at which it was created.
-    #[doc(hidden)]
     #[must_use]
     pub const fn started(&self) -> Wall {
         self.start
@@ -51,19 +50,16 @@ impl Clock {
     }
 
     /// The wall time at the origin.
-    #[doc(hidden)]
     pub const fn origin(&self) -> Wall {
         self.start
     }
 
     /// The sum of the steps since the origin, in milliseconds.
-    #[doc(hidden)]
     pub const fn offset(&self, now: Now) -> i64 {
         now.wall.0.wrapping_sub(self.start.0 + now.mono.0 / 1000) as i64
     }
 
     /// The wall time without the steps since the origin.
-    #[doc(hidden)]
     pub fn without_steps(&self) -> Wall {
         Wall(self.start.0 + self.mono().0 / 1000)
     }

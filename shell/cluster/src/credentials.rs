@@ -151,7 +151,6 @@ impl Credentials {
     }
 
     /// The passwords with which this member dials the others.
-    #[doc(hidden)]
     #[must_use]
     pub fn dial_passwords(&self, user: User) -> Vec<String> {
         std::iter::once(&self.accepted)

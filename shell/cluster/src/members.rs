@@ -343,7 +343,6 @@ impl Members {
     }
 
     /// Whether another running edge has this edge's name.
-    #[doc(hidden)]
     pub async fn has_duplicate_name(&self) -> bool {
         let Ok(question) = self.encode(&self.me, Question::Status) else { return true };
         let request = self.client.request(self.subject(Some(Recipients::Edge(&self.me.name))), question);

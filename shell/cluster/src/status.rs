@@ -114,7 +114,6 @@ pub struct NodeStatus {
 
 /// A member's response to a status request. Older releases send only the status.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct Report {
     #[serde(flatten)]
     pub status: NodeStatus,

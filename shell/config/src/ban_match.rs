@@ -15,7 +15,6 @@ pub enum BanKind {
 }
 
 impl BanKind {
-    #[doc(hidden)]
     pub const ALL: [BanKind; 4] = [BanKind::Client, BanKind::Pattern, BanKind::User, BanKind::Address];
 
     /// The metric label value.

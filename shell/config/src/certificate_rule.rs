@@ -40,21 +40,13 @@ fn fingerprint(text: &str) -> Option<Fingerprint> {
 /// A validated rule.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct CertificateRule {
-    #[doc(hidden)]
     pub issuer: Option<Fingerprint>,
-    #[doc(hidden)]
     pub cn: Option<String>,
-    #[doc(hidden)]
     pub san: Option<String>,
-    #[doc(hidden)]
     pub subject: Vec<(&'static str, String)>,
-    #[doc(hidden)]
     pub tenant: Option<String>,
-    #[doc(hidden)]
     pub user: String,
-    #[doc(hidden)]
     pub client_id: Option<String>,
-    #[doc(hidden)]
     pub client_type: Option<ClientType>,
 }
 

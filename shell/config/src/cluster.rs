@@ -172,7 +172,6 @@ fn is_loopback(address: &str) -> bool {
 
 impl Cluster {
     /// The URLs in `nats`.
-    #[doc(hidden)]
     pub fn nats_urls(&self) -> Vec<String> {
         self.nats.iter().flat_map(|urls| urls.split(',')).map(|url| url.trim().to_owned()).collect()
     }

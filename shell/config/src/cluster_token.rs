@@ -28,7 +28,6 @@ const CLIENT_PORT_DISTANCE: u16 = 2000;
 
 /// Why a token cannot be read or made.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[non_exhaustive]
 pub enum TokenError {
     #[error("{0}")]
     Unreadable(String),

@@ -48,12 +48,10 @@ pub fn is_protected(url: &str) -> bool {
 }
 
 impl Admin {
-    #[doc(hidden)]
     pub const fn scheme(&self) -> &'static str {
         if self.tls_cert.is_some() { "https" } else { "http" }
     }
 
-    #[doc(hidden)]
     pub fn tls(&self) -> Option<TlsFiles> {
         Some(TlsFiles {
             cert: self.tls_cert.clone()?,

@@ -152,7 +152,6 @@ impl Config {
     }
 
     /// Whether a tenant is spread over all shards. It is, unless its section says otherwise.
-    #[doc(hidden)]
     pub fn spreads(&self, tenant: &str) -> bool {
         match self.tenant_sections.get(tenant).map(|section| section.spread) {
             Some(Switch::Off) => false,

@@ -22,7 +22,6 @@ macro_rules! limits {
     ($($variant:ident => $definition:expr,)*) => {
         /// Identifies a tenant limit.
         #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-        #[non_exhaustive]
         pub enum LimitId {
             /// One of the released limits, which `mast-core` defines.
             Row(Row),
@@ -141,7 +140,6 @@ impl LimitValues {
     }
 }
 
-#[doc(hidden)]
 impl Config {
     /// The value in `[tenant.<name>.limits]`, which may be [`Limit::NONE`].
     pub fn own_limit(&self, tenant: &str, id: LimitId) -> Option<Limit> {

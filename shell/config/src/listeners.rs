@@ -102,7 +102,6 @@ pub struct Listener {
 
 impl Listener {
     /// Whether a reload can turn it into `other`. A new name, address or transport needs a restart.
-    #[doc(hidden)]
     pub fn has_same_sockets(&self, other: &Listener) -> bool {
         self.name == other.name
             && self.endpoint == other.endpoint

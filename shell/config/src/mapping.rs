@@ -200,7 +200,6 @@ fn each(source: &str, format: Format, layout: Layout, fields: &[Field]) -> Resul
 
 impl Connector {
     /// Makes a whole default a decimal in InfluxDB's fields. Returns whether it has such a field.
-    #[doc(hidden)]
     pub fn unify_numbers(&mut self) -> bool {
         let Layout::Point { tags, .. } = self.layout else { return false };
         self.mapping.unify_numbers_from(tags);

@@ -27,7 +27,6 @@ section! {
 
 choice! {
     /// The response to a damaged store at startup.
-    #[non_exhaustive]
     OnDamage { Exit = "exit", Salvage = "salvage" }
 }
 

@@ -25,7 +25,6 @@ impl DerefMut for ConnectorLimits {
 }
 
 impl Config {
-    #[doc(hidden)]
     pub const fn settings(&self) -> &Settings {
         &self.connector_limits.0
     }

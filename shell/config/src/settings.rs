@@ -23,7 +23,6 @@ macro_rules! settings {
     (tables { $($field:ident: $keys:ty = $path:expr,)* } named_tables { $($named:ident: $named_keys:ty = $pattern:expr,)* }) => {
         /// Read it with [`Config::settings`](crate::Config::settings).
         #[derive(Debug, Clone, PartialEq)]
-        #[non_exhaustive]
         pub struct Settings {
             $(pub $field: $keys,)*
             $(pub $named: BTreeMap<String, $named_keys>,)*

@@ -110,7 +110,6 @@ impl Status {
     }
 
     /// A copy for the connector's next task. A cancelled task may still be reporting, but only its counts reach the copy.
-    #[doc(hidden)]
     pub fn successor(&self) -> Arc<Status> {
         let current = self.lock();
         let copy = || Arc::new(Status { current: Mutex::new(current.clone()), successor: OnceLock::new() });
@@ -133,7 +132,6 @@ impl Status {
         snapshot
     }
 
-    #[doc(hidden)]
     pub fn forget_error(&self) {
         self.lock().last_error = None;
     }

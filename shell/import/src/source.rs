@@ -19,7 +19,6 @@ pub trait Source {
     }
 
     /// The contents of a compressed archive.
-    #[doc(hidden)]
     fn read_archive(&self, path: &Path) -> io::Result<Vec<u8>> {
         self.read(path)
     }

@@ -131,7 +131,6 @@ impl ShardMessage {
 }
 
 /// An entry of a mailbox. New kinds go here, because programs can match the released [`ShardMessage`] exhaustively.
-#[doc(hidden)]
 #[derive(Debug)]
 pub enum Entry {
     Message(ShardMessage),
@@ -186,18 +185,15 @@ pub struct Mailbox {
 impl std::panic::RefUnwindSafe for Mailbox {}
 
 impl Mailbox {
-    #[doc(hidden)]
     pub fn shard_options(&self) -> Arc<ShardOptions> {
         Arc::clone(&self.shard_options.lock().unwrap_or_else(std::sync::PoisonError::into_inner))
     }
 
-    #[doc(hidden)]
     pub fn set_shard_options(&self, shard_options: Arc<ShardOptions>) {
         *self.shard_options.lock().unwrap_or_else(std::sync::PoisonError::into_inner) = shard_options;
     }
 
     /// A mailbox that is also congested once its messages take about `bytes`.
-    #[doc(hidden)]
     pub fn within(bytes: usize) -> Mailbox {
         Mailbox { unit: bytes / CONGESTED_LEN, ..Mailbox::default() }
     }
@@ -212,7 +208,6 @@ impl Mailbox {
         self.push_entries(mail.into_iter().map(Entry::Message));
     }
 
-    #[doc(hidden)]
     pub fn push_entries(&self, entries: impl IntoIterator<Item = Entry>) {
         if self.append(entries) || self.take_owed_wakeup() {
             self.wake();
@@ -243,7 +238,6 @@ impl Mailbox {
 
     /// Wakes the shard if it has messages that it has not learned of. Every shard that is not a guest calls this
     /// on the others' mailboxes, after [`Mailbox::take_and_listen`] on its own.
-    #[doc(hidden)]
     pub fn pass_wakeup(&self) {
         if self.take_owed_wakeup() {
             self.wake();
@@ -251,7 +245,6 @@ impl Mailbox {
     }
 
     /// Records whether the shard runs on another shard's thread.
-    #[doc(hidden)]
     pub fn set_guest(&self, is_guest: bool) {
         self.is_guest.store(is_guest, Ordering::Relaxed);
     }
@@ -272,12 +265,10 @@ impl Mailbox {
     }
 
     /// Whether the shard has taken its messages but has too many deliveries waiting, so that publishers should pause.
-    #[doc(hidden)]
     pub fn is_lagging(&self) -> bool {
         self.lagging.load(Ordering::Relaxed)
     }
 
-    #[doc(hidden)]
     pub fn set_lagging(&self, is_lagging: bool) {
         self.lagging.store(is_lagging, Ordering::Relaxed);
     }
@@ -312,7 +303,6 @@ impl Mailbox {
     }
 
     /// Swaps the queue with the empty `into`, and wakes `waker` when more arrives.
-    #[doc(hidden)]
     pub fn take_and_listen(&self, into: &mut Vec<Entry>, waker: &std::task::Waker) {
         // The queue's lock orders this before any push that the take misses.
         self.has_listener.store(true, Ordering::Relaxed);

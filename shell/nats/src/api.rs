@@ -231,7 +231,6 @@ impl Api {
     }
 
     /// The same connection, for another stream.
-    #[doc(hidden)]
     pub fn for_stream(&self, stream: String) -> Api {
         Api { stream, ..self.clone() }
     }

@@ -89,7 +89,6 @@ impl Bus {
     }
 
     /// Like [`Bus::open`], without blocking. For the simulator.
-    #[doc(hidden)]
     pub async fn open_on_current_runtime(
         client: NatsClient,
         node: NodeId,
@@ -144,7 +143,6 @@ impl Bus {
     }
 
     /// Like [`Bus::send`] for each message, with one lock and at most one wakeup.
-    #[doc(hidden)]
     pub fn send_together(&self, messages: impl Iterator<Item = (Option<NodeId>, wire::Mail)>) {
         let dropped = self.out.push(messages);
         if dropped > 0 {
@@ -158,14 +156,12 @@ impl Bus {
     }
 
     /// Whether to stop reading from a publisher, because too much of it or its tenant waits for this node's slow link.
-    #[doc(hidden)]
     pub fn holds_back(&self, tenant: TenantId, publisher: SessionUid) -> bool {
         self.is_backlogged.load(Ordering::Relaxed)
             && lock(&self.channels).holds_back(Flow { group: group_of(tenant), member: publisher.0 })
     }
 
     /// The size of the messages that wait for a slow link, this node's or another's.
-    #[doc(hidden)]
     pub fn queued_bytes(&self) -> usize {
         lock(&self.channels).queued_bytes()
     }

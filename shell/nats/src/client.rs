@@ -61,7 +61,6 @@ impl NatsClient {
     ///
     /// # Errors
     /// The store has shut down, and no event will follow.
-    #[doc(hidden)]
     pub fn read_scoped(
         &self,
         shard: ShardIx,
@@ -81,13 +80,11 @@ impl NatsClient {
         self.backend.set_interest(shard, tenant, shapes);
     }
 
-    #[doc(hidden)]
     pub fn log(&self) -> Option<&super::log::Log> {
         self.backend.log()
     }
 
     /// Raises the number of partitions, and returns whether that succeeded. For the simulator.
-    #[doc(hidden)]
     pub async fn set_partitions(&self, count: u16) -> bool {
         match self.log() {
             Some(log) => log.set_partitions(count, None).await.is_ok(),
@@ -110,25 +107,21 @@ impl NatsClient {
     }
 
     /// Like [`NatsClient::is_congested`], for callers that also ask [`NatsClient::holds_back`].
-    #[doc(hidden)]
     pub fn is_congested_for_all(&self) -> bool {
         self.shared.is_congested()
     }
 
     /// Whether to stop reading from a client, because too much of it or its tenant waits to be admitted. `publisher` is
     /// `None` if it has not published yet.
-    #[doc(hidden)]
     pub fn holds_back(&self, tenant: TenantId, publisher: Option<SessionUid>) -> bool {
         self.log().is_some_and(|log| log.holds_back(tenant, publisher))
     }
 
     /// The size of the commits that wait to be admitted.
-    #[doc(hidden)]
     pub fn held_bytes(&self) -> usize {
         self.log().map_or(0, super::log::Log::held_bytes)
     }
 
-    #[doc(hidden)]
     pub fn link_figures(&self) -> LinkFigures {
         self.shared.api.link().map(|link| link.figures()).unwrap_or_default()
     }

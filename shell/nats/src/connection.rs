@@ -13,7 +13,6 @@ use std::time::Duration;
 use tokio::sync::mpsc::Receiver;
 
 /// A connection without a socket, so that a simulation controls the timing of every message.
-#[doc(hidden)]
 pub trait Transport: Debug + Send + Sync {
     /// A subject that nobody else uses.
     fn new_inbox(&self) -> String;

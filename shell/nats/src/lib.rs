@@ -50,7 +50,6 @@ mod peers;
 pub mod plan;
 pub mod records;
 mod refusal;
-mod released;
 mod replies;
 pub mod ring;
 mod room;
@@ -63,16 +62,12 @@ pub mod version;
 pub mod wire;
 
 pub use client::NatsClient;
-#[doc(hidden)]
 pub use connection::Transport;
 pub use error::NatsError;
-#[doc(hidden)]
 pub use link::relay::serve_relay_in_memory;
 pub use link::{LinkFigures, relay::serve_relay};
-#[doc(hidden)]
 pub use log::{LogSettings, upkeep::core_janitor::serve_janitor_in_memory};
 pub use options::NatsOptions;
-#[doc(hidden)]
 pub use startup::{open_in_memory, open_on_current_runtime};
 
 use futures_util::future::join_all;
@@ -120,7 +115,6 @@ impl NatsStore {
     /// # Errors
     /// The servers cannot be reached or are too old, the options, streams or admin records are unusable, or the threads
     /// cannot start.
-    #[doc(hidden)]
     pub fn open_partitioned(
         options: NatsOptions,
         settings: LogSettings,

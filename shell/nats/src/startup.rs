@@ -121,7 +121,6 @@ impl Started {
 }
 
 /// Opens a store on the current runtime and runs it until that ends. Without `log`, it opens format 1.
-#[doc(hidden)]
 pub async fn open_on_current_runtime(
     options: NatsOptions,
     log: Option<LogSettings>,
@@ -141,7 +140,6 @@ pub async fn open_on_current_runtime(
 }
 
 /// Opens the store on the current runtime, over one transport for writes and one for reads. For the simulator.
-#[doc(hidden)]
 pub async fn open_in_memory(
     transports: [Arc<dyn Transport>; 2],
     options: NatsOptions,

@@ -82,7 +82,6 @@ impl HttpServer {
         HttpServer::with_tls(limits, None)
     }
 
-    #[doc(hidden)]
     pub fn with_tls(limits: &Limits, secure: Option<Secure>) -> Arc<HttpServer> {
         Arc::new(HttpServer {
             head_timeout: limits.admin_timeout,
@@ -128,7 +127,6 @@ impl HttpServer {
     }
 
     /// Responds to the requests that are still in progress, before the process ends.
-    #[doc(hidden)]
     pub async fn stop(&self) {
         self.is_stopping.send_replace(true);
         let answered = async {

@@ -83,41 +83,34 @@ impl Pressure {
     }
 
     /// Whether a tenant's new clients are refused.
-    #[doc(hidden)]
     pub fn refuses_tenant(&self, tenant: TenantId) -> bool {
         self.refuses() && !self.tenants.protects(tenant)
     }
 
     /// Whether reading from a tenant's publishers is paused.
-    #[doc(hidden)]
     pub fn pauses_tenant(&self, tenant: TenantId) -> bool {
         self.pauses() && !self.tenants.protects(tenant)
     }
 
     /// What the pressure does; `None` if there is none.
-    #[doc(hidden)]
     pub fn effect(&self) -> Option<&'static str> {
         self.refuses().then(|| EFFECTS[usize::from(self.level.load(Ordering::Relaxed))])
     }
 
-    #[doc(hidden)]
     pub const fn tenants(&self) -> &TenantMemory {
         &self.tenants
     }
 
-    #[doc(hidden)]
     pub const fn input(&self) -> &InputQuota {
         &self.input
     }
 
-    #[doc(hidden)]
     pub const fn output(&self) -> &OutputQuota {
         &self.output
     }
 
     /// The memory that the QoS 0 backlog of one slow receiver may use. It is small once half of the budget is in use, and
     /// a tenant whose output is restricted gets none.
-    #[doc(hidden)]
     pub fn qos0_backlog_bytes(&self) -> usize {
         const TIGHT_BUDGET_PARTS: u64 = 512;
         if self.is_tight.load(Ordering::Relaxed) {
@@ -128,7 +121,6 @@ impl Pressure {
     }
 
     /// The small tenants keep their QoS 0 backlogs while larger ones fill the budget.
-    #[doc(hidden)]
     pub fn spared_backlog_bytes(&self) -> BTreeMap<TenantId, usize> {
         if !self.is_tight.load(Ordering::Relaxed) || self.level.load(Ordering::Relaxed) > 1 {
             return BTreeMap::new();
@@ -147,7 +139,6 @@ impl Pressure {
     }
 
     /// Waits until threads are next asked to release their free memory.
-    #[doc(hidden)]
     pub async fn tight(&self) {
         self.tight.notified().await;
     }

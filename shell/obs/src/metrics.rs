@@ -75,7 +75,6 @@ impl Samples {
     }
 
     /// A gauge of seconds or another fractional unit.
-    #[doc(hidden)]
     pub fn gauge_f64(&mut self, name: &'static str, help: &'static str, labels: Labels<'_>, value: f64) {
         self.sample(name, help, "gauge", labels, &value);
     }
@@ -120,7 +119,6 @@ impl Samples {
         family
     }
 
-    #[doc(hidden)]
     pub fn into_text(self) -> String {
         let mut out = String::new();
         for (name, family) in self.families {

@@ -6,7 +6,6 @@
 pub mod directory;
 pub mod file;
 pub mod packet_trace;
-mod released;
 pub mod trace;
 pub mod writer;
 

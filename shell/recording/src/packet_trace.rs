@@ -46,9 +46,7 @@ impl TracedPayload {
 /// The packets of a client, shared by its shard and the admin API.
 #[derive(Debug)]
 pub struct Trace {
-    #[doc(hidden)]
     pub tenant: TenantId,
-    #[doc(hidden)]
     pub client: String,
     node: Option<String>,
     until_ms: AtomicU64,
@@ -56,7 +54,6 @@ pub struct Trace {
 }
 
 impl Trace {
-    #[doc(hidden)]
     pub fn new(tenant: TenantId, client: &str, node: Option<String>, until_ms: u64) -> Trace {
         Trace {
             tenant,
@@ -67,12 +64,10 @@ impl Trace {
         }
     }
 
-    #[doc(hidden)]
     pub fn until_ms(&self) -> u64 {
         self.until_ms.load(Relaxed)
     }
 
-    #[doc(hidden)]
     pub fn stop(&self, now_ms: u64) {
         self.until_ms.fetch_min(now_ms, Relaxed);
     }
@@ -90,7 +85,6 @@ impl Trace {
         packets
     }
 
-    #[doc(hidden)]
     pub fn push(
         &self,
         at: u64,

@@ -27,7 +27,6 @@ pub enum StoreHandle {
 
 impl StoreHandle {
     /// The steps of this node's clock. A cluster has none.
-    #[doc(hidden)]
     pub fn timeline(&self) -> Arc<Timeline> {
         match self {
             StoreHandle::Own(store) => store.timeline(),
@@ -36,7 +35,6 @@ impl StoreHandle {
     }
 
     /// Waits until the shards have the messages of a filter that any node has acknowledged. False if the store is unavailable.
-    #[doc(hidden)]
     pub async fn catch_up(&self, tenant: TenantId, filter: &str) -> bool {
         let StoreHandle::Shared(store) = self else { return true };
         match store.log() {
@@ -76,7 +74,6 @@ impl StoreHandle {
     }
 
     /// This node's refusals of tenants that have used their share of the store. Format 1 of a cluster has no shares.
-    #[doc(hidden)]
     pub fn share_refusals(&self) -> Option<&RecentRefusals> {
         match self {
             StoreHandle::Own(store) => Some(store.refusals()),
@@ -129,7 +126,6 @@ impl StoreHandle {
     ///
     /// # Errors
     /// The store has shut down, and no event will follow.
-    #[doc(hidden)]
     pub fn read_scoped(
         &self,
         shard: ShardIx,
@@ -167,7 +163,6 @@ impl StoreHandle {
     }
 
     /// Removes erased messages from the disk. Their sessions and retained messages must have been deleted.
-    #[doc(hidden)]
     pub async fn erase(&self, objects: &[mast_base::model::erasure::ErasureObject]) -> Result<(), String> {
         match self {
             StoreHandle::Own(store) => store.erase(objects).await,
@@ -223,7 +218,6 @@ impl StoreHandle {
     }
 
     /// The sequence at which a single node's log ends. `None` in a cluster.
-    #[doc(hidden)]
     #[must_use]
     pub fn embedded_head(&self) -> Option<u64> {
         match self {
@@ -233,7 +227,6 @@ impl StoreHandle {
     }
 
     /// The position up to which this node has announced the log.
-    #[doc(hidden)]
     pub fn log_end(&self) -> Position {
         match self {
             StoreHandle::Own(store) => store.log_end(),
@@ -242,7 +235,6 @@ impl StoreHandle {
     }
 
     /// Replaces the streams of all tenants. A cluster's store reads them from the admin records.
-    #[doc(hidden)]
     pub fn set_streams(&self, streams: &[StreamObject]) {
         if let StoreHandle::Own(store) = self {
             store.set_streams(streams);
@@ -250,7 +242,6 @@ impl StoreHandle {
     }
 
     /// What is stored of each stream, by ID. `None` if the store does not respond.
-    #[doc(hidden)]
     pub async fn history_use(&self) -> Option<Arc<BTreeMap<String, HistoryUse>>> {
         match self {
             StoreHandle::Own(store) => Some(Arc::new(store.history_use())),
@@ -268,7 +259,6 @@ impl StoreHandle {
     }
 
     /// One tenant's entry of [`StoreHandle::log_use`], at a cost that does not grow with their number.
-    #[doc(hidden)]
     pub fn log_use_of(&self, tenant: TenantId) -> LogUse {
         match self {
             StoreHandle::Own(store) => store.log_use_of(tenant),
@@ -303,7 +293,6 @@ impl StoreHandle {
         }
     }
 
-    #[doc(hidden)]
     pub fn export(&self) -> &dyn mast_store::export::Export {
         match self {
             StoreHandle::Own(store) => store,

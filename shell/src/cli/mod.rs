@@ -20,7 +20,6 @@ mod replay;
 mod salvage;
 mod shared_flags;
 
-#[doc(hidden)]
 pub use broker::run_broker;
 
 use std::{ffi::OsString, io::Write, path::PathBuf, process::ExitCode, sync::Arc};

@@ -63,7 +63,6 @@ impl StoreClient {
     }
 
     /// Removes erased messages from all files. Their sessions and retained messages must have been deleted.
-    #[doc(hidden)]
     pub async fn erase(&self, objects: &[mast_base::model::erasure::ErasureObject]) -> Result<(), String> {
         let result = self.shared.erasing.add(objects);
         self.shared.maintenance_signal.ring();
@@ -87,7 +86,6 @@ impl StoreClient {
     }
 
     /// Like [`StoreClient::commit`] for each, but the writer gets them together. Returns those that were refused.
-    #[doc(hidden)]
     pub fn commit_all(
         &self,
         shard: ShardIx,
@@ -102,30 +100,25 @@ impl StoreClient {
 
     /// Lets [`StoreClient::commit_all`] start small writes on the calling thread, if the system supports that. The thread must
     /// then call [`StoreClient::poll_direct_write`] each time that the returned descriptor becomes readable.
-    #[doc(hidden)]
     pub fn allow_direct_writes(&self) -> Option<std::os::fd::OwnedFd> {
         shared_engine::borrow(&self.shared)
     }
 
     /// Undoes [`StoreClient::allow_direct_writes`], before any commit of the calling thread.
-    #[doc(hidden)]
     pub fn forbid_direct_writes(&self) {
         shared_engine::give_back(&self.shared);
     }
 
-    #[doc(hidden)]
     pub fn poll_direct_write(&self) {
         shared_engine::poll(&self.shared);
     }
 
     /// The number of journal writes that were direct.
-    #[doc(hidden)]
     pub fn direct_writes(&self) -> u64 {
         self.shared.direct_writes.load(Ordering::Relaxed)
     }
 
     /// Like [`StoreClient::commit`], for a retained update that conflicts if its topic has got another after `since`.
-    #[doc(hidden)]
     pub fn retain_unless_updated(
         &self,
         shard: ShardIx,
@@ -158,7 +151,6 @@ impl StoreClient {
     ///
     /// # Errors
     /// The store has shut down, and no event will follow.
-    #[doc(hidden)]
     pub fn read_scoped(
         &self,
         shard: ShardIx,
@@ -185,49 +177,41 @@ impl StoreClient {
     }
 
     /// Makes size limits wait for [`StoreClient::report_needs`], so that they count only needed messages.
-    #[doc(hidden)]
     pub fn expect_needs(&self) {
         self.shared.index().expects_needs = true;
     }
 
     /// Once every shard has reported, the messages that none of them needs are removed.
-    #[doc(hidden)]
     pub fn report_needs(&self, shard: ShardIx, needs: LogNeeds) {
         self.shared.needs.add(shard, needs);
     }
 
     /// The readers and streams that hold the most space, largest first.
-    #[doc(hidden)]
     pub fn holders(&self) -> Vec<Holder> {
         self.shared.needs.holders()
     }
 
     /// The bytes that the journal can still grow by.
-    #[doc(hidden)]
     pub fn space_left(&self) -> u64 {
         let used = self.shared.index().segments.len() as u64 * self.shared.options.segment_bytes;
         self.shared.space.capacity().saturating_sub(used).min(self.health().free_bytes)
     }
 
     /// Records the steps of a clock. The store's own clock must be its [`Clock::without_steps`].
-    #[doc(hidden)]
     pub fn watch_clock(&self, clock: Clock) {
         self.shared.clock().watch(clock);
     }
 
-    #[doc(hidden)]
     pub fn timeline(&self) -> Arc<Timeline> {
         self.shared.clock().timeline()
     }
 
     /// The position up to which [`StoreClient::peek_log`] reads.
-    #[doc(hidden)]
     pub fn log_end(&self) -> Position {
         Position::at(Partition(0), Seq(self.head()))
     }
 
     /// One page of the log and the position at which it ends; `None` on failure. It blocks on the disk.
-    #[doc(hidden)]
     pub fn peek_log(&self, read: &LogRead) -> Option<(Vec<LogEntry>, Position)> {
         let (entries, _, upto) = super::reader::page(&self.shared, read, self.head(), None).ok()?;
         if self.shared.index().has_failed() {
@@ -272,13 +256,11 @@ impl StoreClient {
     }
 
     /// Keeps all messages of a tenant whose sessions the shards do not have yet.
-    #[doc(hidden)]
     pub fn begin_loading(&self, tenant: TenantId) {
         self.set_loading(tenant, Loading::Writing);
     }
 
     /// Lets the store trim the tenant's log again. Every shard must have its sessions.
-    #[doc(hidden)]
     pub fn end_loading(&self, tenant: TenantId) {
         self.set_loading(tenant, Loading::HandedOver);
     }
@@ -304,37 +286,31 @@ impl StoreClient {
     }
 
     /// The last sequence that was announced to all shards.
-    #[doc(hidden)]
     #[must_use]
     pub fn head(&self) -> u64 {
         self.shared.head.load(Ordering::Acquire)
     }
 
     /// Replaces the streams of all tenants.
-    #[doc(hidden)]
     pub fn set_streams(&self, streams: &[StreamObject]) {
         self.shared.index().set_streams(streams);
     }
 
     /// What is stored of each stream, by ID.
-    #[doc(hidden)]
     pub fn history_use(&self) -> BTreeMap<String, HistoryUse> {
         self.shared.index().history_use()
     }
 
     /// Replaces what the division of space needs to know about the tenants.
-    #[doc(hidden)]
     pub fn set_claims(&self, claims: super::admission::Claims) {
         self.shared.space.set_claims(claims);
     }
 
-    #[doc(hidden)]
     pub fn refusals(&self) -> &mast_base::shares::RecentRefusals {
         self.shared.space.refusals()
     }
 
     /// The estimated memory of each tenant's topics in the index, if it has any.
-    #[doc(hidden)]
     pub fn topic_memory(&self) -> BTreeMap<TenantId, u64> {
         let index = self.shared.index();
         let with_topics = index.tenants.iter().filter(|tenant| tenant.topic_memory() > 0);
@@ -350,7 +326,6 @@ impl StoreClient {
     }
 
     /// One tenant's entry of [`StoreClient::log_use`].
-    #[doc(hidden)]
     pub fn log_use_of(&self, tenant: TenantId) -> LogUse {
         let tenants = &self.shared.index().tenants;
         tenants.slot_of(tenant).map(|slot| LogUse::of(tenants.get(slot))).unwrap_or_default()

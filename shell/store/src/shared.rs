@@ -54,16 +54,13 @@ pub trait Sink: Send {
     fn deliver(&mut self, events: Vec<Event>);
 
     /// Like [`Sink::deliver`], but the shard need not learn of the events before [`Sink::wake`] is called on all sinks.
-    #[doc(hidden)]
     fn enqueue(&mut self, events: Vec<Event>) {
         self.deliver(events);
     }
 
-    #[doc(hidden)]
     fn wake(&mut self) {}
 
     /// Takes notices, in order with the events. A sink that was written for a release gets them as an announcement.
-    #[doc(hidden)]
     fn notify(&mut self, notices: Notices) {
         self.deliver(vec![Event::Committed(notices.encode())]);
     }

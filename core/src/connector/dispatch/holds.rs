@@ -135,7 +135,6 @@ impl Dispatcher {
     }
 
     /// Whether the target has accepted nothing since a slot was held, and may be failing as a whole.
-    #[doc(hidden)]
     #[must_use]
     pub const fn has_unproven_holds(&self) -> bool {
         self.holds.unproven > 0

@@ -6,7 +6,6 @@ use smallvec_released::SmallVec;
 
 /// A connector's timing. Times are in milliseconds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Policy {
     /// How long a reply may take.
     pub timeout_ms: u64,
@@ -17,10 +16,8 @@ pub struct Policy {
     /// The most messages per second, including retries. 0: unlimited.
     pub rate: u32,
     /// Whether the batches of [`Channel::Lanes`] and the session's window grow with the target's latency.
-    #[doc(hidden)]
     pub follows_latency: bool,
     /// A mistake that the simulation must find. Only debug builds and the feature `planted` make it.
-    #[doc(hidden)]
     pub bug: Option<DeliveryBug>,
 }
 
@@ -45,8 +42,6 @@ impl Policy {
 
 /// A bug that can be injected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
-#[doc(hidden)]
 pub enum DeliveryBug {
     /// A message waits for its acknowledgement for as long as the connection lasts.
     NoDeadline,
@@ -66,7 +61,6 @@ pub enum DeliveryBug {
 
 /// How a target takes requests.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Channel {
     /// One ordered connection, with one message per request and at most `depth` requests at a time.
     Pipeline {
@@ -103,7 +97,6 @@ impl Channel {
 
 /// What the dispatcher knows about a message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Message {
     /// Recognizes the message if it is returned to the broker and delivered again.
     pub id: Option<u128>,
@@ -129,7 +122,6 @@ impl Message {
 
 /// How a message has ended.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Outcome {
     /// The target has it.
     Delivered,
@@ -149,7 +141,6 @@ pub struct RequestId(pub(super) u64);
 
 /// Messages to send together.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Request {
     /// For [`Dispatcher::reply`](super::Dispatcher::reply).
     pub id: RequestId,
@@ -161,7 +152,6 @@ pub struct Request {
 
 /// A message in a [`Request`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Item {
     /// Its index among the unfinished messages. It is valid until the next one is popped.
     pub index: usize,
@@ -174,7 +164,6 @@ pub struct Item {
 
 /// The target's response to a request.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Reply {
     /// It has taken all messages.
     Accepted,

@@ -434,7 +434,6 @@ impl Dispatcher {
     }
 
     /// A pause or the rate forbids any request before this time.
-    #[doc(hidden)]
     #[must_use]
     pub fn resumes_at(&self) -> Mono {
         self.resume_at.max(self.rate.due())

@@ -23,7 +23,6 @@ const REFUSED_INTERVAL_MS: u64 = 60_000;
 
 /// What a dead letter says about its message.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct DeadLetter<'a> {
     /// The message's topic.
     pub topic: &'a str,

@@ -39,7 +39,6 @@ struct Plain {
 
 /// What a bridge does with a message, as decided in [`Session::prepare`](super::Session::prepare).
 #[derive(Clone, Debug)]
-#[non_exhaustive]
 pub enum Prepared {
     /// It sends the message as it is.
     Unchanged,
@@ -94,14 +93,12 @@ impl Delivery {
     }
 
     /// Whether it is a dead letter that is sent again.
-    #[doc(hidden)]
     #[must_use]
     pub const fn is_resent(&self) -> bool {
         self.is_resent
     }
 
     /// Whether it is the placeholder of an erased message. Its outcome must be [`Outcome::Skipped`].
-    #[doc(hidden)]
     #[must_use]
     pub const fn is_erased(&self) -> bool {
         self.is_erased
@@ -199,7 +196,6 @@ impl Delivery {
     }
 
     /// When it reached the connector.
-    #[doc(hidden)]
     #[must_use]
     pub const fn received(&self) -> Mono {
         self.received

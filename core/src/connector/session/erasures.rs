@@ -35,7 +35,6 @@ impl Erasures {
     }
 }
 
-#[doc(hidden)]
 impl Session {
     /// Forgets the messages that these erasures cover. The broker must have applied them already.
     pub fn erase(&mut self, erasures: &[Erasure]) {

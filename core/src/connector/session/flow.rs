@@ -43,7 +43,6 @@ impl Flow {
 
 /// A message whose packet has started to arrive.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Incoming {
     /// The size of its packet.
     pub packet_bytes: usize,
@@ -145,7 +144,6 @@ impl Session {
     }
 
     /// Frees the memory that a burst has left in its queues, if no message is pending.
-    #[doc(hidden)]
     pub fn free_empty_queues(&mut self) {
         if self.pending.is_empty() {
             self.pending.shrink_to_fit();
@@ -203,7 +201,6 @@ impl Session {
     }
 
     /// The number of received QoS 0 messages that may be lost if the connection ends now.
-    #[doc(hidden)]
     #[must_use]
     pub fn unfinished_qos0(&self) -> u64 {
         let is_copy = |awaited: &&Awaited| matches!(awaited, Awaited::DeadLetter(0) | Awaited::SetAside(0));
@@ -213,7 +210,6 @@ impl Session {
     }
 
     /// How many bytes at the start of the unconsumed input belong to a discarded packet.
-    #[doc(hidden)]
     #[must_use]
     pub const fn bytes_to_discard(&self) -> usize {
         self.flow.discarding

@@ -50,7 +50,6 @@ impl Previews {
     }
 }
 
-#[doc(hidden)]
 impl Session {
     /// Lets the dispatcher look beyond the pending messages. The connection must come from [`Session::paused`], and the caller
     /// must serve [`Session::wanted_preview_bytes`].

@@ -32,13 +32,11 @@ impl RouteChange {
 
 impl Session {
     /// Counts the messages without a route as dropped, if they were received up to this time.
-    #[doc(hidden)]
     pub const fn count_unrouted_until(&mut self, time: Wall) {
         self.route_change.time = Some(time);
     }
 
     /// Ends the subscriptions of former routes.
-    #[doc(hidden)]
     pub fn unsubscribe(&mut self, filters: &[&str]) {
         filters.iter().for_each(|filter| self.change(filter.to_string(), None));
     }

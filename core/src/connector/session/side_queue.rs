@@ -71,7 +71,6 @@ fn topic_of(connector: &str) -> String {
     format!("{RESERVED_PREFIX}{connector}{SIDE_QUEUE_SUFFIX}")
 }
 
-#[doc(hidden)]
 impl Session {
     /// Lets this session set messages aside. It removes the records of held slots from `filters`, which are its stored
     /// subscriptions. The caller must serve [`Session::held_slots`].

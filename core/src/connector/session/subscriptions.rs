@@ -28,7 +28,6 @@ impl Session {
 
     /// Keeps the backlog of these filters, but takes no later message. Unsubscribing would discard the backlog, so it lowers
     /// them to QoS 0, which the broker applies from its current position in the log, and ignores all that arrives at QoS 0.
-    #[doc(hidden)]
     pub fn stop_collecting(&mut self, filters: &[&str]) {
         self.flow.ignore_qos0();
         let options = SubOptions { qos: QoS::AtMostOnce, ..subscription_options(2) };

@@ -8,7 +8,6 @@ use crate::topic;
 
 impl Transfer {
     /// Notes that the history of the stream with this filter follows `start` in the old log.
-    #[doc(hidden)]
     pub fn start_replays_after(&mut self, stream_filter: &str, start: &Position) {
         for ((name, filter), at) in &self.groups {
             if Replay::of_group(name).is_none() || !topic::covers(stream_filter, filter) {

@@ -10,14 +10,12 @@ use bytes::Bytes;
 
 impl Transfer {
     /// Moves a message's expiry by `millis`.
-    #[doc(hidden)]
     pub fn shift_message(message: &mut Arc<Message>, millis: i64) {
         let Some(expires) = message.expires else { return };
         *message = message.with_expiry(Wall(expires.0.saturating_add_signed(millis)));
     }
 
     /// Moves the time at which a session went offline by `millis`. Other records stay as they are.
-    #[doc(hidden)]
     pub fn shift_record(key: &Key, value: &mut Bytes, millis: i64) {
         if let Some((Space::Session, ..)) = key.split()
             && let Some(mut record) = SessionRecord::decode(value)

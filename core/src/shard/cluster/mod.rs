@@ -109,7 +109,6 @@ impl Cluster {
 
 impl Shard {
     /// The filters that the last poll requested. The store must have them before that poll's effects.
-    #[doc(hidden)]
     #[inline]
     pub fn requested_filters(&self) -> Option<&crate::cluster::FilterReport> {
         self.cx.demand.report()

@@ -54,7 +54,6 @@ pub fn find<'a>(state: &'a State, given: &str, now_ms: u64) -> Option<&'a TokenO
 
 impl crate::Admin {
     /// The ID of the token that [`find`] would return, without a search of all tokens.
-    #[doc(hidden)]
     pub fn token_id(&self, given: &str) -> Option<String> {
         let (digest, state) = (digest_of(given), self.state());
         let token = self.catalog().token(&state, &digest)?;

@@ -63,7 +63,6 @@ impl Batch {
     }
 
     /// Creates or replaces an object without an audit record.
-    #[doc(hidden)]
     pub fn put_unaudited<T: Kind + Send + 'static>(&mut self, value: T) -> Result<(), Problem> {
         let encoded = encode(&value)
             .map_err(|e| Problem::invalid(format!("cannot store the record: {e}"), "send other values"))?;

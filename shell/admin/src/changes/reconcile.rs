@@ -72,7 +72,6 @@ macro_rules! reconcile_kinds {
     ($($kind:ident $properties:tt)*) => {
         impl Admin {
             /// Reconciles every affected kind, even after one fails, and returns the first error.
-            #[doc(hidden)]
             pub fn reconcile<'a>(self: &'a Arc<Admin>, cause: Cause<'a>) -> BoxFuture<'a, Result<(), Problem>> {
                 Box::pin(async move {
                     let mut result = Ok(());

@@ -56,7 +56,6 @@ pub struct Requester {
 
 impl Admin {
     /// `tenant` is `None` for a global caller.
-    #[doc(hidden)]
     pub fn on_behalf_of(self: &Arc<Admin>, tenant: Option<&str>) -> Requester {
         Requester { admin: Arc::clone(self), account: tenant.unwrap_or(GLOBAL).to_owned(), next_tenant: None }
     }

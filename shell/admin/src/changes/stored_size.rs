@@ -96,13 +96,11 @@ impl Admin {
     }
 
     /// How many more bytes a tenant may store.
-    #[doc(hidden)]
     pub fn free_bytes(&self, tenant: &str) -> u64 {
         self.stored_size.pool.room(tenant)
     }
 
     /// The bytes that a change of an object is charged.
-    #[doc(hidden)]
     pub fn growth<T: Kind>(before: Option<&T>, after: Option<&T>) -> i64 {
         let bytes =
             |object: Option<&T>| object.map_or(0, |object| footprint(&encode(object).unwrap_or_default()));
@@ -111,7 +109,6 @@ impl Admin {
     }
 
     /// Checks that a tenant has room for these new objects.
-    #[doc(hidden)]
     pub fn check_room<T: Kind + 'static>(&self, tenant: &str, objects: &[T]) -> Result<(), Problem> {
         let mut total = Total(0);
         objects.iter().for_each(|object| total.visit(object));

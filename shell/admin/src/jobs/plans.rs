@@ -20,7 +20,6 @@ pub(crate) struct Failure(Mutex<Option<String>>);
 
 impl Admin {
     /// The message of the alarm for tenants that lack a part of their plan.
-    #[doc(hidden)]
     pub fn plan_failure(&self) -> Option<String> {
         lock(&self.plan_failure.0).clone()
     }

@@ -143,7 +143,6 @@ impl Control {
         self.config.load_full()
     }
 
-    #[doc(hidden)]
     pub fn opened_listeners(&self) -> &[Listener] {
         &self.opened_listeners
     }
@@ -180,14 +179,12 @@ impl Control {
     }
 
     /// The tenants whose stored data is not loaded.
-    #[doc(hidden)]
     pub fn unloaded_tenants(&self) -> Vec<(TenantId, String)> {
         let tenants = lock(&self.tenants);
         tenants.unloaded.iter().filter_map(|id| Some((*id, tenants.all.name(*id)?.to_owned()))).collect()
     }
 
     /// Whether a name has stored data that is not loaded.
-    #[doc(hidden)]
     pub fn is_unloaded(&self, name: &str) -> bool {
         let tenants = lock(&self.tenants);
         tenants.all.id(name).is_some_and(|id| tenants.unloaded.contains(&id))
@@ -236,13 +233,11 @@ impl Control {
     }
 
     /// The options that the shards have.
-    #[doc(hidden)]
     pub fn active_shard_options(&self) -> Option<Arc<ShardOptions>> {
         self.mailboxes.first().map(|mailbox| mailbox.shard_options())
     }
 
     /// Sends new options to the shards. Returns false if they had them already.
-    #[doc(hidden)]
     pub fn set_shard_options(&self, shard_options: ShardOptions) -> bool {
         let is_new = self.mailboxes.first().is_some_and(|mailbox| *mailbox.shard_options() != shard_options);
         if is_new {
@@ -272,7 +267,6 @@ impl Control {
     }
 
     /// The permissions that a session would get. `None` if its tenant is not served.
-    #[doc(hidden)]
     pub fn permissions_of(&self, identity: &Identity, client_id: &str) -> Option<Principal> {
         let Tenancy { registry, rules, .. } = lock(&self.policies).active().clone();
         let Identity { tenant, principal, claims, .. } = identity;
@@ -281,7 +275,6 @@ impl Control {
     }
 
     /// The ID that the next new tenant gets. IDs are never reused.
-    #[doc(hidden)]
     pub fn next_tenant(&self) -> TenantId {
         TenantId(lock(&self.tenants).all.numbers())
     }
@@ -342,7 +335,6 @@ impl Control {
     ///
     /// # Errors
     /// The configuration sets the limit for this tenant. The error names the file and the key.
-    #[doc(hidden)]
     pub fn check_limit_owner(&self, tenant: &str, id: LimitId) -> Result<(), Problem> {
         let config = self.config.load();
         if config.own_limit(tenant, id).is_some() {
@@ -467,23 +459,19 @@ impl Control {
         Some(id)
     }
 
-    #[doc(hidden)]
     pub fn acceptor(&self) -> &Acceptor {
         &self.acceptor
     }
 
-    #[doc(hidden)]
     pub fn memory(&self) -> &mast_obs::memory::Pressure {
         self.acceptor.admission.pressure()
     }
 
-    #[doc(hidden)]
     pub const fn store(&self) -> &StoreHandle {
         &self.store
     }
 
     /// The tenants that are served.
-    #[doc(hidden)]
     pub fn registry(&self) -> Registry {
         lock(&self.tenants).served()
     }

@@ -48,7 +48,6 @@ pub struct Edge {
 }
 
 impl Edge {
-    #[doc(hidden)]
     pub fn new(config: &Config, members: Arc<Members>, health: Health, shard_rpc: ShardRpc) -> Edge {
         let clients = health.register("clients");
         clients.ready();
@@ -76,7 +75,6 @@ impl Edge {
     }
 
     /// Whether this edge reaches a core node or the external NATS, even if that has no quorum.
-    #[doc(hidden)]
     pub fn reaches_cluster(&self) -> bool {
         if self.has_external_nats {
             return self.members.is_connected();

@@ -12,7 +12,6 @@ pub(crate) const CONSOLE: &str = "(console)";
 impl Admin {
     /// Runs `hash` on the time of `tenant`, which is `None` for a global caller. This can wait behind that tenant's logins,
     /// so it must not be called within [`Admin::change`].
-    #[doc(hidden)]
     pub async fn hash<T: Send + 'static>(
         &self,
         tenant: Option<&str>,

@@ -10,13 +10,11 @@ use std::collections::BTreeSet;
 
 impl Admin {
     /// A tenant's active limit, if it has one.
-    #[doc(hidden)]
     pub fn limit(&self, tenant: &str, id: LimitId) -> Option<Limit> {
         self.limit_layers(tenant, id).resolve().and_then(ResolvedLimit::active)
     }
 
     /// The values that the configuration and the store have for a tenant's limit.
-    #[doc(hidden)]
     pub fn limit_layers(&self, tenant: &str, id: LimitId) -> LimitLayers {
         let of_plan = self.state().plan_of(tenant).and_then(|plan| plan.limit(id));
         LimitLayers::new(&self.control.config(), tenant, id, self.stored_limit(tenant, id), of_plan)

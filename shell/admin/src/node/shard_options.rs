@@ -156,19 +156,16 @@ pub fn initial(config: &Config, registry: &Registry, state: &State) -> ShardOpti
 }
 
 impl Admin {
-    #[doc(hidden)]
     pub fn timeline(&self) -> Arc<Timeline> {
         self.control.store().timeline()
     }
 
     /// The time by which messages expire.
-    #[doc(hidden)]
     pub fn steady_time(&self) -> Wall {
         self.timeline().steady(self.clock.now())
     }
 
     /// The system time from which a stream's history is complete.
-    #[doc(hidden)]
     pub fn history_start(&self, policy: &StreamPolicy) -> Wall {
         policy.start_on(&self.timeline(), self.steady_time())
     }
@@ -190,7 +187,6 @@ impl Admin {
     }
 
     /// Tells the shards where limits have shortened a history.
-    #[doc(hidden)]
     pub async fn note_evictions(&self) {
         let Some(usage) = self.control.store().history_use().await else { return };
         let timeline = self.timeline();

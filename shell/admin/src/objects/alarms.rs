@@ -8,7 +8,6 @@ pub use mast_jobs::alarms::{Alarm, PastAlarm};
 
 /// The alarms of one node for one tenant, or for itself.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct AlarmsObject {
     pub(crate) tenant: Option<String>,
     pub(crate) node: Option<String>,

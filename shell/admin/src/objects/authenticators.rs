@@ -81,7 +81,6 @@ impl AuthenticatorObject {
     }
 
     /// Replaces each header or other value that is in the form of [`Self::open_settings`] with the one in `stored`.
-    #[doc(hidden)]
     pub fn restore_headers(&mut self, stored: &Settings) -> Result<(), Problem> {
         for (key, value) in &mut self.settings {
             *value = secret::restored(key, value, stored)

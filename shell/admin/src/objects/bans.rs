@@ -46,7 +46,6 @@ impl Object for BanObject {
 
 impl BanObject {
     /// Whether it revokes a device or suspends a tenant. Only a person lifts such a ban.
-    #[doc(hidden)]
     pub fn is_lockout(&self) -> bool {
         self.id.starts_with(REVOCATION_PREFIX) || self.id.starts_with(SUSPENSION_PREFIX)
     }

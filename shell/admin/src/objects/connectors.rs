@@ -21,11 +21,9 @@ pub struct ConnectorObject {
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub unifies_numbers: bool,
     /// It belongs to the operator. Read it with [`Lockable::is_locked`], which derives an absent value.
-    #[doc(hidden)]
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub locked: Option<bool>,
     /// Set if it has replaced a deleted connector that had dropped messages.
-    #[doc(hidden)]
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub earlier_drops: Option<EarlierDrops>,
 }

@@ -157,7 +157,6 @@ impl From<ListenerTls> for TlsRecord {
 
 impl ListenerTls {
     /// Validates the settings without reading a file.
-    #[doc(hidden)]
     pub fn files(&self) -> Result<TlsFiles, Problem> {
         let record = TlsRecord::from(self.clone());
         let (cert, key, given) = match (record.cert, record.key, record.cert_pem, record.key_pem) {
@@ -202,7 +201,6 @@ impl ListenerTls {
     }
 
     /// These settings with the fields of `changes` replaced.
-    #[doc(hidden)]
     pub fn updated(&self, changes: Map<String, Value>) -> Result<ListenerTls, Problem> {
         // Released versions of `mast listener certificate` send a null `client_ca` whenever the flag is absent.
         let removes_ca = self.client_ca.is_some() && changes.get("client_ca").is_some_and(Value::is_null);

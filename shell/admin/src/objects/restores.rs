@@ -8,7 +8,6 @@ use serde_json::{Value, json};
 /// Keeps a tenant closed from the deletion of its old data until the backup is loaded. It does not belong to the tenant, so
 /// that it outlasts the deletion, together with what the tenant keeps.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct RestoreObject {
     /// The record that the tenant gets. It has the former creation time, to which usage and audit records refer.
     pub record: TenantObject,
@@ -20,7 +19,6 @@ pub struct RestoreObject {
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct Runner {
     pub name: String,
     /// The ID in its lease.

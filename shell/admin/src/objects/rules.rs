@@ -103,7 +103,6 @@ const fn all_actions() -> RuleAction {
 
 impl RuleSpec {
     /// Names a rule that has no name after its place in its list.
-    #[doc(hidden)]
     #[must_use]
     pub fn numbered(self, index: usize) -> RuleSpec {
         if self.name.is_empty() { RuleSpec { name: (index + 1).to_string(), ..self } } else { self }
@@ -124,7 +123,6 @@ impl RuleSpec {
     }
 
     /// The number of entries in all its lists, plus one for the rule itself.
-    #[doc(hidden)]
     pub fn entries(&self) -> usize {
         1 + self.lengths().iter().map(|(_, length)| length).sum::<usize>()
     }

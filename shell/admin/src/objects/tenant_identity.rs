@@ -22,21 +22,15 @@ pub(crate) fn sha256(bytes: &[u8]) -> String {
 /// One part of a tenant's identity settings.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct IdentityObject {
-    #[doc(hidden)]
     pub tenant: String,
-    #[doc(hidden)]
     pub part: Part,
-    #[doc(hidden)]
     #[serde(serialize_with = "SecretSettings::store")]
     pub settings: SecretSettings,
     /// The global operator approved its host name, or chose its URL, so that `connectors.allow` does not apply.
-    #[doc(hidden)]
     pub approved: bool,
     /// The values of its [`ClaimObject`]s.
-    #[doc(hidden)]
     pub claims: Vec<String>,
     /// It belongs to the operator. Read it with [`Lockable::is_locked`], which derives an absent value.
-    #[doc(hidden)]
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub locked: Option<bool>,
 }
@@ -78,12 +72,9 @@ impl Object for IdentityObject {
 /// in the state that a commit is conditional on, and so that a restore detects it.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct ClaimObject {
-    #[doc(hidden)]
     pub part: Part,
     /// The host name, or the SHA-256 digest of the issuer or key.
-    #[doc(hidden)]
     pub value: String,
-    #[doc(hidden)]
     pub tenant: String,
     #[serde(skip)]
     pub(crate) attachment: crate::released::later_tables::Attachment,

@@ -54,7 +54,6 @@ impl Resource for BanObject {
 
 impl Admin {
     /// The ban that suspends a tenant.
-    #[doc(hidden)]
     pub fn suspension_of(&self, tenant: &str) -> Option<BanObject> {
         self.state()
             .get::<BanObject>(&[&format!("{SUSPENSION_PREFIX}{tenant}")])

@@ -41,7 +41,6 @@ impl StoredListeners {
     }
 
     /// A message for each listener that is closed, or could not load its latest TLS files.
-    #[doc(hidden)]
     pub fn failures(&self) -> Vec<String> {
         let tls_listeners = self.tls_listeners();
         tls_listeners
@@ -51,7 +50,6 @@ impl StoredListeners {
             .collect()
     }
 
-    #[doc(hidden)]
     pub fn closed_messages(&self) -> impl Iterator<Item = String> {
         self.closed.causes().into_iter().map(|(name, cause)| format!("listener {name} is not open: {cause}"))
     }
@@ -88,7 +86,6 @@ impl StoredListeners {
         open.is_some_and(|open| open.tls.is_some() == wanted.tls.is_some() && fixed(open) == fixed(wanted))
     }
 
-    #[doc(hidden)]
     pub fn is_open(&self, name: &str) -> bool {
         lock(&self.open).contains_key(name)
     }
@@ -257,7 +254,6 @@ impl Admin {
     }
 
     /// Like [`Admin::prepare_certificates`], but only checks the files if the listener is not open on this node.
-    #[doc(hidden)]
     pub fn prepare_update(&self, listener: &ListenerObject) -> Result<Option<NewCertificates>, Problem> {
         match listener.settings()?.tls {
             Some(files) if !self.listeners().is_open(&listener.name) => {
@@ -317,7 +313,6 @@ impl Admin {
     }
 
     /// Opens a stored listener. A failure is logged, and retried in the background.
-    #[doc(hidden)]
     pub fn open_stored_listener(&self, listener: &ListenerObject) {
         if self.control.config().listeners.iter().any(|l| l.name == listener.name) {
             self.listeners().closed.remove(&listener.name);

@@ -38,7 +38,6 @@ impl Batch {
 
 impl Admin {
     /// A user's rotation, unless it has ended.
-    #[doc(hidden)]
     pub fn rotation_of(&self, tenant: &str, user: &str) -> Option<RotationObject> {
         let state = self.state();
         let rotation = &state.get::<RotationObject>(&[tenant, user])?.value;

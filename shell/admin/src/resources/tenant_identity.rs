@@ -14,13 +14,11 @@ use std::sync::Arc;
 
 impl IdentityObject {
     /// Whether it is a host name that awaits approval.
-    #[doc(hidden)]
     pub fn is_pending(&self) -> bool {
         self.part == Part::Host && !self.approved
     }
 
     /// Validates the settings. Call it where it may block.
-    #[doc(hidden)]
     pub fn prepare(&self, admin: &Arc<Admin>) -> Result<Prepared, InvalidSetting> {
         let egress = admin.control.auth.identities().egress(&self.tenant, resolver(admin, self.approved));
         Prepared::new(self.part, self.settings.expose(), egress, Wall(admin.now()))
@@ -54,7 +52,6 @@ pub fn claims_of(prepared: &Prepared) -> Vec<String> {
 
 impl Admin {
     /// The claims of the node itself: its issuer, or its listeners' CAs.
-    #[doc(hidden)]
     pub fn own_claims(&self, part: Part) -> Vec<String> {
         match part {
             Part::Ca => {
@@ -134,7 +131,6 @@ impl Resource for ClaimObject {
 
 impl crate::Batch {
     /// Stores a part with its claims, and releases those of its `former` version that it no longer has.
-    #[doc(hidden)]
     pub fn put_identity(
         &mut self,
         state: &crate::State,
@@ -157,7 +153,6 @@ impl crate::Batch {
     }
 
     /// Deletes a part with its claims.
-    #[doc(hidden)]
     pub fn delete_identity(&mut self, object: &IdentityObject) {
         self.delete(object);
         self.release(object.part, object.claims.iter());

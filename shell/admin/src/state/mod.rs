@@ -161,7 +161,6 @@ macro_rules! kinds {
 
         impl State {
             /// Every object as it is stored.
-            #[doc(hidden)]
             pub fn stored(&self) -> Result<Vec<StoredObject>, serde_json::Error> {
                 let mut all = Vec::new();
                 $(for Stored { value, .. } in self.all::<$kind>() {
@@ -247,13 +246,11 @@ impl State {
     }
 
     /// Whether the object with this name exists and is locked.
-    #[doc(hidden)]
     pub fn is_locked<T: Kind + Lockable>(&self, tenant: &str, name: &str) -> bool {
         self.get::<T>(&[tenant, name]).is_some_and(|stored| stored.value.is_locked())
     }
 
     /// Whether a tenant is closed for an online restore.
-    #[doc(hidden)]
     pub fn is_being_restored(&self, tenant: &str) -> bool {
         self.get::<RestoreObject>(&[tenant]).is_some()
     }

@@ -3,7 +3,6 @@
 use super::{Kind, State};
 use crate::objects::plans::{AssignmentObject, PlanObject, SetupObject};
 
-#[doc(hidden)]
 impl State {
     pub fn plans(&self) -> impl Iterator<Item = &PlanObject> {
         PlanObject::table(self).values().map(|stored| &stored.value)

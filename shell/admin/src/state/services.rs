@@ -5,7 +5,6 @@ use crate::objects::services::{ServiceGroupObject, ServiceObject};
 use mast_core::declared::service_group;
 use mast_jobs::service_groups::{Group, Phase};
 
-#[doc(hidden)]
 impl State {
     pub fn services(&self) -> impl Iterator<Item = &ServiceObject> {
         ServiceObject::table(self).values().map(|stored| &stored.value)

@@ -6,7 +6,6 @@ use mast_config::Config;
 use mast_config::selector::Selector;
 use mast_jobs::membership::{Choice, Membership, Work};
 
-#[doc(hidden)]
 impl State {
     /// The name and selector of each shared connector that is not being deleted.
     pub fn connector_selectors<'a>(

@@ -144,7 +144,6 @@ impl Drops {
     }
 
     /// Requests that new drops are stored.
-    #[doc(hidden)]
     pub fn report(&self) {
         self.reported.notify_one();
     }
@@ -168,7 +167,6 @@ pub async fn of(admin: &Admin, name: &str, tenant: TenantId) -> Result<DropsObje
 }
 
 /// The tenants for which [`of`] may have entries. It costs as much as one call of that.
-#[doc(hidden)]
 pub async fn affected_tenants(admin: &Admin) -> Result<BTreeSet<String>, Problem> {
     let mut ids = Vec::from_iter(lock(&admin.drops.noted).keys().copied());
     for answer in admin.shard_rpc().ask_all(&Ask::DropSums).await.map_err(|_| Problem::slow())? {

@@ -13,7 +13,6 @@ pub enum ClientType {
 
 impl ClientType {
     /// The name and value of the attribute that carries this type.
-    #[doc(hidden)]
     pub fn attribute(self) -> (String, String) {
         let client_type = match self {
             ClientType::Device => identity::ClientType::Device,

@@ -21,7 +21,6 @@ pub struct GroupObject {
 }
 
 impl GroupObject {
-    #[doc(hidden)]
     pub fn policy(&self) -> GroupPolicy {
         let mut policy = GroupPolicy::new(&self.filter);
         (policy.order, policy.single_active) = (self.order.parse().unwrap_or_default(), self.single_active);
@@ -31,7 +30,6 @@ impl GroupObject {
     }
 
     /// The filter with which a client joins.
-    #[doc(hidden)]
     pub fn shared_filter(&self) -> String {
         format!("$share/{}/{}", self.name, self.filter)
     }
@@ -39,7 +37,6 @@ impl GroupObject {
 
 /// A filter whose messages are kept after delivery.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct StreamObject {
     pub tenant: String,
     pub name: String,
@@ -60,33 +57,27 @@ pub struct StreamObject {
     #[serde(default)]
     pub evicted: u64,
     /// A restore lacks some messages from before this time, because they were damaged or a wrong clock had dated them.
-    #[doc(hidden)]
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub gap_before: Option<u64>,
     /// The end of a single node's log when the stream was created there. The history has no earlier messages, whatever their
     /// receive time.
-    #[doc(hidden)]
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub created_after: Option<u64>,
 }
 
 impl StreamObject {
     /// Whether a read from this time on may lack messages because of a restore.
-    #[doc(hidden)]
     pub fn has_gap_since(&self, since: Wall) -> bool {
         self.gap_before.is_some_and(|end| since.0 < end)
     }
 
     /// `evicted` is the receive time of the newest message that a limit has deleted.
-    #[doc(hidden)]
     pub fn policy(&self, evicted: Wall) -> StreamPolicy {
         let mut policy = StreamPolicy::new(&self.filter, self.keep_ms);
         policy.complete_since = evicted.max(Wall(self.created.max(self.evicted)));
         policy
     }
 
-    #[doc(hidden)]
-    #[doc(hidden)]
     pub fn identity(&self) -> StreamIdentity {
         StreamIdentity::new(&self.id, Wall(self.created), self.restored > 0)
     }
@@ -96,7 +87,6 @@ impl StreamObject {
     }
 
     /// The log position before its history, whether it was restored or created there.
-    #[doc(hidden)]
     pub fn history_start(&self) -> Position {
         self.starts_after.iter().copied().chain(self.created_after).map(Seq).collect()
     }

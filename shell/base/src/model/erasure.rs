@@ -43,7 +43,6 @@ impl ErasureObject {
     ///
     /// Shards keep their options while the clock runs into a span, so new messages then need a number. A cluster ignores
     /// spans: it can have them only from a backup, which omits their messages.
-    #[doc(hidden)]
     pub fn add_to(&self, options: &mut ShardOptions, tenant: TenantId, is_cluster: bool) {
         let mut object = self.clone();
         if is_cluster {

@@ -21,7 +21,6 @@ pub enum Role {
 }
 
 impl TokenObject {
-    #[doc(hidden)]
     pub const fn role(&self) -> Role {
         match (self.read_only, self.operator) {
             (false, _) => Role::Admin,
@@ -35,13 +34,9 @@ impl TokenObject {
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct OperatorObject {
     /// `name`, or `tenant:name`.
-    #[doc(hidden)]
     pub id: String,
-    #[doc(hidden)]
     pub hash: String,
-    #[doc(hidden)]
     pub role: Role,
-    #[doc(hidden)]
     pub created: u64,
 }
 
@@ -85,13 +80,9 @@ pub enum LoginSource {
 /// A browser's login, named by the digest of its cookie.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct LoginObject {
-    #[doc(hidden)]
     pub digest: String,
-    #[doc(hidden)]
     pub source: LoginSource,
-    #[doc(hidden)]
     pub tenant: Option<String>,
-    #[doc(hidden)]
     pub expires: u64,
 }
 
@@ -111,13 +102,10 @@ impl Object for LoginObject {
 #[derive(Clone, Debug, Default, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct BrandingObject {
-    #[doc(hidden)]
     pub name: Option<String>,
     /// A base64 `data:` URL of a PNG, JPEG, WebP or SVG image of up to 128 KiB.
-    #[doc(hidden)]
     pub logo: Option<String>,
     /// `#rrggbb`.
-    #[doc(hidden)]
     pub color: Option<String>,
 }
 

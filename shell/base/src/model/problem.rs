@@ -58,12 +58,10 @@ impl utoipa::ToSchema for Problem {}
 
 impl Problem {
     /// Names the request field at fault.
-    #[doc(hidden)]
     pub fn at(self, field: &'static str) -> Problem {
         Problem { field: Some(field), ..self }
     }
 
-    #[doc(hidden)]
     pub fn no_random() -> Problem {
         Problem::new(503, "no_random", "failed to get random bytes from the system", "try again")
     }

@@ -1,7 +1,6 @@
 //! The admin objects in the store. Each is one record, keyed by its kind and name. A value starts with a format number,
 //! so that later versions can read what earlier ones wrote.
 
-#[doc(hidden)]
 pub use super::declared::StreamObject;
 use super::excerpt::Excerpt;
 use super::scope::Scope;
@@ -14,11 +13,9 @@ use serde_json::Value;
 use std::collections::BTreeMap;
 
 /// The format that every release reads.
-#[doc(hidden)]
 pub const FORMAT: u8 = 1;
 /// The format of an object that the operator has locked. It differs only in that earlier releases, which would ignore the
 /// lock, refuse it.
-#[doc(hidden)]
 pub const LOCKED_FORMAT: u8 = 2;
 
 /// An admin object that can be stored.
@@ -27,11 +24,9 @@ pub trait Object: Serialize + DeserializeOwned + Clone {
     const KIND: &'static str;
 
     /// The highest format that a record of this kind can have.
-    #[doc(hidden)]
     const NEWEST_FORMAT: u8 = FORMAT;
 
     /// The format of the object's record.
-    #[doc(hidden)]
     fn record_format(&self) -> u8 {
         FORMAT
     }
@@ -43,7 +38,6 @@ pub trait Object: Serialize + DeserializeOwned + Clone {
     fn tenant(&self) -> Option<&str>;
 
     /// Where the object applies.
-    #[doc(hidden)]
     fn scope(&self) -> Scope<'_> {
         Scope::of(self.tenant())
     }
@@ -232,7 +226,6 @@ pub struct AuditObject {
 }
 
 impl AuditObject {
-    #[doc(hidden)]
     pub fn name_of(number: u64) -> Vec<String> {
         // The fixed width makes keys sort in the order of the changes.
         vec![format!("{number:020}")]

@@ -60,13 +60,11 @@ impl Address {
     }
 
     /// The value of a query parameter, as written.
-    #[doc(hidden)]
     pub fn parameter(&self, name: &str) -> Option<&str> {
         self.path.split_once('?')?.1.split('&').find_map(|pair| pair.strip_prefix(name)?.strip_prefix('='))
     }
 
     /// The value of an HTTP request's `Host` header.
-    #[doc(hidden)]
     pub fn host_header(&self) -> String {
         let authority = self.authority();
         authority.strip_suffix(if self.tls { ":443" } else { ":80" }).unwrap_or(&authority).to_owned()

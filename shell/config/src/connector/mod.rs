@@ -53,7 +53,6 @@ pub struct Connector {
     pub tenant: String,
     pub name: String,
     /// It comes from a [`SharedConnector`], so its messages must name their tenant.
-    #[doc(hidden)]
     pub is_shared: bool,
     pub kind: ConnectorType,
     /// Never empty.
@@ -63,9 +62,7 @@ pub struct Connector {
     pub routes: Routes,
     /// The client events to send, as a bit set of [`ClientEvent`].
     pub events: u8,
-    #[doc(hidden)]
     pub mapping: Mapping,
-    #[doc(hidden)]
     pub layout: Layout,
     pub keys: ConnectorKeys,
     /// The keys that were set, as text, with secrets hidden.

@@ -256,7 +256,6 @@ pub fn serve_relay(client: Client, root: String) -> BoxFuture<'static, ()> {
 }
 
 /// Runs a relay over a transport. For the simulator.
-#[doc(hidden)]
 pub async fn serve_relay_in_memory(transport: Arc<dyn Transport>, root: String) {
     run(Api::in_memory(transport, "", AdaptiveTimeout::fixed(Duration::ZERO)), &root, None).await;
 }

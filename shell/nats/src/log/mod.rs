@@ -57,7 +57,6 @@ mod trim;
 pub mod upkeep;
 mod write;
 
-#[doc(hidden)]
 pub use self::format::cover::matches as subject_matches;
 pub(super) use self::streams::batch::is_transient;
 pub use self::streams::quorum::{INFO_SUBJECT, LEAVING_SUBJECT};
@@ -93,7 +92,6 @@ pub struct LogSettings {
 }
 
 impl LogSettings {
-    #[doc(hidden)]
     pub fn of(config: &mast_config::Config, shards: usize) -> LogSettings {
         let own =
             config.tenant_sections.iter().map(|(name, tenant)| (name.clone(), tenant.telemetry.clone()));

@@ -112,7 +112,6 @@ impl Bans {
     }
 
     /// Sets or removes one ban of the admin API.
-    #[doc(hidden)]
     pub fn set_stored(&self, id: &str, ban: Option<Ban>) {
         match ban {
             Some(ban) => self.stored_mut().insert(ban),
@@ -121,19 +120,16 @@ impl Bans {
     }
 
     /// Announces that the shards are about to be searched for banned clients.
-    #[doc(hidden)]
     pub fn begin_eviction(&self) {
         self.evictions.fetch_add(1, std::sync::atomic::Ordering::Release);
     }
 
     /// The number of such searches so far.
-    #[doc(hidden)]
     pub fn evictions(&self) -> u64 {
         self.evictions.load(std::sync::atomic::Ordering::Acquire)
     }
 
     /// Replaces all bans of the admin API.
-    #[doc(hidden)]
     pub fn replace_stored(&self, bans: impl Iterator<Item = Ban>) {
         let mut stored = StoredBans::default();
         bans.for_each(|ban| stored.insert(ban));
@@ -141,19 +137,16 @@ impl Bans {
     }
 
     /// The number of API bans with the tenant of `ban`, and an active one that also has its target.
-    #[doc(hidden)]
     pub fn stored_like(&self, ban: &Ban, now: Wall) -> (usize, Option<Arc<Ban>>) {
         self.stored().like(ban, now)
     }
 
     /// The IDs of up to `max` API bans that have expired.
-    #[doc(hidden)]
     pub fn expired(&self, now: Wall, max: usize) -> Vec<String> {
         self.stored().expired(now).take(max).map(str::to_owned).collect()
     }
 
     /// The active ban with this ID, and its source.
-    #[doc(hidden)]
     pub fn get(&self, id: &str, now: Wall) -> Option<(BanSource, Ban)> {
         let stored = self.stored().get(id).map(|ban| (BanSource::Administration, Ban::clone(ban)));
         stored.or_else(|| self.listed(|ban| ban.id == id).pop()).filter(|(_, ban)| ban.in_force(now))
@@ -166,7 +159,6 @@ impl Bans {
     }
 
     /// The active bans of one tenant, or all of them, with their sources.
-    #[doc(hidden)]
     pub fn list_of(&self, tenant: Option<&str>, now: Wall) -> Vec<(BanSource, Arc<Ban>)> {
         let listed = self.listed(|ban| tenant.is_none() || ban.tenant.as_deref() == tenant);
         let stored = self.stored().list(tenant).into_iter().map(|ban| (BanSource::Administration, ban));

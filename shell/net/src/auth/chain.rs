@@ -142,7 +142,6 @@ impl LoginGate {
         Self { rates: LoginRates::new(limits), tenants: ArcSwap::default(), log_limit }
     }
 
-    #[doc(hidden)]
     pub fn set_tenants(&self, tenants: Registry) {
         self.tenants.store(Arc::new(tenants));
     }
@@ -172,7 +171,6 @@ impl LoginGate {
     }
 
     /// Like [`LoginGate::decide`]. Sets `file_login` if a password file has accepted the client.
-    #[doc(hidden)]
     pub async fn decide_with_basis(
         &self,
         auth: &AuthState,
@@ -483,7 +481,6 @@ impl LoginGate {
     }
 
     /// Checks the proof of a SCRAM exchange, and returns the user and the server's own proof.
-    #[doc(hidden)]
     pub fn scram(
         &self,
         auth: &AuthState,
@@ -514,7 +511,6 @@ impl LoginGate {
     }
 
     /// Returns `None` if the log line must be suppressed, or else the number suppressed since the last one.
-    #[doc(hidden)]
     pub fn may_log(&self, cause: &'static str, now: Now) -> Option<u64> {
         self.log_limit.permit(cause, Duration::from_micros(now.mono.0))
     }

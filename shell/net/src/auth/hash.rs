@@ -116,7 +116,6 @@ impl StoredHash {
     }
 
     /// A new random password with its hash. The password has 120 bits, so it needs no expensive hash against guessing.
-    #[doc(hidden)]
     pub fn generate() -> Result<(String, StoredHash), HashProblem> {
         const ALPHABET: &[u8; 32] = b"abcdefghijkmnpqrstuvwxyz23456789";
         const ITERATIONS: NonZeroU32 = NonZeroU32::new(101).unwrap();
@@ -193,7 +192,6 @@ impl StoredHash {
     }
 
     /// The cost of checking `password`. Preparing a long one for SCRAM takes noticeable time, whatever the iterations.
-    #[doc(hidden)]
     pub fn cost_of_check(&self, password: &[u8]) -> HashCost {
         HashCost { micros: self.cost_us() + password.len() as u64 / 16, memory_bytes: self.memory_bytes() }
     }
@@ -210,7 +208,6 @@ impl StoredHash {
     }
 
     /// Checks the limits for hashes that are set through the admin API.
-    #[doc(hidden)]
     pub fn check_cost(&self) -> Result<(), ExcessiveCost> {
         self.check_cost_within(if self.is_foreign() { MAX_FOREIGN_MICROS } else { MAX_TENANT_MICROS })
     }
@@ -241,12 +238,10 @@ impl StoredHash {
         }
     }
 
-    #[doc(hidden)]
     pub fn is_scram(&self) -> bool {
         matches!(self.scheme(), Scheme::Scram(_))
     }
 
-    #[doc(hidden)]
     pub fn is_foreign(&self) -> bool {
         matches!(self.scheme(), Scheme::Foreign(_))
     }

@@ -124,7 +124,6 @@ impl JwtVerifier {
         }
     }
 
-    #[doc(hidden)]
     #[must_use]
     pub fn with_binding(self, binding: &TokenBinding) -> Self {
         Self {
@@ -145,7 +144,6 @@ impl JwtVerifier {
     }
 
     /// A warning if a token's holder can choose the client ID that its ACL refers to.
-    #[doc(hidden)]
     pub fn binding_warning(&self) -> Option<&'static str> {
         (self.settings.acl_claim.is_some() && self.client_id_claim.is_none()).then_some(
             "client_id_claim is not set, so a token whose ACL has ${clientid} reaches the topics of any client ID",
@@ -153,7 +151,6 @@ impl JwtVerifier {
     }
 
     /// The required `iss` claim.
-    #[doc(hidden)]
     pub fn issuer(&self) -> Option<&str> {
         self.settings.issuer.as_deref()
     }
@@ -254,13 +251,11 @@ impl JwtVerifier {
     }
 
     /// Warnings about the key files.
-    #[doc(hidden)]
     pub fn key_warnings(&self) -> Vec<String> {
         self.keys.remarks().to_vec()
     }
 
     /// Warnings about the settings and key files.
-    #[doc(hidden)]
     pub fn remarks(&self) -> Vec<String> {
         let mut remarks = self.keys.remarks().to_vec();
         if self.settings.audience.is_empty() {

@@ -126,7 +126,6 @@ impl Permit<'_> {
     }
 
     /// The login failed: further attempts are retries.
-    #[doc(hidden)]
     pub fn fail(self) {
         let Some((source, _)) = self.source.filter(|_| self.taken) else { return };
         let failed = &mut lock(&self.rates.buckets).failed;

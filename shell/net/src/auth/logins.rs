@@ -152,7 +152,6 @@ impl Logins {
     }
 
     /// Resolves the user name of a CONNECT, which may be `tenant:user`, to the tenant to search and the bare name.
-    #[doc(hidden)]
     pub fn resolve<'a>(&self, listener_tenant: Option<&'a str>, name: &'a str) -> (Option<&'a str>, &'a str) {
         let has = |tenant: &str, user| self.find_in_tenant(tenant, user).is_some_and(|found| found.known);
         // The node's file, or the listener's own tenant, may have a user whose name contains the colon.

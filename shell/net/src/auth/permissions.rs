@@ -114,13 +114,11 @@ impl Rights {
     }
 
     /// The node's rules, if the configuration has them.
-    #[doc(hidden)]
     pub const fn node_rules(&self) -> Option<&Arc<RuleList>> {
         self.ordered.node.as_ref()
     }
 
     /// Adds one tenant's lists to `rules`. Rules of the configuration take precedence over the `stored` ones.
-    #[doc(hidden)]
     pub fn give_tenant(&self, rules: &mut Rules, id: TenantId, name: &str, stored: Option<&Arc<RuleList>>) {
         if let Some(file) = self.own_acl(name) {
             rules.give(id, Arc::clone(&file.acl));
@@ -142,7 +140,6 @@ impl Rights {
     }
 
     /// Like [`Rights::judge`], with `rules` that may also contain stored lists.
-    #[doc(hidden)]
     pub fn judge_by(
         &self,
         rules: &Rules,

@@ -29,7 +29,6 @@ pub struct RefusalReason {
 
 impl RefusalReason {
     /// The cause of a refusal after authentication, by its CONNACK reason code and the tenant limit behind it.
-    #[doc(hidden)]
     pub fn by_shard(reason: Reason, limit: Option<Row>) -> RefusalReason {
         let (by, why) = match reason {
             Reason::QUOTA_EXCEEDED => match limit {
@@ -103,12 +102,10 @@ impl Attempt {
     }
 
     /// The reasons of all checks in one line.
-    #[doc(hidden)]
     pub fn cause(&self) -> String {
         Vec::from_iter(self.said.iter().map(|said| format!("{}: {}", said.by, said.why))).join("; ")
     }
 
-    #[doc(hidden)]
     pub fn as_happening(&self) -> Happening {
         Happening::Refused {
             user: self.user.as_deref().map(Box::from),

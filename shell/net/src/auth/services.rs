@@ -97,7 +97,6 @@ impl ServiceLogins {
 
 impl LoginGate {
     /// Checks the secret of the service `name`. As for tokens, only failures are limited, so that they cannot lock the service out.
-    #[doc(hidden)]
     pub fn service(
         &self,
         services: &ServiceLogins,

@@ -295,7 +295,6 @@ impl AuthState {
     }
 
     /// The broker's resource accounting. It lives here because logins are the first to need it.
-    #[doc(hidden)]
     pub const fn shares(&self) -> &Arc<Shares> {
         &self.shares
     }
@@ -317,7 +316,6 @@ impl AuthState {
     }
 
     /// Sets or removes one stored user. `holder` is the tenant whose user of this name needs no `tenant:` prefix.
-    #[doc(hidden)]
     pub fn set_stored_user(&self, tenant: &str, name: &str, user: Option<StoredUser>, holder: Option<&str>) {
         self.stored.set(tenant, name, user, holder);
         self.offer_passwords(&lock(&self.has_files));
@@ -331,7 +329,6 @@ impl AuthState {
     }
 
     /// Like [`AuthState::set_stored`]. `holders` maps each bare user name to its tenant.
-    #[doc(hidden)]
     pub fn set_stored_with_holders(
         &self,
         users: Vec<StoredUser>,
@@ -370,13 +367,11 @@ impl AuthState {
     }
 
     /// Increases after each reload. Only then can [`AuthState::withdrawal`] change.
-    #[doc(hidden)]
     pub fn reloads(&self) -> u64 {
         self.reloads.load(Ordering::Acquire)
     }
 
     /// Why the active configuration would no longer accept a login.
-    #[doc(hidden)]
     pub fn withdrawal(&self, basis: &LoginBasis) -> Option<&'static str> {
         match &basis.file_login {
             Some(login) => login.withdrawal(self.logins_at(&basis.listener).as_deref()),
@@ -394,66 +389,55 @@ impl AuthState {
     }
 
     /// Whether this is an enabled stored user of a tenant, or is in a password file that may apply to it.
-    #[doc(hidden)]
     pub fn has_password_user(&self, tenant: &str, user: &str) -> bool {
         self.stored.find(tenant, user).is_some_and(|found| found.known) || self.has_file_user(tenant, user)
     }
 
     /// Whether this user is in a password file that may apply to the tenant.
-    #[doc(hidden)]
     pub fn has_file_user(&self, tenant: &str, user: &str) -> bool {
         let has_user = |logins: &Logins| logins.has_file_user(tenant, user);
         has_user(&self.verifier.logins())
             || self.listener_logins.load().values().any(|logins| has_user(logins))
     }
 
-    #[doc(hidden)]
     pub const fn enrollments(&self) -> &Enrollments {
         &self.enrollments
     }
 
     /// While there is an enrollment, user names are checked even if no user exists yet.
-    #[doc(hidden)]
     pub fn set_has_enrollments(&self, exist: bool) {
         self.enrollments.set_exist(exist);
         self.offer_passwords(&lock(&self.has_files));
     }
 
     /// The users that can log in at a listener with a password.
-    #[doc(hidden)]
     pub fn logins_at(&self, listener: &str) -> Option<Arc<Logins>> {
         self.listener_logins.load().get(listener).cloned().or_else(|| Some(self.passwords()?.logins()))
     }
 
-    #[doc(hidden)]
     pub const fn activity(&self) -> &ActivityLog {
         &self.activity
     }
 
-    #[doc(hidden)]
     pub const fn verifier(&self) -> &Arc<PasswordVerifier> {
         &self.verifier
     }
 
-    #[doc(hidden)]
     pub const fn rotations(&self) -> &Rotations {
         &self.rotations
     }
 
-    #[doc(hidden)]
     pub const fn services(&self) -> &ServiceLogins {
         &self.services
     }
 
     /// Sets the digest of each service's secret. While there is a service, user names are checked even if no user exists.
-    #[doc(hidden)]
     pub fn set_services(&self, digests: BTreeMap<String, String>) {
         self.services.replace(digests);
         self.offer_passwords(&lock(&self.has_files));
     }
 
     /// Whether any password file, stored user or database of the node exists.
-    #[doc(hidden)]
     pub fn has_passwords(&self) -> bool {
         self.passwords().is_some()
             || !self.listener_logins.load().is_empty()
@@ -461,7 +445,6 @@ impl AuthState {
     }
 
     /// The node's database of users.
-    #[doc(hidden)]
     pub fn database(&self) -> Option<Arc<Database>> {
         self.database.load_full()
     }
@@ -472,7 +455,6 @@ impl AuthState {
     }
 
     /// Builds the [`User`] for a successful password login.
-    #[doc(hidden)]
     pub fn user(&self, tenant: Option<&str>, name: &str) -> User {
         let Profile { client_id, claims } =
             tenant.and_then(|tenant| self.profile(tenant, name)).unwrap_or_default();
@@ -551,13 +533,11 @@ impl AuthState {
     }
 
     /// The authenticators and host names that tenants have set.
-    #[doc(hidden)]
     pub fn identities(&self) -> &TenantIdentities {
         self.identities.get_or_init(|| TenantIdentities::new(&self.shares))
     }
 
     /// Whether tenants' own authenticators of this kind apply on a listener. Its own password file excludes them.
-    #[doc(hidden)]
     pub fn is_open_to_tenants(&self, listener: &Listener, kind: Authenticator) -> bool {
         listener.password_file.is_none()
             && match self.from_admin.chains.load().get(&listener.name) {
@@ -582,7 +562,6 @@ impl AuthState {
         }
     }
 
-    #[doc(hidden)]
     pub fn configured_logins(&self) -> Arc<ConfiguredLogins> {
         self.configured_logins.load_full()
     }

@@ -195,13 +195,11 @@ impl PasswordVerifier {
     }
 
     /// The pool in which all of the broker's passwords are hashed.
-    #[doc(hidden)]
     pub const fn pool(&self) -> &HashPool {
         &self.pool
     }
 
     /// Sets the function that learns of weak logins. It must not block.
-    #[doc(hidden)]
     pub fn observe_weak_logins(&self, observer: impl Fn(&WeakLogin<'_>) + Send + Sync + 'static) {
         self.checks().observer = Some(Arc::new(observer));
     }
@@ -292,7 +290,6 @@ impl PasswordVerifier {
     }
 
     /// The current users.
-    #[doc(hidden)]
     pub fn logins(&self) -> Arc<Logins> {
         self.logins.load_full()
     }

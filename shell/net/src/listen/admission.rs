@@ -195,7 +195,6 @@ impl Admission {
         Self::with_shares(limits, open_files, pressure, &Arc::default())
     }
 
-    #[doc(hidden)]
     pub fn with_shares(
         limits: &Limits,
         open_files: u64,
@@ -313,19 +312,16 @@ impl Admission {
         Ok((usage, number, evicted))
     }
 
-    #[doc(hidden)]
     pub fn pressure(&self) -> &Pressure {
         &self.pressure
     }
 
     /// The limit on open files minus `limits.reserved_files`.
-    #[doc(hidden)]
     pub fn usable_files(&self) -> usize {
         lock(&self.state).bounds.files
     }
 
     /// Takes descriptors for outbound sockets. `None` if they would come out of `limits.reserved_files`.
-    #[doc(hidden)]
     pub fn take_descriptors(self: &Arc<Self>, count: usize) -> Option<Descriptors> {
         let mut state = lock(&self.state);
         (state.connections + state.outbound + count <= state.bounds.files).then(|| {
@@ -374,7 +370,6 @@ impl Admitted {
 
     /// Charges an authenticated client to its tenant. On an error the caller must refuse it. A node's only tenant may use
     /// all connections.
-    #[doc(hidden)]
     pub fn charge(&mut self, tenant: &str, is_only_tenant: bool) -> Result<(), ShareExceeded> {
         self.admission.has_several_tenants.store(!is_only_tenant, Ordering::Relaxed);
         if is_only_tenant {
@@ -386,7 +381,6 @@ impl Admitted {
     }
 
     /// Charges the connection to `tenant`, even beyond its share.
-    #[doc(hidden)]
     pub fn force_charge(&mut self, tenant: &str) {
         self.usage.set_charge(self.admission.by_tenant.force_charge(tenant, 1));
     }
@@ -423,7 +417,6 @@ impl Admitted {
     }
 
     /// Like [`Self::check_memory`], but admits the clients of a tenant that is within its share.
-    #[doc(hidden)]
     pub fn check_memory_of(&self, tenant: mast_core::ids::TenantId) -> Result<(), Refusal> {
         if self.admission.pressure.refuses_tenant(tenant) { self.check_memory() } else { Ok(()) }
     }

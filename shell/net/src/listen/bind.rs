@@ -31,7 +31,6 @@ pub struct BindError {
 const IN_USE: &str = "another process listens there";
 
 impl BindError {
-    #[doc(hidden)]
     pub fn is_address_in_use(&self) -> bool {
         self.problem.starts_with(IN_USE)
     }

@@ -50,7 +50,6 @@ impl MemorySocket {
     }
 
     /// Makes the other end wait while this many bytes are unread. It must not be 0.
-    #[doc(hidden)]
     pub fn limit_input(&self, bytes: usize) {
         lock(&self.input).limit = Some(bytes);
     }

@@ -5,7 +5,6 @@ pub mod bind;
 mod client_hello;
 pub mod forwarded;
 pub mod holder;
-#[doc(hidden)]
 pub mod member_tls;
 pub mod memory;
 pub(crate) mod mount_point;
@@ -13,7 +12,6 @@ mod open;
 pub mod outbound;
 pub mod presented;
 pub mod proxy;
-mod released;
 pub mod revocation;
 mod rotation;
 mod server_verifier;

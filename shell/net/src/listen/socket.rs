@@ -77,7 +77,6 @@ impl Socket {
     }
 
     /// Reads input that has already arrived, without a runtime. `None` if there is none.
-    #[doc(hidden)]
     pub fn read_pending(&self, buffer: &mut [u8]) -> Option<usize> {
         match self {
             Socket::Tcp(s) => recv(s, buffer).ok().filter(|read| *read > 0),
@@ -122,7 +121,6 @@ impl Registered {
     }
 
     /// Moves the registration to the calling thread's runtime. After an error it is unchanged.
-    #[doc(hidden)]
     pub fn register_here(&mut self) -> io::Result<()> {
         *self = match self {
             Registered::Tcp(s) => Socket::Tcp(s.as_fd().try_clone_to_owned()?.into()),
@@ -189,7 +187,6 @@ impl Registered {
     }
 
     /// Reads input that the runtime may not have reported yet. `None` if there is none.
-    #[doc(hidden)]
     pub fn read_pending(&self, buffer: &mut [u8]) -> Option<usize> {
         let read = match self {
             Registered::Tcp(s) => recv(s, buffer).ok()?,

@@ -104,12 +104,10 @@ pub struct TlsListener {
 
 impl TlsListener {
     /// When the certificate expires, in seconds since 1970.
-    #[doc(hidden)]
     pub fn expires(&self, now: Wall) -> Option<u64> {
         self.validity(now).map(Validity::expires)
     }
 
-    #[doc(hidden)]
     pub fn validity(&self, now: Wall) -> Option<Validity> {
         self.reload_if_rotated(now);
         self.loaded.load().validity
@@ -164,26 +162,22 @@ impl TlsListener {
     }
 
     /// Records that newer settings could not be loaded. The next successful load clears it.
-    #[doc(hidden)]
     pub fn report_failure(&self, error: String) {
         self.loaded.load().failure.store(Some(Arc::new(error)));
     }
 
     /// Why newer files or settings than those in use could not be loaded.
-    #[doc(hidden)]
     pub fn failure_message(&self, listener: &str) -> Option<String> {
         let error = self.loaded.load().failure.load_full()?;
         Some(format!("listener {listener} still uses its previous TLS files: {error}"))
     }
 
     /// Whether clients are asked for a certificate.
-    #[doc(hidden)]
     pub fn verifies_clients(&self) -> bool {
         self.loaded.load().clients.is_some()
     }
 
     /// The SubjectPublicKeyInfo of each client CA.
-    #[doc(hidden)]
     pub fn client_ca_keys(&self) -> Vec<Vec<u8>> {
         self.loaded
             .load()
@@ -195,12 +189,10 @@ impl TlsListener {
     }
 
     /// The settings in use.
-    #[doc(hidden)]
     pub fn files(&self) -> TlsFiles {
         self.loaded.load().files.clone()
     }
 
-    #[doc(hidden)]
     pub fn crl_expiries(&self) -> Vec<CrlExpiry> {
         self.crls().map(|crls| crls.expiries().to_vec()).unwrap_or_default()
     }
@@ -210,7 +202,6 @@ impl TlsListener {
     }
 
     /// Tracks the client certificate of a session that was accepted at `now`, if it has one.
-    #[doc(hidden)]
     pub fn track(&self, session: &ServerConnection, now: Wall) -> Option<TrackedCertificate> {
         let chain = session.peer_certificates()?.to_vec();
         let authorities = Arc::clone(&self.loaded.load().clients.as_ref()?.authorities);
@@ -224,7 +215,6 @@ impl TlsListener {
 
     /// Reloads changed files even if no client connects, and checks open connections after every load. Ends once the
     /// listener is closed and its last connection with a client certificate has ended.
-    #[doc(hidden)]
     pub async fn watch(self: Arc<Self>) {
         while Arc::strong_count(&self) > 1 || !self.connections.is_empty() {
             let reloaded =
@@ -258,7 +248,6 @@ impl TlsListener {
     }
 
     /// Like [`TlsListener::accept`]. `choose` gets the client's server name (SNI) and the active settings.
-    #[doc(hidden)]
     pub async fn accept_for_tenant<S>(
         &self,
         mut socket: S,

@@ -39,22 +39,18 @@ impl Transport {
         Transport { tls, ws, mount: None, ws_end: CloseCode::Normal, certificate: None, login_basis: None }
     }
 
-    #[doc(hidden)]
     pub fn with_certificate(self, certificate: Option<TrackedCertificate>) -> Transport {
         Transport { certificate: certificate.map(Box::new), ..self }
     }
 
-    #[doc(hidden)]
     pub fn take_certificate(&mut self) -> Option<Box<TrackedCertificate>> {
         self.certificate.take()
     }
 
-    #[doc(hidden)]
     pub fn with_login_basis(self, login_basis: Option<Arc<LoginBasis>>) -> Transport {
         Transport { login_basis, ..self }
     }
 
-    #[doc(hidden)]
     pub fn take_login_basis(&mut self) -> Option<Arc<LoginBasis>> {
         self.login_basis.take()
     }
@@ -76,7 +72,6 @@ impl Transport {
     }
 
     /// Adds a mount point, before the first packet. `mqtt` holds the bytes that have already been decoded.
-    #[doc(hidden)]
     pub fn set_mount_point(&mut self, prefix: &str, mqtt: &mut Vec<u8>) -> io::Result<()> {
         self.mount.insert(Box::new(MountPoint::new(prefix))).receive(&std::mem::take(mqtt), mqtt)
     }

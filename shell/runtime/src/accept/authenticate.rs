@@ -55,7 +55,6 @@ pub(crate) struct LoginState {
 
 /// Authenticates clients and assigns their tenant.
 pub struct Authenticator {
-    #[doc(hidden)]
     pub state: Arc<AuthState>,
     /// The tenants that accept clients. A new tenant is added only after the store and the shards know it.
     pub(super) registry: ArcSwap<Registry>,
@@ -94,7 +93,6 @@ impl Authenticator {
         self.registry.load().is_spread(tenant)
     }
 
-    #[doc(hidden)]
     pub fn is_password_user(&self, identity: &Identity) -> bool {
         let Some(user) = &identity.principal else { return false };
         self.registry
@@ -115,7 +113,6 @@ impl Authenticator {
     }
 
     /// Refuses a tenant's clients with 0x88 until [`Authenticator::admit_tenant`].
-    #[doc(hidden)]
     pub fn hold_tenant(&self, name: &str) {
         self.held.rcu(|held| {
             let mut held = BTreeSet::clone(held);
@@ -124,7 +121,6 @@ impl Authenticator {
         });
     }
 
-    #[doc(hidden)]
     pub fn admit_tenant(&self, name: &str) {
         self.held.rcu(|held| {
             let mut held = BTreeSet::clone(held);
@@ -133,12 +129,10 @@ impl Authenticator {
         });
     }
 
-    #[doc(hidden)]
     pub fn is_held(&self, name: &str) -> bool {
         self.held.load().contains(name)
     }
 
-    #[doc(hidden)]
     pub fn held_tenants(&self) -> Vec<String> {
         self.held.load().iter().cloned().collect()
     }
@@ -292,7 +286,6 @@ impl Authenticator {
     }
 
     /// Logs a refused login, and lists it for its tenant if that exists.
-    #[doc(hidden)]
     pub fn record_refusal(&self, tenant: Option<String>, attempt: Attempt, now: Now) {
         let (id, tenant) = tenant.and_then(|name| Some((self.registry.load().id(&name)?, name))).unzip();
         let cause = attempt.said.last().map_or("no authenticator accepted it", |said| said.why);
@@ -395,7 +388,6 @@ impl Authenticator {
     }
 
     /// Like [`Authenticator::answer_again`]. A token without a tenant claim stays in the connection's `tenant`.
-    #[doc(hidden)]
     pub async fn reauthenticate(
         &self,
         tenant: Option<TenantId>,
@@ -424,7 +416,6 @@ impl Authenticator {
     }
 
     /// Asks the tenant's authorization service.
-    #[doc(hidden)]
     pub async fn authorize(&self, tenant: Option<TenantId>, request: ServiceRequest, now: Now) -> Decision {
         let registry = self.registry.load_full();
         let Some(tenant) = tenant.and_then(|id| registry.name(id)) else { return Decision::Failed };
@@ -453,7 +444,6 @@ impl Authenticator {
     }
 
     /// Whether a client that waits for its CONNACK has been banned since its login.
-    #[doc(hidden)]
     pub fn is_banned_applicant(
         &self,
         applicant: &mast_core::conn::applicant::Applicant<'_>,

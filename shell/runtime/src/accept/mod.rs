@@ -9,7 +9,6 @@ mod handover;
 pub mod handshake;
 pub mod local;
 mod prefixed;
-mod released;
 mod scram;
 mod service_login;
 mod socket;

@@ -3,10 +3,8 @@
 //! [`write`] reads a running store, [`file`] frames what it finds, and [`load`] commits it to another store.
 
 pub mod file;
-#[doc(hidden)]
 pub mod history_gaps;
 pub mod load;
-#[doc(hidden)]
 pub mod pace;
 
 use crate::store_handle::StoreHandle;

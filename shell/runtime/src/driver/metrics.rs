@@ -186,7 +186,6 @@ pub fn drop_samples(name: &str, totals: &DropTotals, out: &mut Samples) {
 }
 
 /// Writes a tenant's discarded backlogs as further drop reasons.
-#[doc(hidden)]
 pub fn discard_samples(name: &str, totals: &DiscardTotals, out: &mut Samples) {
     for (cause, count) in totals.iter() {
         let labels = [("tenant", name), ("reason", cause.as_str()), ("qos", "unknown")];

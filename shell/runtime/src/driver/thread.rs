@@ -56,7 +56,6 @@ pub trait TenantLogins: Send + Sync {
     /// Starts a re-authentication. The response arrives in the shard's mailbox.
     fn reauthenticate(&self, op: OpId, tenant: Option<TenantId>, question: AuthQuestion);
     /// Asks the tenant's authorization service. Unless the decision arrives in the shard's mailbox in time, it has failed.
-    #[doc(hidden)]
     fn authorize(
         &self,
         _op: OpId,
@@ -68,41 +67,32 @@ pub trait TenantLogins: Send + Sync {
     /// Records a login that the shard refused.
     fn refused(&self, tenant: &str, attempt: mast_net::auth::Attempt);
     /// Records what the shard's clients have done.
-    #[doc(hidden)]
     fn observed(&self, _activity: Vec<mast_core::activity::Activity>) {}
     /// Records what they have published.
-    #[doc(hidden)]
     fn published(&self, _publications: mast_core::activity::Publications) {}
     /// Requests that the shard's new drops are stored.
-    #[doc(hidden)]
     fn dropped(&self) {}
     /// Whether a client's user is in a password file or in the store.
-    #[doc(hidden)]
     fn is_listed(&self, _identity: &mast_core::identity::Identity) -> bool {
         false
     }
     /// Looks up the user whose session another user's CONNECT would take over.
-    #[doc(hidden)]
     fn owner_status(&self, _check: OwnerCheck<'_>) -> OwnerStatus {
         OwnerStatus::Protected
     }
     /// The number of reloads so far. Each is followed by [`ShardMessage::Reconfigure`].
-    #[doc(hidden)]
     fn reloads(&self) -> u64 {
         0
     }
     /// The number of searches for banned clients so far. Each sends requests to the shard.
-    #[doc(hidden)]
     fn evictions(&self) -> u64 {
         0
     }
     /// Whether a client has been banned since its login.
-    #[doc(hidden)]
     fn is_banned(&self, _applicant: &mast_core::conn::applicant::Applicant<'_>) -> bool {
         false
     }
     /// Why the configuration would no longer accept a login.
-    #[doc(hidden)]
     fn withdrawal(&self, _basis: &LoginBasis) -> Option<&'static str> {
         None
     }

@@ -140,7 +140,6 @@ impl FaultFiles {
     }
 
     /// Makes stores that are opened from now on do without direct writes, as where the system forbids them.
-    #[doc(hidden)]
     pub fn forbid_direct_writes(&self) {
         self.disk().forbids_direct_writes = true;
     }

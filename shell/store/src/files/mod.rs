@@ -68,7 +68,6 @@ pub(crate) const BLOCK: usize = 4096;
 pub(crate) const MAX_DIRECT_BYTES: usize = 4 * BLOCK;
 
 /// Writes whole blocks to stable storage without the page cache, and without waiting. One write runs at a time.
-#[doc(hidden)]
 pub trait DirectWriter: Send + Sync {
     /// Chooses the file for the following writes. This may block.
     fn open(&mut self, name: &str) -> io::Result<()>;
@@ -144,7 +143,6 @@ pub trait Files: Send + Sync {
     fn describe(&self, name: &str) -> String;
 
     /// `None` if the system offers no such writes.
-    #[doc(hidden)]
     fn direct_writer(&self) -> Option<Box<dyn DirectWriter>> {
         None
     }

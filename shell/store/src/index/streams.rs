@@ -80,7 +80,6 @@ impl Stream {
 
 impl Tenant {
     /// The number of the stream that holds all messages of a filter or topic.
-    #[doc(hidden)]
     pub fn stream_of(&self, filter: &str) -> Option<usize> {
         self.streams.iter().position(|stream| topic::covers(&stream.filter, filter))
     }
@@ -88,7 +87,6 @@ impl Tenant {
 
 impl Index {
     /// Replaces all streams. One whose ID is known keeps its history.
-    #[doc(hidden)]
     pub fn set_streams(&mut self, streams: &[StreamObject]) {
         let mut wanted = BTreeMap::<u32, Vec<&StreamObject>>::new();
         streams
@@ -117,7 +115,6 @@ impl Index {
     }
 
     /// What is stored of each stream, by ID.
-    #[doc(hidden)]
     pub fn history_use(&self) -> BTreeMap<String, HistoryUse> {
         let streams = self.tenants.iter().flat_map(|tenant| &tenant.streams);
         streams

@@ -140,7 +140,6 @@ impl Tenant {
         false
     }
 
-    #[doc(hidden)]
     pub const fn topic_memory(&self) -> u64 {
         self.topic_memory + self.evicted.memory()
     }
@@ -237,7 +236,6 @@ impl Tenants {
     }
 
     /// Applies the log size limits of the tenants in `registry`.
-    #[doc(hidden)]
     pub fn set_limits(&mut self, registry: &Registry, limits: &Limits) {
         let former = std::mem::replace(&mut self.limits, (limits.clone(), registry.clone()));
         for id in limits.changed_since(registry, (&former.0, &former.1)) {

@@ -39,7 +39,6 @@ pub struct CheckedBackup {
 }
 
 /// The admin objects to write to a target.
-#[non_exhaustive]
 pub struct Plan {
     pub objects: Vec<StoredObject>,
     /// The target's audit records that make room for the restored ones.

@@ -29,7 +29,6 @@ const MAX_STATUSES: usize = 16;
 /// How far a restore has come.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, utoipa::ToSchema)]
 #[serde(rename_all = "snake_case")]
-#[non_exhaustive]
 pub enum RestorePhase {
     Uploading,
     /// The tenant is still served.
@@ -45,7 +44,6 @@ pub enum RestorePhase {
 
 /// The status of an online restore.
 #[derive(Clone, Debug, Serialize, Deserialize, utoipa::ToSchema)]
-#[non_exhaustive]
 pub struct RestoreStatus {
     pub id: String,
     pub tenant: String,
@@ -191,7 +189,6 @@ fn spool_failure(error: &io::Error) -> Problem {
 }
 
 /// The announcement of an upload.
-#[non_exhaustive]
 pub struct Upload {
     tenant: String,
     bytes: u64,

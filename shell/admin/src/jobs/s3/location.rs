@@ -8,7 +8,6 @@ const MAX_KEY_BYTES: usize = 960;
 
 /// The messages do not repeat the URL, because someone may have put a key into it.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
-#[non_exhaustive]
 pub enum InvalidLocation {
     #[error("the S3 URL contains credentials; set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY instead")]
     Credentials,

@@ -41,12 +41,10 @@ use std::sync::Arc;
 impl ConnectorObject {
     /// Whose permissions it has. An approved connector without a stored lock counts as the operator's, because an earlier
     /// release or format level could store none. A tenant's change stores that it is unlocked.
-    #[doc(hidden)]
     pub fn owner(&self) -> ConnectorOwner {
         if self.locked.unwrap_or(self.trusted) { ConnectorOwner::Operator } else { ConnectorOwner::Tenant }
     }
 
-    #[doc(hidden)]
     pub fn target(&self, control: &Control) -> Result<Target, ConfigErrors> {
         let config = control.config();
         let mut connector = given::connector(&self.tenant, &self.name, self.settings.expose())?;

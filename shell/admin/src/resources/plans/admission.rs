@@ -17,13 +17,11 @@ use std::sync::Arc;
 
 impl Admin {
     /// Whether this node still refuses a new tenant's clients.
-    #[doc(hidden)]
     pub fn is_starting(&self, tenant: &str) -> bool {
         self.control.acceptor().authenticator.is_held(tenant)
     }
 
     /// Starts serving stored tenants. Those with a plan, a shared connector or a service admit no client before [`Admin::admit_ready_tenants`].
-    #[doc(hidden)]
     pub fn open_new_tenants(&self, names: &[&str]) {
         for name in names {
             let must_wait = {
@@ -71,7 +69,6 @@ impl Admin {
 
     /// Applies the plans of the held tenants that are complete, and then admits their clients. It applies them itself, because
     /// the state can be ahead of the changes that have been reconciled. Call it only with the change lock.
-    #[doc(hidden)]
     pub async fn admit_ready_tenants(self: &Arc<Admin>) -> Result<(), Problem> {
         let ready = self.ready_tenants();
         if ready.is_empty() {

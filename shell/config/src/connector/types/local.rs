@@ -92,13 +92,11 @@ impl Growth {
 
 impl Connector {
     /// Whether a key was set, even if to its default.
-    #[doc(hidden)]
     pub fn is_set(&self, key: &str) -> bool {
         self.shown.iter().any(|(name, _)| *name == key)
     }
 
     /// Whether it is a local connector whose copy of a retained message is retained.
-    #[doc(hidden)]
     pub fn retains_copies(&self) -> bool {
         self.kind == ConnectorType::Local && (self.keys.retain || !self.is_set("retain"))
     }
@@ -112,7 +110,6 @@ impl Connector {
     }
 
     /// Fails if its copies can return to it, directly or through `others`. It replaces any of those that has its name.
-    #[doc(hidden)]
     pub fn check_cycles<'a>(&'a self, others: impl IntoIterator<Item = &'a Connector>) -> Result<(), String> {
         if !self.republishes() {
             return Ok(());

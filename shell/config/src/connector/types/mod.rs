@@ -30,7 +30,6 @@ impl ConnectorType {
     pub(super) const ALL: &'static [Self] =
         &[Self::Mqtt, Self::Http, Self::Kafka, Self::Postgres, Self::Nats, Self::Local];
 
-    #[doc(hidden)]
     pub const fn definition(self) -> &'static Definition {
         match self {
             ConnectorType::Mqtt => &mqtt::DEFINITION,
@@ -47,7 +46,6 @@ impl ConnectorType {
     }
 
     /// A key that no type lists applies to all.
-    #[doc(hidden)]
     pub fn has_key(self, key: &str) -> bool {
         let lists_key = |kind: &Self| kind.definition().keys.split_whitespace().any(|own| own == key);
         lists_key(&self) || !Self::ALL.iter().any(lists_key)
@@ -93,7 +91,6 @@ const DEFAULTS: Definition = Definition {
 
 impl Connector {
     /// The servers that it contacts, to which `connectors.allow` applies.
-    #[doc(hidden)]
     pub fn destinations(&self) -> impl Iterator<Item = &Address> {
         let servers: &[Address] = if self.kind == ConnectorType::Local { &[] } else { &self.addresses };
         servers.iter().chain(&self.token_endpoint)

@@ -20,14 +20,12 @@ pub fn tag(core: &str) -> String {
 }
 
 /// Replaces the subjects in a stream's configuration with one that nobody publishes to.
-#[doc(hidden)]
 pub fn pause(config: &mut Value) {
     let subject = format!("{PAUSED_PREFIX}{}", config["name"].as_str().unwrap_or_default());
     config["subjects"] = json!([subject]);
 }
 
 /// Whether a growing core node has paused the stream with this configuration.
-#[doc(hidden)]
 pub fn is_paused(config: &Value) -> bool {
     config["subjects"][0].as_str().is_some_and(|subject| subject.starts_with(PAUSED_PREFIX))
 }

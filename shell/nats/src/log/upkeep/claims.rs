@@ -57,7 +57,6 @@ async fn acquire(log: &Log, subject: &str) -> Result<Option<u64>, ApiError> {
 
 impl NatsClient {
     /// Claims a job, unless another edge is doing it. The call blocks.
-    #[doc(hidden)]
     pub fn claim(&self, job: &str) -> io::Result<Option<Claim<'_>>> {
         self.run(async |log| {
             let subject = log.names().control(&format!("claim.{:08x}", crc32fast::hash(job.as_bytes())));

@@ -230,7 +230,6 @@ pub fn serve(api: Api, options: NatsOptions) -> BoxFuture<'static, ()> {
 
 /// Serves as a core's janitor on the current runtime, for the simulator. `connect` returns a janitor's two connections, and
 /// a guard that closes them when it is dropped.
-#[doc(hidden)]
 pub async fn serve_janitor_in_memory<G>(
     requests: Arc<dyn Transport>,
     options: NatsOptions,

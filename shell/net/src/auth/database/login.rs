@@ -55,7 +55,6 @@ impl DatabaseLogin<'_> {
 
 impl LoginGate {
     /// Checks a login with a tenant's database. Returns `None` to pass an unknown user on.
-    #[doc(hidden)]
     pub async fn tenant_database(
         &self,
         auth: &AuthState,

@@ -97,13 +97,11 @@ impl HttpClient {
     }
 
     /// For requests that must not be applied twice: never reuses a connection, and repeats only GET and HEAD requests.
-    #[doc(hidden)]
     pub fn for_changes(self) -> Self {
         Self { pooled: None, ..self }
     }
 
     /// Sends a request. The caller limits the time and the body.
-    #[doc(hidden)]
     pub async fn request(&self, mut request: Request<Full<Bytes>>) -> Result<Response<Incoming>, HttpError> {
         request.headers_mut().entry(USER_AGENT).or_insert(HeaderValue::from_static(AGENT));
         let repeatable = self.pooled.is_some() || request.method().is_safe();
@@ -118,7 +116,6 @@ impl HttpClient {
     }
 
     /// Starts a download, through the proxy in `HTTPS_PROXY` if it applies. The caller limits the time and the body.
-    #[doc(hidden)]
     pub async fn download(&self, url: &str) -> Result<Response<Incoming>, Box<dyn std::error::Error>> {
         let uri: hyper::Uri = url.parse()?;
         let host = uri.host().ok_or("the URL has no host")?;

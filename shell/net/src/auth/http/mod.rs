@@ -4,7 +4,6 @@
 pub mod authorization;
 pub mod client;
 pub(super) mod emqx;
-#[doc(hidden)]
 pub mod peer_port;
 pub(crate) mod template;
 pub mod tenant;

@@ -15,7 +15,6 @@ const HTTP: &str = "tenant http";
 
 impl AuthState {
     /// Whether the node's or a tenant's issuer would check this password as a token.
-    #[doc(hidden)]
     pub fn handles_token(&self, password: &[u8]) -> bool {
         self.identities().issuing_tenant(password).is_some()
             || (self.tokens().is_some() && jwt::header(password).is_some())
@@ -35,7 +34,6 @@ impl AuthState {
 
 impl LoginGate {
     /// Verifies a token of a tenant's issuer. Returns `None` for anything else.
-    #[doc(hidden)]
     pub async fn tenant_token(
         &self,
         auth: &AuthState,
@@ -67,7 +65,6 @@ impl LoginGate {
     }
 
     /// Asks the tenant's server. Returns `None` if it does not know the client.
-    #[doc(hidden)]
     pub async fn tenant_http(
         &self,
         (tenant, server): (&str, &TenantHttp),

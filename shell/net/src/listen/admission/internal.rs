@@ -21,7 +21,6 @@ impl Drop for Listed {
 
 impl Admission {
     /// Fails only for lack of memory. `source` takes the place of a listener's name. Keep the result with the connection.
-    #[doc(hidden)]
     pub fn admit_internal(
         self: &Arc<Self>,
         source: &Arc<str>,

@@ -61,7 +61,6 @@ impl Drop for Established {
 
 impl Admitted {
     /// Ends the handshake. The result is smaller, and counts the connection until it is dropped.
-    #[doc(hidden)]
     pub fn into_permit(mut self) -> Box<dyn Send> {
         Box::new(Established {
             admission: Arc::clone(&self.admission),

@@ -36,7 +36,6 @@ pub fn require_format_level(admin: &Admin) -> Result<(), Problem> {
 
 impl Admin {
     /// The shared connectors that this node runs, by name without its mark.
-    #[doc(hidden)]
     pub fn shared_connectors(&self) -> BTreeMap<String, Arc<Definition>> {
         lock(&self.connectors.shared.definitions).all().clone()
     }
@@ -49,7 +48,6 @@ impl Admin {
     }
 
     /// Refuses the clients of the tenants that a new configuration adds, until its shared connectors have subscribed.
-    #[doc(hidden)]
     pub fn hold_added_tenants(&self, config: &Config) {
         for tenant in &config.tenants {
             let state = self.state();

@@ -1,3 +1,0 @@
-//! The released paths under `mast::clock`.
-
-pub use mast_base::clock::Clock;

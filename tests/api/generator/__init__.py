@@ -1,1 +1,0 @@
-"""Writes Rust source that uses every public item of a release."""
