@@ -8,7 +8,7 @@ umask 022
 
 source_dir="$(realpath "$(dirname "$0")/../..")"
 # A release embeds the archives that `mast install-nats-server` pins.
-NATS_PINS="$source_dir/shell/src/cli/download.rs"
+NATS_PINS="$source_dir/shell/app/src/cli/download.rs"
 PINNED_VERSION="$(sed -n 's/^const VERSION: &str = "v\(.*\)";$/\1/p' "$NATS_PINS")"
 NATS_VERSION="$PINNED_VERSION"
 NATS_URL=https://github.com/nats-io/nats-server/releases/download

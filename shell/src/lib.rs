@@ -17,14 +17,13 @@
 //! broker.stop()?;
 //! # Ok::<(), Box<dyn std::error::Error>>(())
 //! ```
+//!
+//! [`Broker::start`] starts a single node with the defaults, and [`Broker::builder`] configures one. It runs on its own
+//! threads, so the caller needs no async runtime and may be inside any.
+//!
+//! The broker leaves the process alone. It installs no logger, signal handler, panic hook or allocator, prints nothing,
+//! ignores `MAST_*` variables and changes no resource limit. It emits [`tracing`] events, which the program may subscribe to.
 
-pub mod banner;
-pub mod cli;
-pub mod doctor;
 mod embed;
-pub mod engine;
-mod identity;
-mod ownership;
-pub mod serve;
 
 pub use embed::{Broker, Builder, Error};

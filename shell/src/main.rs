@@ -1,6 +1,6 @@
 //! The `mast` binary.
 
-use mast::cli;
+use mast_app::cli;
 use mast_obs::allocator::Allocator;
 use std::process::ExitCode;
 
@@ -8,5 +8,5 @@ use std::process::ExitCode;
 static ALLOCATOR: Allocator = Allocator;
 
 fn main() -> ExitCode {
-    cli::main(cli::run_broker)
+    cli::main()
 }

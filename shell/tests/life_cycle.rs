@@ -6,7 +6,7 @@ use std::{
     sync::{Arc, mpsc},
 };
 
-use mast::serve::{Context, Engine, run};
+use mast_app::serve::{Context, Engine, run};
 use mast_config::{Config, Place, Sources};
 use rustix::process::{Signal, getpid, kill_process};
 

@@ -8,7 +8,7 @@ cd "$(dirname "$0")/../.."
 MODULE=github.com/nats-io/nats-server/v2
 OLDEST=v2.15.1
 # The version that releases contain.
-PINNED="$(sed -n 's/^const VERSION: &str = "\(.*\)";$/\1/p' shell/src/cli/download.rs)"
+PINNED="$(sed -n 's/^const VERSION: &str = "\(.*\)";$/\1/p' shell/app/src/cli/download.rs)"
 # The nightly workflow sets this to `latest`.
 NEWEST="${MAST_NATS_NEWEST:-$PINNED}"
 

@@ -37,7 +37,7 @@ class Metric:
 def names_in_source() -> set[str]:
     """The names in the files that write samples. They reveal a metric that the running nodes never export."""
     names: set[str] = set()
-    for path in [*ROOT.glob("shell/src/**/*.rs"), *ROOT.glob("shell/*/src/**/*.rs")]:
+    for path in ROOT.glob("shell/*/src/**/*.rs"):
         if path.stem.endswith("tests") or path.parent.name == "tests":
             continue
         code = re.split(r"#\[cfg\(test\)\]\s*mod \w+ \{", path.read_text())[0]

@@ -158,7 +158,7 @@ check_pins() {
     touch "nats-server-v$pinned-linux-"{amd64,arm64}.tar.gz
     sha256sum -- *.tar.gz >SHA256SUMS
   )
-  if grep -Eq '"[0-9a-f]{64}"' shell/src/cli/download.rs; then
+  if grep -Eq '"[0-9a-f]{64}"' shell/app/src/cli/download.rs; then
     expect_failure "checksum mismatch.*expected [0-9a-f]{64}," "${attempt[@]}"
   else
     expect_failure "has no checksums of nats-server $pinned" "${attempt[@]}"

@@ -24,6 +24,7 @@ const PREFIXES: &[(&str, &str)] = &[
     ("mast_nats::log::upkeep::", "mast::nats::log::"),
     ("mast_nats::log::write::", "mast::nats::log::"),
     ("mast_api", "mast::admin::api"),
+    ("mast_app", "mast"),
     ("mast_base", "mast"),
     ("mast_net", "mast"),
     ("mast_runtime", "mast"),
@@ -104,14 +105,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_target_is_the_released_path_of_its_module() {
+    fn a_target_is_the_path_of_its_module_under_mast() {
         for (module, target) in [
             ("mast_store", "mast::store"),
             ("mast_nats::log::trim::janitor", "mast::nats::log::janitor"),
             ("mast_admin::resources::bans", "mast::admin::bans"),
             ("mast_net::auth::chain", "mast::auth::chain"),
             ("mast_api::users", "mast::admin::api::users"),
-            ("mast::serve", "mast::serve"),
+            ("mast_app::serve", "mast::serve"),
         ] {
             assert_eq!(Target::of(module).as_str(), target);
         }

@@ -1,6 +1,6 @@
 //! The errors of an embedded broker.
 
-use crate::serve::ServeError;
+use mast_app::serve::ServeError;
 use std::io;
 use std::path::PathBuf;
 

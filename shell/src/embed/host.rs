@@ -3,9 +3,9 @@
 
 use super::platform::ShardThreads;
 use super::{Builder, Error};
-use crate::engine::AllInOne;
-use crate::serve::LivenessCheck;
-use crate::serve::lifecycle::{Addresses, Host, Prepared};
+use mast_app::engine::AllInOne;
+use mast_app::serve::LivenessCheck;
+use mast_app::serve::lifecycle::{Addresses, Host, Prepared};
 use mast_config::{Config, ConfigErrors, LogLevel};
 use mast_obs::log::LogError;
 use mast_obs::notify::Phase;

@@ -1,10 +1,4 @@
 //! Runs the single-node broker inside another program or a test.
-//!
-//! [`Broker::start`] starts one with the defaults, and [`Broker::builder`] configures one. It is the broker of the `mast`
-//! binary and runs on its own threads, so the caller needs no async runtime and may be inside any.
-//!
-//! The broker leaves the process alone. It installs no logger, signal handler, panic hook or allocator, prints nothing,
-//! ignores `MAST_*` variables and changes no resource limit. It emits [`tracing`] events, which the program may subscribe to.
 
 mod builder;
 mod error;
@@ -25,7 +19,7 @@ pub struct Broker {
     temporary_dir: Option<tempfile::TempDir>,
     data_dir: PathBuf,
     addr: SocketAddr,
-    addresses: crate::serve::lifecycle::Addresses,
+    addresses: mast_app::serve::lifecycle::Addresses,
 }
 
 impl Broker {

@@ -3,9 +3,9 @@
 
 use super::platform::Simulated;
 use super::stream::SimStream;
-use mast::engine::AllInOne;
-use mast::serve::{Context, Engine};
 use mast_api::wire::AdminHandle;
+use mast_app::engine::AllInOne;
+use mast_app::serve::{Context, Engine};
 use mast_config::{Config, Place, Sources};
 use mast_net::auth::{AuthState, Checked};
 use mast_net::listen::OpenListener;

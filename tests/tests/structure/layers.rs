@@ -92,7 +92,7 @@ fn core_modules_import_only_lower_layers() {
 
 #[test]
 fn modules_of_the_binary_import_only_lower_layers() {
-    check("shell/src", "### Layers of the binary");
+    check("shell/app/src", "### Layers of the binary");
 }
 
 #[test]
@@ -124,7 +124,7 @@ fn shell_crates_depend_only_on_lower_crates() {
 }
 
 #[test]
-fn shell_crates_log_with_the_macros_that_keep_the_released_targets() {
+fn shell_crates_log_with_the_macros_that_keep_their_targets_under_mast() {
     for name in documented_order("### Shell crates") {
         for file in sources(Path::new(ROOT).join("shell").join(name).join("src")) {
             let code = code_of(&std::fs::read_to_string(&file).expect("a source file"));

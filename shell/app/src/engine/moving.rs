@@ -66,7 +66,7 @@ impl Status<'_> {
 
     fn step(&mut self, text: &str) {
         self.show(&format!("moving into the cluster: {text}"));
-        tracing::info!("{}", self.last);
+        mast_base::info!("{}", self.last);
     }
 
     /// Repeats `attempt` until it succeeds or the link fails. Like the link, it has no deadline, because other nodes may start later.
@@ -85,7 +85,7 @@ impl Status<'_> {
                     reason = guard.failed() => return Err(reason),
                 };
                 if self.show(&problem) {
-                    tracing::warn!("waiting for the cluster: {problem}");
+                    mast_base::warn!("waiting for the cluster: {problem}");
                 }
                 tokio::time::sleep(RETRY_INTERVAL).await;
             }
@@ -208,11 +208,11 @@ impl Mover<'_, '_> {
         match self.local.keep_store() {
             Ok(kept) => self.status.step(&format!("the old store is kept in {}", kept.display())),
             // A mount point cannot be renamed. An alarm then names the unused store.
-            Err(error) => tracing::warn!(%error, "failed to rename the old store"),
+            Err(error) => mast_base::warn!(%error, "failed to rename the old store"),
         }
         self.release()?;
         self.local.end()?;
-        tracing::info!("this node's data has moved into the cluster");
+        mast_base::info!("this node's data has moved into the cluster");
         Ok(())
     }
 }

@@ -2,7 +2,7 @@
 
 mod console;
 pub mod http;
-pub(crate) mod lifecycle;
+pub mod lifecycle;
 mod reload;
 
 pub use crate::released::serve::*;
@@ -188,7 +188,7 @@ fn log_panics() {
         let thread = thread.name().unwrap_or("unnamed");
         let text = panic.payload_as_str().unwrap_or("no reason given");
         let trace = std::backtrace::Backtrace::capture();
-        tracing::error!(thread, place, %trace, "panic: {text}; please report this");
+        mast_base::error!(thread, place, %trace, "panic: {text}; please report this");
     }));
 }
 

@@ -311,9 +311,9 @@ impl AllInOne {
         }
         match (self.context.store_was_healthy, healthy) {
             (true, false) => {
-                tracing::error!(reason, "the store is not accepting messages; QoS 0 delivery continues")
+                mast_base::error!(reason, "the store is not accepting messages; QoS 0 delivery continues")
             }
-            (false, true) => tracing::info!("the store is accepting messages again"),
+            (false, true) => mast_base::info!("the store is accepting messages again"),
             (true, true) | (false, false) => {}
         }
         self.context.store_was_healthy = healthy;
@@ -395,14 +395,14 @@ fn open_recordings(
     let shards: Vec<ShardIx> = (0..shards).map(ShardIx).collect();
     match directory.open(&shards, wanted) {
         Ok(recorders) => {
-            tracing::info!(
+            mast_base::info!(
                 dir = %dir.display(), max_bytes = record.max_bytes, ?payloads, ring = record.ring,
                 "recording shard inputs; replay them with `mast replay FILE`"
             );
             Ok(recorders)
         }
         Err(StartError::NoRoom(there)) => {
-            tracing::warn!(
+            mast_base::warn!(
                 dir = %dir.display(), there, max_bytes = record.max_bytes,
                 "not recording: existing recordings use all the space; move them elsewhere or raise \
                  record.max_bytes"
@@ -470,7 +470,7 @@ fn shard_setup(index: u16, common: &Common<'_>) -> Arc<ShardSetup> {
             let now = Duration::from_micros(clock.mono().0);
             if let Some(held_back) = limit.permit(cause, now) {
                 if held_back > 0 {
-                    tracing::info!(cause, held_back, "log lines were suppressed");
+                    mast_base::info!(cause, held_back, "log lines were suppressed");
                 }
                 write();
             }
@@ -544,7 +544,7 @@ impl Engine for AllInOne {
         let admin = Arc::clone(&self.context.admin);
         task::spawn(async move {
             if let Err(problem) = admin.reconcile(Cause::Reload).await {
-                tracing::error!(
+                mast_base::error!(
                     problem = problem.what,
                     "reload incomplete; banned clients may stay connected"
                 );
@@ -581,7 +581,7 @@ impl Engine for AllInOne {
         handover::leave(&self.context.admin).await;
         mast_admin::statistics::usage::stop(&self.context.admin).await;
         if let Err(problem) = drops::save(&self.context.admin).await {
-            tracing::warn!(problem = problem.what, "failed to store the drop statistics");
+            mast_base::warn!(problem = problem.what, "failed to store the drop statistics");
         }
         if let Some(edge) = edge {
             edge.members.say_goodbye().await;

@@ -24,9 +24,9 @@ use std::path::Path;
 use std::sync::Arc;
 
 /// The program that runs a broker.
-pub(crate) trait Host {
+pub trait Host {
     /// Waits until the broker is to reload or stop. Dropping the future must not lose a request.
-    async fn next_request(&mut self) -> Request;
+    fn next_request(&mut self) -> impl Future<Output = Request>;
 
     /// Called once, when clients can connect. `pulse` tells a watchdog whether the engine's threads are still making progress.
     fn started(&mut self, addresses: Addresses, pulse: LivenessCheck);
@@ -43,7 +43,7 @@ pub(crate) trait Host {
 
 /// The TCP addresses that a broker has bound, with the ports that the system chose.
 #[derive(Debug)]
-pub(crate) struct Addresses {
+pub struct Addresses {
     /// The first address of each configured TCP listener, with the listener's name.
     pub listeners: Vec<(String, SocketAddr)>,
     /// The first address of the admin endpoint.
@@ -62,7 +62,7 @@ impl Addresses {
 }
 
 /// A configuration whose password files, rules and certificates are loaded.
-pub(crate) struct Prepared {
+pub struct Prepared {
     pub(super) config: Arc<Config>,
     pub(super) auth: Arc<AuthState>,
     pub(super) tls: TlsByName,
@@ -165,7 +165,7 @@ fn spawn_admin_endpoint(context: &Context, tls: &TlsByName, sockets: Vec<TcpList
         let serving = Arc::clone(&server).serve(socket, router.clone());
         task::spawn(async move {
             if let Err(error) = serving.await {
-                tracing::error!(%error, "the metrics and health endpoint ended");
+                mast_base::error!(%error, "the metrics and health endpoint ended");
             }
         });
     }
@@ -209,20 +209,20 @@ async fn run_until_stopped(
     host.report(Phase::Stopping);
     listening.not_ready("draining");
     let deadline = reloader.config.node.drain_timeout;
-    tracing::info!(?deadline, "draining; a second signal stops at once");
+    mast_base::info!(?deadline, "draining; a second signal stops at once");
     tokio::select! {
         drained = tokio::time::timeout(deadline, engine.drain()) => match drained {
-            Ok(()) => tracing::info!("stopped"),
-            Err(_) => tracing::warn!("stopped at the drain deadline"),
+            Ok(()) => mast_base::info!("stopped"),
+            Err(_) => mast_base::warn!("stopped at the drain deadline"),
         },
-        () = immediate_stop_requested(host) => tracing::warn!("stopped at once by a second signal"),
+        () = immediate_stop_requested(host) => mast_base::warn!("stopped at once by a second signal"),
     }
     engine.drain_failure().map_or(Ok(()), |reason| Err(ServeError::Engine(reason)))
 }
 
 pub(super) fn log_warnings(warnings: &[String]) {
     for warning in warnings {
-        tracing::warn!("{warning}");
+        mast_base::warn!("{warning}");
     }
 }
 

@@ -42,9 +42,9 @@ impl Reloader {
         match &result {
             Ok(remarks) => {
                 log_warnings(remarks);
-                tracing::info!("the configuration was reloaded");
+                mast_base::info!("the configuration was reloaded");
             }
-            Err(error) => tracing::error!(%error, "the reload failed; keeping the previous configuration"),
+            Err(error) => mast_base::error!(%error, "the reload failed; keeping the previous configuration"),
         }
         host.report(Phase::Ready);
         result

@@ -26,7 +26,7 @@ pub struct Edge {
 fn fit_packets(config: &Arc<Config>, max_packet: u32) -> Arc<Config> {
     let mut config = Arc::clone(config);
     if config.mqtt.max_packet_size > max_packet {
-        tracing::warn!(max_packet, "mqtt.max_packet_size lowered to fit the NATS server's max_payload");
+        mast_base::warn!(max_packet, "mqtt.max_packet_size lowered to fit the NATS server's max_payload");
         Arc::make_mut(&mut config).mqtt.max_packet_size = max_packet;
     }
     config

@@ -171,7 +171,7 @@ fn update(config: &Config, joined: Option<&str>) -> bool {
         && let Err(error) = identity.write(directory)
     {
         let path = directory.join(file::NAME);
-        tracing::warn!(%error, path = %path.display(), "failed to write the identity file; the next start relies on the data alone");
+        mast_base::warn!(%error, path = %path.display(), "failed to write the identity file; the next start relies on the data alone");
         return true;
     }
     is_complete
@@ -196,7 +196,7 @@ async fn review(config: &Arc<Config>, joined: Option<&String>, alarm: Option<&Co
 /// to meet its cluster, or the unused data remains.
 pub(crate) async fn maintain(config: Arc<Config>, joined: Option<String>, health: &Health) {
     let alarm = unused_data(&config).map(|unused| {
-        tracing::warn!("{unused}");
+        mast_base::warn!("{unused}");
         health.register("data directory")
     });
     if review(&config, joined.as_ref(), alarm.as_ref()).await {

@@ -1,4 +1,4 @@
-//! The web console's files, embedded from `console/dist`. They are public; the console gets its data from the API.
+//! Serves the web console's files. They are public; the console gets its data from the API.
 
 use axum::Router;
 use axum::http::header;
@@ -8,15 +8,8 @@ use axum::routing::get;
 const CONTENT_SECURITY_POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self' data:; \
     connect-src 'self'; base-uri 'none'; form-action 'none'; frame-ancestors 'none'";
 
-/// Path, media type and content.
-const FILES: [(&str, &str, &[u8]); 3] = [
-    ("/", "text/html; charset=utf-8", include_bytes!("../../console/dist/index.html")),
-    ("/app.js", "text/javascript; charset=utf-8", include_bytes!("../../console/dist/app.js")),
-    ("/app.css", "text/css; charset=utf-8", include_bytes!("../../console/dist/app.css")),
-];
-
 pub(super) fn router() -> Router {
-    FILES.into_iter().fold(Router::new(), |router, (path, media_type, content)| {
+    mast_console::FILES.into_iter().fold(Router::new(), |router, (path, media_type, content)| {
         let headers = [
             (header::CONTENT_TYPE, media_type),
             (header::CONTENT_SECURITY_POLICY, CONTENT_SECURITY_POLICY),

@@ -116,7 +116,7 @@ impl Place {
         }
         let alarm = health.register("salvage");
         let text = describe(&originals);
-        tracing::warn!("{text}");
+        mast_base::warn!("{text}");
         alarm.troubled(&text);
         task::spawn(async move {
             while !originals.is_empty() {

@@ -11,7 +11,7 @@ const IN_CONTAINER: &str = "in a container, published ports do not reach these l
 /// Logs the broker's version and main settings, and the addresses of the admin endpoint.
 pub fn log_start(config: &Config) {
     let role = config.cluster.role;
-    tracing::info!(
+    mast_base::info!(
         version = env!("CARGO_PKG_VERSION"),
         node = %config.node_name,
         data_dir = %config.data_dir.display(),
@@ -20,9 +20,9 @@ pub fn log_start(config: &Config) {
         "mast starts"
     );
     for address in &config.admin_addresses {
-        tracing::info!(%address, "metrics and health");
+        mast_base::info!(%address, "metrics and health");
         if role.has_clients() {
-            tracing::info!(url = format_args!("{}://{address}/", config.admin.scheme()), "web console");
+            mast_base::info!(url = format_args!("{}://{address}/", config.admin.scheme()), "web console");
         }
     }
 }
@@ -31,7 +31,7 @@ pub fn log_start(config: &Config) {
 pub(crate) fn log_advice(config: &Config, auth: &mast_net::auth::AuthState) {
     let authenticates = auth.has_passwords() || auth.tokens().is_some() || auth.http().is_some();
     for advice in advice_for(config, authenticates) {
-        tracing::warn!("{advice}");
+        mast_base::warn!("{advice}");
     }
 }
 
@@ -59,7 +59,7 @@ impl ListenerAddress {
     /// Logs that the address accepts clients.
     pub fn log(&self) {
         let ListenerAddress { listener, kind, address, access } = self;
-        tracing::info!(%listener, kind, %address, access, "listening");
+        mast_base::info!(%listener, kind, %address, access, "listening");
     }
 }
 

@@ -20,8 +20,6 @@ mod replay;
 mod salvage;
 mod shared_flags;
 
-pub use broker::run_broker;
-
 use std::{ffi::OsString, io::Write, path::PathBuf, process::ExitCode, sync::Arc};
 
 use clap::{
@@ -305,8 +303,8 @@ impl ConfigArgs {
     }
 }
 
-/// Runs the command line. `serve` runs the broker.
-pub fn main(serve: impl FnOnce(&Sources) -> Result<(), Failure>) -> ExitCode {
+/// Runs the command line.
+pub fn main() -> ExitCode {
     // clap ends the process itself: 2 for wrong usage, 0 for --help and --version.
     let arguments: Vec<OsString> = std::env::args_os().collect();
     // Errors quote arguments, so this comes first.
@@ -324,7 +322,7 @@ pub fn main(serve: impl FnOnce(&Sources) -> Result<(), Failure>) -> ExitCode {
     drop(rustls::crypto::aws_lc_rs::default_provider().install_default());
     let done = shared_flags::watch_interval(&matches).and_then(|interval| match interval {
         Some(interval) => shared_flags::watch(interval, || run(cli(), |_| Ok(()))),
-        None => run(cli(), serve),
+        None => run(cli(), broker::run_broker),
     });
     match done {
         Ok(()) => ExitCode::SUCCESS,
