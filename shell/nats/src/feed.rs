@@ -130,10 +130,10 @@ impl<'a> Announcer<'a> {
     /// `retention` may have missed deletions.
     pub async fn receive(&mut self, consumer: &mut Ordered, retention: Duration) -> Vec<Stored> {
         let shared = self.shared;
-        let batch = consumer.next(MAX_ANNOUNCEMENT, &|what| shared.trouble("feed", what)).await;
+        let batch = consumer.next(MAX_ANNOUNCEMENT, &|what| shared.set_fault("feed", what)).await;
         if consumer.longest_silence() > retention {
             let what = "was disconnected for longer than the message retention period: restart this node";
-            shared.trouble("feed, former messages", Some(what.to_owned()));
+            shared.set_fault("feed, former messages", Some(what.to_owned()));
         }
         // Flow control pauses the consumer meanwhile.
         shared.wait_for_sinks().await;
@@ -265,7 +265,7 @@ pub async fn fences(shared: Arc<Shared>) {
         let seq = loop {
             let written = write_fence(&shared, number).await;
             if let Err(error) = &written {
-                shared.trouble("fence", Some(error.to_string()));
+                shared.set_fault("fence", Some(error.to_string()));
             }
             // The fence may have been stored even if the write timed out.
             let read_back = passed.wait_for(|(last, _)| *last >= number);
@@ -285,7 +285,7 @@ pub async fn fences(shared: Arc<Shared>) {
                 () = pause => {}
             }
         };
-        shared.trouble("fence", None);
+        shared.set_fault("fence", None);
         for waiter in waiting {
             // The requester may have stopped waiting.
             let _gone: Result<(), u64> = waiter.send(seq);

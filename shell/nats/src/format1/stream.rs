@@ -145,7 +145,7 @@ async fn configure(api: &Api, verb: &str, mut config: Value) -> Result<(), ApiEr
 pub(super) async fn measure(shared: &Shared) -> u64 {
     let requested = shared.measuring();
     let info = shared.feed.stream_request("STREAM.INFO", &Value::Null).await;
-    shared.trouble("stream", info.as_ref().err().map(ApiError::to_string));
+    shared.set_fault("stream", info.as_ref().err().map(ApiError::to_string));
     let Ok(info) = info else { return 0 };
     let used = info["state"]["bytes"].as_u64().unwrap_or(0);
     let capacity = cluster_record::max_bytes(&info["config"]).unwrap_or(shared.options.max_bytes);
