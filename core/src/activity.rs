@@ -69,18 +69,24 @@ pub enum Kind {
 /// A sample of one client's messages.
 #[derive(Clone, Debug)]
 pub struct Publication {
+    /// The publisher's tenant.
     pub tenant: TenantId,
+    /// The publisher's client ID.
     pub client: Box<str>,
+    /// The message's topic.
     pub topic: Box<str>,
     /// The messages that the sample stands for, and the bytes of their payloads.
     pub messages: u64,
+    /// See `messages`.
     pub bytes: u64,
+    /// When the sample was taken.
     pub at: Wall,
 }
 
 /// What clients have published since the driver last took this.
 #[derive(Debug, Default)]
 pub struct Publications {
+    /// The sampled messages.
     pub samples: Vec<Publication>,
     /// The messages that certainly had neither a connected subscriber nor a queue, and were not retained.
     pub unrouted: Vec<(TenantId, u64)>,

@@ -13,7 +13,9 @@ pub const MIN_STEP_MS: u64 = 500;
 /// A span of steady time in which the clock was not set. Neighbours overlap, because a step is noticed only afterwards.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Period {
+    /// The start, in steady time.
     pub from: Wall,
+    /// The end, in steady time.
     pub until: Wall,
     /// System time minus steady time, in milliseconds.
     pub offset: i64,
@@ -27,10 +29,12 @@ impl Period {
         Period { from, until: Wall(u64::MAX), offset }
     }
 
+    /// Converts a steady time of this period.
     pub const fn system_time(&self, steady: Wall) -> Wall {
         Wall(steady.0.saturating_add_signed(self.offset))
     }
 
+    /// Converts a system time of this period.
     pub const fn steady_time(&self, system: Wall) -> Wall {
         Wall(system.0.saturating_add_signed(self.offset.saturating_neg()))
     }
@@ -52,18 +56,22 @@ pub struct Timeline {
 crate::field::fields! { Timeline { origin, periods } }
 
 impl Timeline {
+    /// `origin` is the steady time at the start of the monotonic clock.
     pub const fn new(origin: Option<Wall>, periods: Vec<Period>) -> Timeline {
         Timeline { origin, periods }
     }
 
+    /// All periods, oldest first.
     pub fn periods(&self) -> &[Period] {
         &self.periods
     }
 
+    /// The latest period.
     pub fn current(&self) -> Period {
         self.periods.last().copied().unwrap_or(Period::new(Wall(0), 0))
     }
 
+    /// The steady time at a reading of both clocks.
     #[inline]
     pub fn steady(&self, now: Now) -> Wall {
         self.origin.map_or(now.wall, |origin| Wall(origin.0.saturating_add(now.mono.0 / 1000)))

@@ -94,7 +94,6 @@ fn every_injected_bug_is_found() {
             ClusterBug::KeyHolderIgnored => (0, "key order"),
             ClusterBug::ReplayGoesLiveEarly => (1, "replay"),
             ClusterBug::TakeoverShownOffline => (4, "presence"),
-            other => panic!("choose a seed for {other:?}"),
         };
         let output = Command::new(env!("CARGO_BIN_EXE_mast-sim"))
             .args(["--joint", "--jobs", "1", "--seeds", "100", "--start", &start.to_string()])

@@ -37,6 +37,7 @@ pub struct SessionFilter {
 /// An admin query or command.
 #[derive(Clone, Debug)]
 pub enum Ask {
+    /// Examines or changes a queue, a group or the statistics.
     Inspect(inspect::Inspection),
     /// Does nothing. The response confirms that all earlier inputs have been handled.
     Fence,
@@ -161,6 +162,7 @@ pub enum Ask {
 /// The response to an [`Ask`].
 #[derive(Clone, Debug)]
 pub enum Answer {
+    /// The result of an inspection.
     Inspected(inspect::Inspected),
     /// The request succeeded.
     Done,

@@ -75,6 +75,7 @@ impl Shard {
         ids.filter_map(|id| Some((&*self.cx.tenants.get(id.0 as usize)?.name, self.cx.clients.drops.of(id)?)))
     }
 
+    /// The messages that this shard has dropped since its start.
     #[inline]
     #[must_use]
     pub fn drop_counts(&self) -> crate::sys::drops::DropCounts {

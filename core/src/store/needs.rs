@@ -16,7 +16,9 @@ const MAX_FILTERS: usize = 4096;
 /// The report of one shard. A message up to `head` is needed only if it is listed here.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct LogNeeds {
+    /// The end of the log when the needs were collected.
     pub head: u64,
+    /// The needs of each tenant that has readers.
     pub tenants: BTreeMap<TenantId, TenantNeeds>,
     /// The sequences of the messages in flight, whose subscriptions may have ended.
     pub inflight: Vec<u64>,
@@ -37,6 +39,7 @@ impl LogNeeds {
     }
 }
 
+/// What one tenant's readers need from the log.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct TenantNeeds {
     /// By filter. Here a wildcard also matches a topic that starts with `$`.
@@ -50,6 +53,7 @@ pub struct TenantNeeds {
 /// The messages of a filter after a sequence.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Need {
+    /// The reader needs the messages after this sequence.
     pub after: u64,
     /// The client ID or group name of the reader that is furthest behind.
     pub holder: Box<str>,

@@ -264,6 +264,7 @@ impl TenantDrops {
 pub struct DropCounts {
     /// Messages of backlogs that were discarded or cut at a reconnect, which is stored without waiting for a flush.
     pub backlogs: u64,
+    /// All other dropped messages.
     pub others: u64,
 }
 

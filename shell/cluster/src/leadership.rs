@@ -33,7 +33,7 @@ async fn step_down_everywhere(monitor: &Monitor, account: &Api) {
 }
 
 async fn step_down(api: &Api, verb: &str) {
-    match api.ask(verb, &Value::Null).await {
+    match api.request(verb, &Value::Null).await {
         Ok(_) => mast_base::info!(verb, "leadership handed over"),
         // This fails if the other replicas are offline.
         Err(error) => mast_base::warn!(verb, %error, "leadership was not handed over"),

@@ -311,7 +311,7 @@ async fn check_cluster(api: &Api, link: &mut Link, config: &Config) -> Result<()
         }
         small_packets = ours < theirs;
     }
-    if let Err(error) = api.ask("INFO", &Value::Null).await {
+    if let Err(error) = api.request("INFO", &Value::Null).await {
         return Err(format!(
             "JetStream is not responding ({error}): check that it is enabled and a majority of its \
              servers are running"

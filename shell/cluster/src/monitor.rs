@@ -342,7 +342,7 @@ impl Monitor {
             ));
         };
         let which = json!({ "peer": away.name, "peer_id": away.peer });
-        let removed = self.system.ask("SERVER.REMOVE", &which).await;
+        let removed = self.system.request("SERVER.REMOVE", &which).await;
         removed.map_err(|error| match error {
             ApiError::Refused { code: MEMBERSHIP_CHANGE_IN_PROGRESS, .. } => {
                 let what = "another core is being added or removed";
