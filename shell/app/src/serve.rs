@@ -5,7 +5,6 @@ pub mod http;
 pub mod lifecycle;
 mod reload;
 
-pub use crate::released::serve::*;
 
 use mast_base::task;
 pub use mast_net::listen::OpenListener;
