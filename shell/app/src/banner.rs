@@ -1,6 +1,5 @@
 //! The log lines and advice at startup.
 
-
 use mast_config::{Config, Durability};
 use mast_net::listen::OpenListener;
 

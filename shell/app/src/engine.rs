@@ -288,7 +288,7 @@ impl AllInOne {
     }
 
     /// The parts that outlive this engine and its runtime, for a caller whose process does not end with the broker.
-    pub(crate) fn background_parts(&self) -> (Arc<Admin>, Vec<Arc<Mailbox>>) {
+    pub fn background_parts(&self) -> (Arc<Admin>, Vec<Arc<Mailbox>>) {
         (Arc::clone(&self.context.admin), self.mailboxes.clone())
     }
 

@@ -5,7 +5,6 @@ pub mod http;
 pub mod lifecycle;
 mod reload;
 
-
 use mast_base::task;
 pub use mast_net::listen::OpenListener;
 use std::path::{Path, PathBuf};
