@@ -1,8 +1,12 @@
 //! Migration of a cluster from format level 1.
 
 use super::contents;
-use super::fixture::{Fixture, Kind, Release, cluster_section};
-use mast_tests::{Broker, nats};
+use super::fixture::{Fixture, Kind, Release, cluster_section, path};
+use mast_tests::broker::DEADLINE;
+use mast_tests::{Broker, Connect, nats};
+use std::io::{BufRead, BufReader, Write};
+use std::net::TcpStream;
+use std::process::Command;
 use std::time::{Duration, Instant};
 
 #[test]
@@ -15,7 +19,7 @@ fn cluster_migration_that_is_killed_at_each_stage_completes() {
     {
         broker.spawn();
         // A stage takes only milliseconds.
-        let end = Instant::now() + mast_tests::broker::DEADLINE;
+        let end = Instant::now() + DEADLINE;
         while !broker.log().contains(stage) && broker.http("/readyz").is_none_or(|(status, _)| status != 200)
         {
             assert!(Instant::now() < end, "{stage}");
@@ -50,44 +54,62 @@ fn an_edge_retries_when_the_server_fails_to_seal_the_retired_stream() {
     assert_eq!(servers.ask(0, "STREAM.INFO.MAST_0").expect("info")["config"]["sealed"], true);
 }
 
+/// Starts an external NATS server with the stream of the 0.1.0 cluster.
+fn server_of_0_1_0() -> nats::Servers {
+    nats::Servers::configured(1, |dir, _, config| {
+        let account = dir.join("store-0/jetstream/$G");
+        std::fs::create_dir_all(&account).expect("a directory");
+        let unpacked = Command::new("tar")
+            .args(["-xf", &path(Release::V0_1_0, Kind::Cluster, "tar.gz"), "--strip-components=4", "-C"])
+            .arg(account)
+            .arg("data/nats/jetstream/MAST/streams")
+            .status();
+        assert!(unpacked.expect("tar runs").success());
+        // The stream reserves 8 GiB.
+        config.replace("max_file_store: 4GB", "max_file_store: 16GB")
+    })
+}
+
+/// Writes what a running edge of 0.1.0 does: its lease, and a commit marker with its name.
+fn renew_old_lease(servers: &nats::Servers, name: &str) {
+    let mut stream = TcpStream::connect(servers.urls()[0].trim_start_matches("nats://")).expect("a server");
+    stream.set_read_timeout(Some(DEADLINE)).expect("a valid timeout");
+    let commands = format!(
+        "CONNECT {{\"verbose\":false}}\r\n\
+         PUB mast.pub.0._sys.%00%00%00%00%00%00%00%07.node 1\r\n\x01\r\n\
+         PUB mast.lane.0.{name}.0 0\r\n\r\n\
+         PING\r\n"
+    );
+    stream.write_all(commands.as_bytes()).expect("the server reads");
+    assert!(BufReader::new(stream).lines().map_while(Result::ok).any(|line| line == "PONG"));
+}
+
 #[test]
 fn cluster_migration_waits_for_an_edge_of_the_old_format_and_logs_its_name() {
-    use mast_core::store::port::{Expect, Write};
-    use mast_tests::contract::{ACME, StoreDriver, TENANTS, message, retained};
-    use mast_tests::store::shared::{Format, Node, options};
-
-    let servers = std::sync::Arc::new(nats::Servers::start(1));
-    let mut old =
-        StoreDriver::new(Node::open_as(Format::One, &servers, options(&servers, "mast", "old-edge")));
-    old.done(vec![retained(message(ACME, "t", b"kept"))]);
-    let lease = Write::Put {
-        key: mast_core::cluster::node_key(mast_core::ids::NodeId(7)),
-        value: vec![1].into(),
-        expect: Expect::Any,
-    };
-    old.done(vec![lease.clone()]);
-    let mut edges = ["a", "b"].map(|name| {
-        let mut edge = Broker::prepared();
-        let tenant = TENANTS[0];
+    let servers = server_of_0_1_0();
+    let old_stream = || servers.ask(0, "STREAM.INFO.MAST_0");
+    let mut edges = [Broker::prepared(), Broker::prepared()];
+    edges[0].until("the stream", || old_stream().is_some_and(|info| info["state"].is_object()));
+    renew_old_lease(&servers, "old-edge");
+    for (edge, name) in edges.iter_mut().zip(["a", "b"]) {
         edge.configure(&format!(
-            "[node]\nname = '{name}'\n[cluster]\nrole = 'edge'\nnats = '{}'\nreplicas = 1\nlease = '6s'\n\
-             [tenant.{tenant}]\n[listener.main]\nbind = ['{{ip}}']\nport = 1883\ntenant = '{tenant}'",
+            "[node]\nname = '{name}'\n[cluster]\nrole = 'edge'\nnats = '{}'\nreplicas = 1\nlease = '6s'",
             servers.urls()[0]
         ));
         edge.spawn();
-        edge
-    });
+    }
     edges[0].until("both warnings", || {
-        old.done(vec![lease.clone()]);
+        renew_old_lease(&servers, "old-edge");
         edges.iter().all(|edge| edge.log().contains("old-edge"))
     });
-    drop(old);
+    assert_eq!(old_stream().expect("info")["config"]["sealed"], false);
+
     for edge in &mut edges {
         edge.wait_ready();
-        let mut reader = edge.client("");
-        reader.subscribe("t", 1);
-        assert_eq!(reader.message().text(), "kept");
+        let mut reader = Connect::v5("").login("acme-user", "secret").open(edge);
+        reader.subscribe("state", 1);
+        assert_eq!(reader.message().text(), "acme state 2");
     }
-    let stream = servers.ask(0, "STREAM.INFO.MAST_0").expect("info");
+    let stream = old_stream().expect("info");
     assert!(stream["config"]["sealed"] == true && stream["state"]["messages"] == 0, "{stream}");
 }
