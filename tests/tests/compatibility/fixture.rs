@@ -6,11 +6,11 @@ use mast_tests::{Broker, nats};
 pub const FIXTURES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/fixtures");
 pub const TENANTS: [&str; 2] = ["acme", "globex"];
 pub const TLS_PORT: u16 = 8883;
+pub const SERVICE_PORT: u16 = 1884;
+pub const DAY_SECS: u64 = 24 * 3600;
 
 /// The longest time that creating a fixture takes.
 const CREATION_SECS: u64 = 600;
-/// A fixture's age on the broker's clock.
-const AGE_SECS: u64 = 24 * 3600;
 
 /// A release's fixtures hold everything that the earlier ones do.
 #[derive(Clone, Copy, PartialEq, PartialOrd)]
@@ -24,6 +24,8 @@ pub enum Release {
     V0_1_3,
     /// Added delayed wills, local connectors, rewinds, drop counts, foreign password hashes, bursts and level 6.
     V0_1_4,
+    /// Added plans, services, shared connectors, enrollments, receipts, delayed publishes, locks, tokens and level 7.
+    V0_1_5,
 }
 
 impl Release {
@@ -34,6 +36,7 @@ impl Release {
             Release::V0_1_2 => "f6ab1fa",
             Release::V0_1_3 => "59235fa",
             Release::V0_1_4 => "9896c92e",
+            Release::V0_1_5 => "8ea776bc",
         }
     }
 }
@@ -53,7 +56,7 @@ impl Kind {
     }
 }
 
-/// The path of a fixture's archive or list of names.
+/// The path of a fixture's archive.
 pub fn path(release: Release, kind: Kind, extension: &str) -> String {
     format!("{FIXTURES}/{}/{}.{extension}", release.commit(), kind.name())
 }
@@ -72,7 +75,7 @@ pub struct Fixture {
     /// The kind of the store in the data directory.
     pub store: Kind,
     /// When the release first started, in epoch seconds.
-    created: u64,
+    pub created: u64,
 }
 
 impl Fixture {
@@ -87,14 +90,24 @@ impl Fixture {
         let mut broker = Broker::prepared();
         sh(&broker, &format!("tar -xf '{}'", path(release, kind, extension)));
         let created: u64 = sh(&broker, "stat -c %Y data/bootstrap-token").trim().parse().expect("a time");
-        let offset = format!("$(({} - $(date +%s)))", created + AGE_SECS);
-        sh(
-            &broker,
-            &format!("cc -std=c23 -shared -fPIC -DCLOCK_OFFSET={offset} -o clock.so '{FIXTURES}/clock.c'"),
-        );
         let library = broker.dir().join("clock.so").display().to_string();
         broker.env("LD_PRELOAD", &library);
-        Fixture { broker, release, store: kind, created }
+        let fixture = Fixture { broker, release, store: kind, created };
+        fixture.set_age(DAY_SECS);
+        fixture
+    }
+
+    /// Sets the clock of the broker's next start to this many seconds after the fixture's creation.
+    pub fn set_age(&self, secs: u64) {
+        let offset = format!("$(({} - $(date +%s)))", self.created + secs);
+        sh(
+            &self.broker,
+            &format!("cc -std=c23 -shared -fPIC -DCLOCK_OFFSET={offset} -o clock.so '{FIXTURES}/clock.c'"),
+        );
+    }
+
+    pub fn use_real_clock(&mut self) {
+        self.broker.env("LD_PRELOAD", "");
     }
 
     /// Starts a broker on the fixture's data directory.
@@ -105,6 +118,11 @@ impl Fixture {
     pub fn launch(mut self) -> Fixture {
         match self.store {
             Kind::Single => self.configure(""),
+            // The token names 127.0.0.1 as the core node, but each test has an address of its own.
+            Kind::Cluster if self.release >= Release::V0_1_5 => self.configure(&format!(
+                "{}\nsecret_file = '{{dir}}/cluster-token'\ncores = ['{{ip}}']",
+                cluster_section()
+            )),
             Kind::Cluster => self.configure(&cluster_section()),
         }
         self.broker.launch();
@@ -136,6 +154,11 @@ impl Fixture {
             config
                 .push_str(&format!("[listener.tls]\nbind = ['{{ip}}']\nport = {TLS_PORT}\nsecure = true\n"));
             config.push_str("[tls]\ncert = '{dir}/pki/localhost.pem'\nkey = '{dir}/pki/localhost.key'\n");
+        }
+        if self.release >= Release::V0_1_5 {
+            config.push_str(&format!(
+                "[listener.services]\nbind = ['{{ip}}']\nport = {SERVICE_PORT}\nservices = true\n"
+            ));
         }
         config.push_str(more);
         self.broker.configure(&config);

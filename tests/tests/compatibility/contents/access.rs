@@ -1,4 +1,4 @@
-//! Rules, bans, limits, password hashes and rotations, console accounts and tenants' own identity.
+//! Rules, bans, limits, password hashes and rotations, console accounts, tenants' own identity and locks.
 
 use super::{UMBRELLA, connect, get};
 use crate::compatibility::fixture::{Fixture, TLS_PORT};
@@ -153,4 +153,16 @@ pub fn check_session_of_deleted_user(fixture: &Fixture) {
     let mut successor = connect(UMBRELLA, "inherited").open(&fixture.broker);
     assert!(successor.connack().session_present());
     assert_eq!(successor.message().text(), "queued");
+}
+
+/// The operator has created these objects, and unlocked only those of `globex`.
+pub fn check_locks(fixture: &Fixture) {
+    for (tenant, status) in [("acme", 403), ("globex", 200)] {
+        let api = Api::bootstrap(&fixture.broker).for_tenant(tenant);
+        for object in ["connectors/hook", "identity/http"] {
+            let response =
+                api.patch(&format!("/api/v1/tenants/{tenant}/{object}"), &json!({ "settings": {} }));
+            assert_eq!(response.status, status, "{tenant} {object}: {}", response.text);
+        }
+    }
 }

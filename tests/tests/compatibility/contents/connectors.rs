@@ -2,7 +2,7 @@
 
 use super::messages::publish_marker;
 use super::{UMBRELLA, connect, get};
-use crate::compatibility::fixture::Fixture;
+use crate::compatibility::fixture::{Fixture, Release};
 use crate::support::assert_contains;
 use mast_tests::client::qos;
 use mast_tests::http::{Response, Server};
@@ -37,8 +37,21 @@ fn expect_envelopes(fixture: &Fixture, target: &Server, prefix: &str) -> Vec<Val
     by_payload.into_values().collect()
 }
 
+/// Waits for this many markers, and returns all envelopes in the order of their arrival.
+pub fn expect_all_envelopes(fixture: &Fixture, target: &Server, markers: usize) -> Vec<Value> {
+    let mut envelopes: Vec<Value> = Vec::new();
+    fixture.broker.until("the markers", || {
+        envelopes.clear();
+        for request in target.seen() {
+            envelopes.extend(serde_json::from_str::<Vec<Value>>(&request.body).expect("an array"));
+        }
+        envelopes.iter().filter(|envelope| envelope["payload"] == "new").count() >= markers
+    });
+    envelopes
+}
+
 #[track_caller]
-fn assert_origin(fixture: &Fixture, tenant: &str, origin: &Value) {
+pub fn assert_origin(fixture: &Fixture, tenant: &str, origin: &Value) {
     assert_eq!(origin["client_id"], "publisher");
     assert_eq!(origin["username"], format!("{tenant}-user"));
     fixture.assert_original_time(origin["time"].as_u64().expect("a time"));
@@ -78,14 +91,7 @@ pub fn check_side_queue(fixture: &Fixture, tenant: &str) {
 
     publish_marker(fixture, tenant, "valves/stuck");
     let target = redirect(fixture, tenant, "valves", &["enabled=true"]);
-    let mut envelopes: Vec<Value> = Vec::new();
-    fixture.broker.until("the marker", || {
-        envelopes.clear();
-        for request in target.seen() {
-            envelopes.extend(serde_json::from_str::<Vec<Value>>(&request.body).expect("an array"));
-        }
-        envelopes.iter().any(|envelope| envelope["payload"] == "new")
-    });
+    let envelopes = expect_all_envelopes(fixture, &target, 1);
     assert_eq!(envelopes.len(), 4, "{envelopes:?}");
     for (n, envelope) in envelopes[..3].iter().enumerate() {
         assert_eq!(envelope["payload"], format!("{tenant} valve {n}"));
@@ -113,6 +119,9 @@ pub fn check_target_settings(fixture: &Fixture) {
     assert_eq!(kafka["settings"]["tombstones"], true);
     assert_eq!(kafka["settings"]["oauth_token_url"], "http://127.0.0.1:9/token");
     assert_eq!(kafka["settings"]["oauth_client_id"], "mast");
+    if fixture.release >= Release::V0_1_5 {
+        assert_contains(&kafka["settings"]["oauth_extensions"].to_string(), &["logicalCluster", "lkc-7"]);
+    }
     assert_eq!(get(fixture, UMBRELLA, "connectors/table")["settings"]["upsert"], json!(["sensor"]));
     assert_eq!(get(fixture, UMBRELLA, "connectors/chat")["settings"]["format"], "slack");
 }

@@ -1,9 +1,9 @@
-//! Delayed wills and the delayed copies of local connectors. On the broker's clock, one of each is due and one is pending.
+//! Delayed wills, publishes and copies of local connectors. On the broker's clock, one of each is due and one is pending.
 
 use super::messages::publish_marker;
-use super::{UMBRELLA, connect, get};
-use crate::compatibility::fixture::Fixture;
-use mast_tests::{Api, Connect};
+use super::{UMBRELLA, WAYNE, connect, get};
+use crate::compatibility::fixture::{DAY_SECS, Fixture};
+use mast_tests::{Api, Connect, Property};
 
 pub fn check_wills(fixture: &Fixture) {
     let mut heir = connect(UMBRELLA, "heir").open(&fixture.broker);
@@ -33,5 +33,32 @@ pub fn check_copies(fixture: &Fixture) {
     Api::bootstrap(&fixture.broker).run(&["connector", "set", "-t", UMBRELLA, "later", "delay=23h"]);
     let pending = actuator.message();
     assert_eq!(pending.topic, "commands/lamp");
+    assert_eq!(pending.text(), "pending");
+}
+
+/// The subscriber of the delayed publishes. Its session has to outlast the jump of the clock.
+fn sprinkler() -> Connect {
+    Connect::v5("sprinkler").resume().prop(Property::SessionExpiry(u32::MAX)).login("wayne-user", "secret")
+}
+
+pub fn check_due_publish(fixture: &Fixture) {
+    let mut sprinkler = sprinkler().open(&fixture.broker);
+    let due = sprinkler.message();
+    assert_eq!(due.topic, "garden/lawn");
+    assert_eq!(due.text(), "due");
+    assert_eq!(due.props.user, [("unit".to_owned(), "litre".to_owned())]);
+    publish_marker(fixture, WAYNE, "garden/marker");
+    assert_eq!(sprinkler.message().text(), "new");
+    // The response shows that the broker has read the acknowledgements.
+    sprinkler.ping();
+}
+
+/// Follows [`check_due_publish`]. The delay of three days has passed only if it counts from the original publish.
+pub fn check_pending_publish(fixture: &mut Fixture) {
+    assert!(fixture.broker.terminate().success());
+    fixture.set_age(3 * DAY_SECS + DAY_SECS / 2);
+    fixture.broker.launch();
+    let pending = sprinkler().open(&fixture.broker).message();
+    assert_eq!(pending.topic, "garden/roses");
     assert_eq!(pending.text(), "pending");
 }

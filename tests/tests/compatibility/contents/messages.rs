@@ -1,27 +1,28 @@
-//! Sessions, retained messages, streams, declared groups, drop counts, presence and Sparkplug certificates.
+//! Sessions, retained messages, streams, declared groups, drop counts, usage, presence and Sparkplug certificates.
 
 use super::{UMBRELLA, connect, get};
-use crate::compatibility::fixture::{Fixture, Kind};
+use crate::compatibility::fixture::{DAY_SECS, Fixture, Kind};
+use crate::support::sh;
 use mast_tests::{Api, Client, Property};
 use serde_json::Value;
 use std::collections::BTreeMap;
 
 /// A client that receives each message's origin.
-struct Reader<'a> {
+pub struct Reader<'a> {
     fixture: &'a Fixture,
     tenant: &'a str,
-    client: Client,
+    pub client: Client,
 }
 
 impl<'a> Reader<'a> {
-    fn open(fixture: &'a Fixture, tenant: &'a str, client_id: &str) -> Reader<'a> {
+    pub fn open(fixture: &'a Fixture, tenant: &'a str, client_id: &str) -> Reader<'a> {
         let with_origins = connect(tenant, client_id).prop(Property::UserProperty("mast-origin", "true"));
         Reader { fixture, tenant, client: with_origins.open(&fixture.broker) }
     }
 
     /// Expects a message of the fixture with its origin. The payload is the tenant's name, followed by `text`.
     #[track_caller]
-    fn expect_stored(&mut self, topic: &str, text: &str) {
+    pub fn expect_stored(&mut self, topic: &str, text: &str) {
         let message = self.client.message();
         assert_eq!(message.topic, topic);
         assert_eq!(message.text(), format!("{} {text}", self.tenant));
@@ -178,4 +179,14 @@ pub fn check_drops(fixture: &Fixture) {
     assert_eq!(drops["totals"]["session_deleted"], 3);
     assert_eq!(drops["items"][0]["client"], "retired");
     assert_eq!(drops["items"][0]["count"], 3);
+}
+
+/// The range ends before the hour in which the current build starts, so all of its usage is from the release.
+pub fn check_usage(fixture: &Fixture, tenant: &str) {
+    let [from, to] = [fixture.created - DAY_SECS, fixture.created + DAY_SECS]
+        .map(|secs| format!("$(date -u -d @{secs} +%Y-%m-%dT%H:00:00Z)"));
+    let usage = sh(&fixture.broker, &format!("mast usage -t {tenant} --from {from} --to {to} --total --csv"));
+    let [header, totals] = [0, 1].map(|row| usage.lines().nth(row).expect("a row").split(','));
+    let totals: BTreeMap<&str, &str> = header.zip(totals).collect();
+    assert!(totals["messages_in"].parse::<u64>().expect("a number") > 0, "{usage}");
 }

@@ -3,22 +3,38 @@
 mod access;
 mod connectors;
 mod delays;
+mod devices;
 mod erasures;
 mod messages;
+mod plans;
 
 use super::fixture::{Fixture, Release, TENANTS};
 use mast_tests::{Api, Connect};
 use serde_json::Value;
 
 pub use connectors::check_alarm_history;
+pub use delays::check_pending_publish;
 pub use erasures::check_erasure_finishes;
-pub use messages::{check_drops, check_stream_position, publish_marker};
+pub use messages::{check_drops, check_stream_position};
 
 /// The tenant with most of the data that 0.1.4 added.
-pub const UMBRELLA: &str = "umbrella";
+const UMBRELLA: &str = "umbrella";
+/// The tenants with the data that 0.1.5 added. Only the first has a plan.
+const WAYNE: &str = "wayne";
+const STARK: &str = "stark";
 
 /// Checks all data of the fixture's release. This consumes the backlogs.
 pub fn check(fixture: &Fixture) {
+    if fixture.release >= Release::V0_1_5 {
+        plans::check(fixture);
+        devices::check_enrollments(fixture);
+        for tenant in [WAYNE, STARK] {
+            devices::check_receipts(fixture, tenant);
+        }
+        delays::check_due_publish(fixture);
+        access::check_locks(fixture);
+        messages::check_usage(fixture, WAYNE);
+    }
     if fixture.release >= Release::V0_1_4 {
         access::check_foreign_hashes(fixture);
         access::check_token_binding(fixture);
