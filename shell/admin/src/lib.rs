@@ -13,7 +13,6 @@ pub mod jobs;
 pub mod node;
 pub mod objects;
 pub mod process;
-mod released;
 pub mod resources;
 mod startup;
 pub mod state;
@@ -41,8 +40,7 @@ use self::statistics::drops::Drops;
 use self::statistics::{activity, backlogs, history, usage};
 use mast_base::clock::Clock;
 use mast_base::model::problem::Problem;
-use mast_base::model::records::{LimitObject, UserObject};
-use mast_base::task;
+use mast_base::model::records::LimitObject;
 use mast_core::ask::Ask;
 use mast_core::ids::TenantId;
 use mast_obs::budget::Budget;
@@ -63,11 +61,9 @@ pub struct Admin {
     catalog: Mutex<Catalog>,
     stored_size: StoredSize,
     writer: Writer,
-    /// The released name of [`Admin::shard_rpc`].
-    pub desk: ShardRpc,
+    shard_rpc: ShardRpc,
     pub control: Control,
-    /// The released name of [`Admin::listeners`].
-    pub doors: StoredListeners,
+    listeners: StoredListeners,
     pub drops: Drops,
     /// The recording directory.
     pub recordings: RecordingDirectory,
@@ -107,12 +103,12 @@ pub struct Admin {
 impl Admin {
     /// Sends requests to this node's shards.
     pub const fn shard_rpc(&self) -> &ShardRpc {
-        &self.desk
+        &self.shard_rpc
     }
 
     /// The listeners that were created through the API, open or not.
     pub const fn listeners(&self) -> &StoredListeners {
-        &self.doors
+        &self.listeners
     }
 
     pub fn new(
@@ -140,9 +136,9 @@ impl Admin {
             connectors: connectors::Connectors::new(writer.is_shared()),
             state: RwLock::new(state),
             writer,
-            desk: shard_rpc,
+            shard_rpc,
             control,
-            doors: StoredListeners::default(),
+            listeners: StoredListeners::default(),
             recordings,
             edge: OnceLock::new(),
             deletions: Deletions::default(),
@@ -226,24 +222,6 @@ impl Admin {
     /// Waits until every shard has processed all messages sent to it so far.
     pub async fn settle(&self) -> Result<(), Problem> {
         self.shard_rpc().ask_all(&mast_core::ask::Ask::Fence).await.map(|_| ()).map_err(|_| Problem::slow())
-    }
-
-    /// Applies all stored users.
-    pub async fn apply_users(self: &Arc<Admin>) -> Result<(), Problem> {
-        let users: Vec<UserObject> = self.state().users.values().map(|stored| stored.value.clone()).collect();
-        let admin = Arc::clone(self);
-        let set = task::spawn_blocking(move || admin.control.set_users(&users)).await;
-        match set {
-            Ok(Ok(())) => Ok(()),
-            Ok(Err(_)) | Err(_) => Err(Problem::slow()),
-        }
-    }
-
-    /// Applies the stored rules. Once this returns, all shards use them.
-    pub async fn apply_rules(self: &Arc<Admin>) -> Result<(), Problem> {
-        self.control.set_rules(&self.state().rules)?;
-        self.control.reconfigure_shards();
-        self.settle().await
     }
 
     /// Applies the stored tenant limits.

@@ -13,7 +13,7 @@ use std::sync::Mutex;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// The path of the confirmation request, which exists only between edges. An older edge responds with 404.
+/// The path of the confirmation request, which exists only between edges.
 pub const URI: &str = "/internal/applied";
 /// An edge that has not applied the change within this time responds with 202 and is asked again.
 const HOLD_TIMEOUT: Duration = Duration::from_millis(500);
@@ -104,7 +104,7 @@ struct Query {
 /// The other edges' progress with one change.
 #[derive(Default)]
 pub struct Confirmation {
-    /// Edges that did not respond, or whose version cannot confirm a change.
+    /// Edges that did not respond, or responded with an error.
     pub missing: Vec<String>,
     /// Edges that responded, but did not apply the change in time.
     pub lagging: Vec<String>,

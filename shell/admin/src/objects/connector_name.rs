@@ -3,7 +3,7 @@
 use mast_connector::Target;
 use serde::{Deserialize, Serialize};
 
-/// A connector's name with its tenant. Edges exchange it as the pair `[tenant, name]`, which earlier releases expect.
+/// A connector's name with its tenant. Edges exchange it as the pair `[tenant, name]`.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(from = "(String, String)", into = "(String, String)")]
 pub struct ConnectorName {

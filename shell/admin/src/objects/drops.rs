@@ -61,7 +61,7 @@ impl Object for DropsObject {
 /// A node's totals for a tenant, and the newest entries that differ from its stored [`DropsObject`].
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(transparent)]
-pub(crate) struct RecentDropsObject(pub DropsObject);
+pub struct RecentDropsObject(pub DropsObject);
 
 impl Object for RecentDropsObject {
     const KIND: &'static str = "recent_drops";

@@ -108,12 +108,7 @@ impl PartialSchema for ListenerTls {
     }
 }
 
-impl ToSchema for ListenerTls {
-    /// The released name of the schema.
-    fn name() -> std::borrow::Cow<'static, str> {
-        "DoorTls".into()
-    }
-}
+impl ToSchema for ListenerTls {}
 
 impl From<TlsRecord> for ListenerTls {
     fn from(record: TlsRecord) -> ListenerTls {

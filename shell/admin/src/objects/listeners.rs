@@ -8,7 +8,6 @@ use serde_json::Value;
 /// A listener's protocol.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, utoipa::ToSchema)]
 #[serde(rename_all = "lowercase")]
-#[schema(as = DoorKind)]
 pub enum ListenerKind {
     Mqtt,
     /// MQTT over WebSocket, at any path.
@@ -18,7 +17,6 @@ pub enum ListenerKind {
 /// A listener.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, utoipa::ToSchema)]
 #[serde(deny_unknown_fields)]
-#[schema(as = DoorObject)]
 pub struct ListenerObject {
     pub name: String,
     pub kind: ListenerKind,

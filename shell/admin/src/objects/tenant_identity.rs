@@ -76,8 +76,6 @@ pub struct ClaimObject {
     /// The host name, or the SHA-256 digest of the issuer or key.
     pub value: String,
     pub tenant: String,
-    #[serde(skip)]
-    pub(crate) attachment: crate::released::later_tables::Attachment,
 }
 
 impl Object for ClaimObject {

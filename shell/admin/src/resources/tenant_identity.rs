@@ -142,14 +142,7 @@ impl crate::Batch {
         let held = former.map_or(&[][..], |former| &former.claims);
         self.release(part, held.iter().filter(|value| !claims.contains(value)));
         let mut new = claims.into_iter().filter(|value| !held.contains(value));
-        new.try_for_each(|value| {
-            self.put_unaudited(ClaimObject {
-                part,
-                value,
-                tenant: tenant.clone(),
-                attachment: Default::default(),
-            })
-        })
+        new.try_for_each(|value| self.put_unaudited(ClaimObject { part, value, tenant: tenant.clone() }))
     }
 
     /// Deletes a part with its claims.

@@ -57,18 +57,12 @@ pub fn is_named_by_tenant(kind: &str) -> bool {
     ResourceKind::named(kind).is_some_and(|kind| kind.is_named_by_tenant)
 }
 
-macro_rules! tables {
-    (released { $($table:ident: $kind:ident,)* } later { $($later_table:ident: $later_kind:ident,)* }) => {
+macro_rules! kinds {
+    ($($kind:ident { table: $table:ident, $($properties:tt)* })*) => {
         /// The stored objects, one table per kind.
         #[derive(Debug, Default)]
         pub struct State {
             $(pub $table: Table<$kind>,)*
-        }
-
-        /// The tables of the kinds for which the released [`State`] has no field.
-        #[derive(Clone, Debug, Default)]
-        pub(crate) struct LaterTables {
-            $($later_table: Table<$later_kind>,)*
         }
 
         $(impl Kind for $kind {
@@ -81,76 +75,15 @@ macro_rules! tables {
             }
         })*
 
-        $(impl Kind for $later_kind {
-            fn table(state: &State) -> &Table<Self> {
-                &state.later().$later_table
-            }
-
-            fn table_mut(state: &mut State) -> &mut Table<Self> {
-                &mut state.later_mut().$later_table
-            }
-        })*
-    };
-}
-
-tables! {
-    released {
-        bans: BanObject,
-        users: UserObject,
-        tenants: TenantObject,
-        rules: RulesObject,
-        limits: LimitObject,
-        authenticators: AuthenticatorObject,
-        identities: IdentityObject,
-        claims: ClaimObject,
-        streams: StreamObject,
-        groups: GroupObject,
-        presence: PresenceObject,
-        listeners: ListenerObject,
-        chains: ChainObject,
-        connectors: ConnectorObject,
-        tokens: TokenObject,
-        operators: OperatorObject,
-        logins: LoginObject,
-        branding: BrandingObject,
-        marks: MarkObject,
-        audit: AuditObject,
-        drops: DropsObject,
-        alarms: AlarmsObject,
-    }
-    later {
-        rotations: RotationObject,
-        enrollments: EnrollmentObject,
-        serials: SerialObject,
-        enrolled: EnrolledObject,
-        services: ServiceObject,
-        service_groups: ServiceGroupObject,
-        sparkplug: SparkplugObject,
-        receipts: ReceiptsObject,
-        erasures: ErasureObject,
-        recent_drops: RecentDropsObject,
-        plans: PlanObject,
-        assignments: AssignmentObject,
-        setups: SetupObject,
-        shared_connectors: SharedConnectorObject,
-        members: MemberObject,
-        restores: RestoreObject,
-    }
-}
-
-macro_rules! kinds {
-    ($($kind:ident $properties:tt)*) => {
         /// The name of each kind, in reconcile order.
         pub const KINDS: &[&str] = &[$(<$kind>::KIND),*];
-
-
 
         /// Decodes a record and inserts it into the table of its kind.
         fn insert_record(state: &mut State, record: &AdminRecord) -> Result<(), String> {
             let kind = kind_of(&record.key).unwrap_or_default();
             $(if kind == <$kind>::KIND {
                 let value: $kind = decode(&record.value)?;
-                <$kind>::table_mut(state).insert(value.name(), Stored { value, revision: record.revision.0 });
+                state.$table.insert(value.name(), Stored { value, revision: record.revision.0 });
                 return Ok(());
             })*
             if kind == UNFINISHED_RESTORE {
@@ -163,7 +96,7 @@ macro_rules! kinds {
             /// Every object as it is stored.
             pub fn stored(&self) -> Result<Vec<StoredObject>, serde_json::Error> {
                 let mut all = Vec::new();
-                $(for Stored { value, .. } in self.all::<$kind>() {
+                $(for Stored { value, .. } in self.$table.values() {
                     let tenant = value.tenant().map(str::to_owned);
                     all.push(StoredObject { kind: <$kind>::KIND, key: key(value), value: encode(value)?, tenant });
                 })*
@@ -171,13 +104,13 @@ macro_rules! kinds {
             }
 
             pub(crate) fn visit_all(&self, visitor: &mut impl Visitor) {
-                $(self.all::<$kind>().for_each(|stored| visitor.visit(&stored.value));)*
+                $(self.$table.values().for_each(|stored| visitor.visit(&stored.value));)*
             }
 
             /// Visits the object with this key, if it exists.
             pub(crate) fn visit(&self, key: &Key, visitor: &mut impl Visitor) {
                 let Some((kind, name)) = parts_of(key) else { return };
-                $(if kind == <$kind>::KIND && let Some(stored) = <$kind>::table(self).get(&name) {
+                $(if kind == <$kind>::KIND && let Some(stored) = self.$table.get(&name) {
                     visitor.visit(&stored.value);
                 })*
             }
@@ -187,7 +120,7 @@ macro_rules! kinds {
                 let mut owned = BTreeMap::new();
                 $(if <$kind>::KIND != TenantObject::KIND {
                     for name in catalog.names::<$kind>(self, tenant, usize::MAX) {
-                        let stored = <$kind>::table(self).get(&name);
+                        let stored = self.$table.get(&name);
                         owned.extend(stored.map(|stored| (key_of(<$kind>::KIND, &name), stored.revision)));
                     }
                 })*
@@ -197,7 +130,7 @@ macro_rules! kinds {
             pub(crate) fn remove(&mut self, key: &Key) {
                 let Some((kind, name)) = parts_of(key) else { return };
                 $(if kind == <$kind>::KIND {
-                    <$kind>::table_mut(self).remove(&name);
+                    self.$table.remove(&name);
                 })*
             }
         }

@@ -16,6 +16,7 @@ pub type Spec = BTreeMap<String, Value>;
 
 macro_rules! kinds {
     ($($object:ident {
+        table: $table:ident,
         stored: $stored:expr,
         $(apply: $kind:ident { order: $order:literal, layout: $layout:ident, owner: $owner:ident, is_slow: $is_slow:literal },)?
     })*) => {

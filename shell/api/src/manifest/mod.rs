@@ -50,7 +50,7 @@ pub(super) fn routes() -> Routes {
 }
 
 macro_rules! define_of_kind {
-    ($($object:ident { stored: $stored:expr, $(apply: $variant:ident $properties:tt,)? })*) => {
+    ($($object:ident { table: $table:ident, stored: $stored:expr, $(apply: $variant:ident $properties:tt,)? })*) => {
         /// Calls a generic function for the objects of a kind.
         macro_rules! of_kind {
             ($kind:expr, $function:ident $arguments:tt) => {
