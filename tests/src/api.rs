@@ -47,8 +47,8 @@ impl Response {
     pub fn is(&self, status: u16, code: &str) {
         assert_eq!((self.status, self.code().as_str()), (status, code), "{self:?}");
         let body = self.json();
-        assert!(!body["what"].as_str().unwrap_or_default().is_empty(), "{self:?}");
-        assert!(!body["way_out"].as_str().unwrap_or_default().is_empty(), "{self:?}");
+        assert!(!body["message"].as_str().unwrap_or_default().is_empty(), "{self:?}");
+        assert!(!body["hint"].as_str().unwrap_or_default().is_empty(), "{self:?}");
     }
 
     /// Asserts a 2xx status and returns `field` of each item in a list response.

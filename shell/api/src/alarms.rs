@@ -34,11 +34,6 @@ struct AlarmView {
     cause: Option<String>,
 }
 
-// Clients that were generated from earlier releases know the schema by this name.
-#[derive(Serialize, utoipa::ToSchema)]
-#[schema(as = Page_Alarm)]
-struct AlarmPage(#[schema(inline)] Page<AlarmView>);
-
 /// It is taken from the message, so it reveals nothing that redaction has removed.
 fn cause_of(alarm: &Alarm) -> Option<String> {
     let error = alarm.message.split_once(": ").map(|(_, error)| error);
@@ -86,23 +81,15 @@ pub(super) async fn of_all_edges(
 
 /// Adds another edge's page. Several edges raise the same alarm for a tenant, which is listed once.
 fn add_new_alarms(all: &mut Page<Value>, part: Page<Value>) {
-    // An edge of an earlier release sends no cause.
-    let identity = |alarm: &Value| {
-        let mut alarm = alarm.clone();
-        if let Some(fields) = alarm.as_object_mut() {
-            fields.remove("cause");
-        }
-        alarm
-    };
-    let known = HashSet::<Value>::from_iter(all.items.iter().map(identity));
-    all.items.extend(part.items.into_iter().filter(|alarm| !known.contains(&identity(alarm))));
+    let known = HashSet::<Value>::from_iter(all.items.iter().cloned());
+    all.items.extend(part.items.into_iter().filter(|alarm| !known.contains(alarm)));
     all.total = Some(all.items.len());
 }
 
 /// Lists what needs attention. A tenant's caller sees only its own alarms.
 #[utoipa::path(get, path = "/api/v1/alarms", tag = "node",
     params(TenantQuery),
-    responses((status = 200, body = AlarmPage), (status = "4XX", body = Problem)))]
+    responses((status = 200, body = Page<AlarmView>), (status = "4XX", body = Problem)))]
 async fn alarms(
     caller: Caller,
     Params(query): Params<TenantQuery>,
@@ -138,7 +125,7 @@ async fn alarms(
         alarms.extend(limit_alarms(&caller, tenants).await);
     }
     let views = alarms.into_iter().map(|alarm| AlarmView { cause: cause_of(&alarm), alarm });
-    Ok(answer(200, &AlarmPage(Page::whole(Vec::from_iter(views)))))
+    Ok(answer(200, &Page::whole(Vec::from_iter(views))))
 }
 
 /// The alarms that this node has to record. The responsible edge raises those of the cluster and of shared connectors.
@@ -166,7 +153,7 @@ pub async fn watch(admin: Weak<Admin>) {
     responses((status = 200, body = Page<PastAlarmView>), (status = "4XX", body = Problem)))]
 async fn alarm_history(caller: Caller, Params(query): Params<TenantPart>) -> Result<Response, Problem> {
     let is_tenant = caller.tenant.is_some();
-    let (caller, Params(part)) = caller.narrowed(query)?;
+    let (caller, part) = caller.narrowed(query)?;
     let all = caller.admin.past_alarms.all(&caller.admin.state()).into_iter();
     let seen = all.filter(|(_, past)| caller.tenant.is_none() || caller.tenant == past.alarm.tenant);
     let mut views = Vec::from_iter(seen.map(|(node, mut alarm)| {

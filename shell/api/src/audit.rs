@@ -3,7 +3,7 @@
 use super::Routes;
 use super::ownership::{is_of_shared_connector, redact_audit_record};
 use super::wire::TenantPart;
-use super::wire::{Caller, Page, Params, Part, answer, bad_cursor, page_size};
+use super::wire::{Caller, Page, Params, answer, bad_cursor, page_size};
 use axum::response::Response;
 use mast_base::model::problem::Problem;
 use mast_base::model::records::{AuditObject, TenantObject};
@@ -11,25 +11,16 @@ use mast_net::auth::permissions::Reader;
 use utoipa_axum::routes;
 
 pub(super) fn routes() -> Routes {
-    Routes::new().routes(routes!(list_selected))
+    Routes::new().routes(routes!(list))
 }
 
 /// Lists admin changes, newest first. A tenant token sees only its tenant's changes.
-#[utoipa::path(get, path = "/api/v1/audit", tag = "audit", operation_id = "list", params(TenantPart),
+#[utoipa::path(get, path = "/api/v1/audit", tag = "audit", params(TenantPart),
     responses((status = 200, body = Page<AuditObject>), (status = "4XX", body = Problem)))]
-async fn list_selected(caller: Caller, Params(query): Params<TenantPart>) -> Result<Response, Problem> {
+async fn list(caller: Caller, Params(query): Params<TenantPart>) -> Result<Response, Problem> {
+    // The operator stays the reader, even if the query limits the caller to one tenant.
     let reader = caller.reader();
-    let (caller, Params(part)) = caller.narrowed(query)?;
-    page(&caller, reader, &part)
-}
-
-/// A page of the entries that the caller may see.
-pub async fn list(caller: Caller, Params(part): Params<Part>) -> Result<Response, Problem> {
-    page(&caller, caller.reader(), &part)
-}
-
-/// `reader` is the operator even if it has limited `caller` to one tenant.
-fn page(caller: &Caller, reader: Reader, part: &Part) -> Result<Response, Problem> {
+    let (caller, part) = caller.narrowed(query)?;
     let size = page_size(part.limit)?;
     let before = match &part.after {
         Some(text) => text.parse().map_err(|_| bad_cursor())?,

@@ -2,7 +2,7 @@
 
 use super::Routes;
 use super::change::removed_by_put;
-use super::listeners::{ListenerDetails, ListenerView, all, details};
+use super::listeners::{ListenerView, all, details};
 use super::wire::{Body, Caller, Names, Page, answer, answer_of};
 use axum::response::Response;
 use mast_admin::Admin;
@@ -41,10 +41,11 @@ pub struct AuthenticatorView {
 #[derive(Debug, Serialize, Deserialize, utoipa::ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct NewAuthenticator {
-    /// `false` disables it and keeps its settings. If absent, it is unchanged; a new authenticator is enabled. `on` is
-    /// an alias.
-    #[serde(alias = "on")]
+    /// `false` disables it and keeps its settings. If absent, it is unchanged; a new authenticator is enabled.
     pub enabled: Option<bool>,
+    /// As it was read. Without `enabled`, another value is refused, so that it is not mistaken for a change.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub on: Option<bool>,
     /// The keys of `[jwt]` or `[http_auth]`. PUT replaces all of them. PATCH keeps the others, and null removes one. A
     /// header sent as `name: ...` keeps its value. If absent, the settings are unchanged.
     pub settings: Option<BTreeMap<String, Value>>,
@@ -231,6 +232,11 @@ async fn update(
     let (about, object, mut warnings) = admin
         .change(|admin| async move {
             let authenticator = settable(&admin, &name)?;
+            if let (Some(on), None) = (new.on, new.enabled)
+                && on != view(&admin, authenticator, &all(&admin)).on
+            {
+                return Err(Problem::invalid("on is read-only", format!("send `enabled`: {on}")).at("on"));
+            }
             let stored =
                 admin.state().get::<AuthenticatorObject>(&[&name]).cloned().map(|stored| stored.value);
             let enabled = new.enabled.or(stored.as_ref().map(|k| k.enabled)).unwrap_or(true);
@@ -303,7 +309,7 @@ async fn read_chain(caller: Caller, Names(name): Names<String>) -> Result<Respon
 /// Sets a listener's authenticator chain, in evaluation order. It applies to new connections.
 #[utoipa::path(put, path = "/api/v1/listeners/{name}/authenticators", tag = "authenticators", request_body = NewChain,
     params(("name" = String, Path, description = "Name of the listener")),
-    responses((status = 200, body = ListenerDetails), (status = "4XX", body = Problem)))]
+    responses((status = 200, body = ListenerView), (status = "4XX", body = Problem)))]
 pub async fn chain(
     caller: Caller,
     Names(name): Names<String>,

@@ -3,8 +3,7 @@
 use super::Routes;
 use super::wire::TenantPart;
 use super::wire::{
-    Body, Caller, Keyword, Names, Page, Params, Part, answer, answer_of, check_description, check_label,
-    intern, page_of,
+    Body, Caller, Names, Page, Params, answer, answer_of, check_description, check_label, page_of,
 };
 use axum::response::Response;
 use mast_admin::Admin;
@@ -38,11 +37,20 @@ pub struct BanView {
     pub until: Option<u64>,
     pub reason: String,
     /// `api`; `file`, which can be changed only in the configuration file; or `flapping`, which the broker created.
-    #[serde(deserialize_with = "intern")]
-    #[schema(value_type = String)]
-    pub source: Keyword,
+    pub source: BanOrigin,
     /// 0 unless the ban was created through the API.
     pub revision: u64,
+}
+
+/// Where a ban comes from.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, utoipa::ToSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum BanOrigin {
+    Api,
+    /// The configuration file. The ban can be changed only there.
+    File,
+    /// The broker created it for a client that reconnects too often.
+    Flapping,
 }
 
 /// A ban to create. Set exactly one of `client_id`, `user` and `address`.
@@ -90,9 +98,9 @@ fn view(source: BanSource, ban: Ban, revision: u64) -> BanView {
         until: ban.until.map(|until| until.0),
         reason: ban.reason,
         source: match source {
-            BanSource::Configuration => "file",
-            BanSource::Administration => "api",
-            BanSource::Flapping => "flapping",
+            BanSource::Configuration => BanOrigin::File,
+            BanSource::Administration => BanOrigin::Api,
+            BanSource::Flapping => BanOrigin::Flapping,
         },
         revision,
     }
@@ -112,19 +120,14 @@ fn find(caller: &Caller, id: &str) -> Result<BanView, Problem> {
 }
 
 pub(super) fn routes() -> Routes {
-    Routes::new().routes(routes!(list_selected, create)).routes(routes!(read, delete))
+    Routes::new().routes(routes!(list, create)).routes(routes!(read, delete))
 }
 
 /// Lists the active bans from all sources.
-#[utoipa::path(get, path = "/api/v1/bans", tag = "bans", operation_id = "list", params(TenantPart),
+#[utoipa::path(get, path = "/api/v1/bans", tag = "bans", params(TenantPart),
     responses((status = 200, body = Page<BanView>), (status = "4XX", body = Problem)))]
-async fn list_selected(caller: Caller, Params(query): Params<TenantPart>) -> Result<Response, Problem> {
+async fn list(caller: Caller, Params(query): Params<TenantPart>) -> Result<Response, Problem> {
     let (caller, part) = caller.narrowed(query)?;
-    list(caller, part).await
-}
-
-/// A page of the entries that the caller may see.
-pub async fn list(caller: Caller, Params(part): Params<Part>) -> Result<Response, Problem> {
     let admin = &caller.admin;
     let mut bans = admin.control.auth.bans.list_of(caller.tenant.as_deref(), Wall(admin.now()));
     bans.sort_by(|(_, a), (_, b)| a.id.cmp(&b.id));
@@ -248,12 +251,12 @@ pub async fn delete(caller: Caller, Names(id): Names<String>) -> Result<Response
         ));
     }
     match view.source {
-        "file" => {
+        BanOrigin::File => {
             let file = caller.admin.control.file_for(caller.reader());
             Err(Problem::of_file("this ban", &id, file.as_deref()))
         }
-        "flapping" => lift(caller, view).await,
-        _ => {
+        BanOrigin::Flapping => lift(caller, view).await,
+        BanOrigin::Api => {
             let name = id.clone();
             caller.remove::<BanObject>("ban", &[&name], |_, _| Ok(())).await
         }

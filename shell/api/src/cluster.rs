@@ -4,10 +4,7 @@ mod causes;
 mod scaling;
 mod survey;
 
-pub use self::scaling::{
-    __path_rebalance, __path_remove_core as __path_remove, __path_set_partitions, PartitionCount,
-    Rebalancing, remove,
-};
+pub use self::scaling::{PartitionCount, Rebalancing};
 
 use self::survey::Survey;
 use super::Routes;
@@ -20,7 +17,7 @@ use mast_admin::objects::alarms::Alarm;
 use mast_base::model::problem::Problem;
 use mast_cluster::members::{Part, Question, Recipients};
 use mast_cluster::monitor::peer_id_of;
-use mast_cluster::status::{NodeHealth, NodeState, NodeStatus, NodeView, Report};
+use mast_cluster::status::{NodeHealth, NodeState, NodeStatus, Report};
 use mast_nats::NatsClient;
 use mast_nats::api::ApiError;
 use mast_nats::log::{Log, UpgradeError};
@@ -42,8 +39,7 @@ const MAX_INACTIVE_NANOS: u64 = 2_000_000_000;
 /// The cluster's status.
 #[derive(Debug, Serialize, utoipa::ToSchema)]
 pub struct ClusterView {
-    #[schema(value_type = Vec<NodeStatus>)]
-    pub nodes: Vec<NodeView>,
+    pub nodes: Vec<NodeStatus>,
     /// The state bucket, with the messages and bytes of all streams together. Absent if it does not respond.
     pub stream: Option<StreamView>,
     /// The buckets and log partitions that respond. They share the `max_bytes` of `stream`.
@@ -188,9 +184,9 @@ pub async fn status(caller: Caller) -> Result<Response, Problem> {
     let log = log_of(&caller)?;
     let format_level = log.level();
     let view = ClusterView {
-        nodes: Vec::new(),
         stream: survey.total(),
         problems: causes::findings(&survey).into_iter().map(|finding| finding.problem).collect(),
+        nodes: survey.nodes.into_iter().map(|node| node.status).collect(),
         streams: survey.streams,
         partitions: log.partitions(),
         format_level,
@@ -201,10 +197,7 @@ pub async fn status(caller: Caller) -> Result<Response, Problem> {
             .min()
             .unwrap_or(format_level),
     };
-    // The released type of a node cannot take more fields.
-    let mut body = json!(view);
-    body["nodes"] = survey.nodes.iter().map(|node| json!(node.status)).collect();
-    Ok(answer(200, &body))
+    Ok(answer(200, &view))
 }
 
 fn log_of(caller: &Caller) -> Result<&Log, Problem> {
@@ -270,7 +263,7 @@ async fn verify(caller: Caller) -> Result<Response, Problem> {
     caller.may_write()?;
     let cores = Vec::from_iter(mast_cluster::members::start_verification(&edge_of(&caller)?.members).await);
     if cores.is_empty() {
-        let hint = "check `mast cluster status`; external NATS and older core nodes cannot be verified";
+        let hint = "check `mast cluster status`; external NATS cannot be verified";
         return Err(Problem::new(409, "no_cores", "no core node has started a verification", hint));
     }
     caller.note("verify", "cluster".to_owned()).await?;

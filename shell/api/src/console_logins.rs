@@ -38,7 +38,7 @@ pub(super) fn routes() -> Routes {
     params(TenantPart),
     responses((status = 200, body = Page<ConsoleLoginView>), (status = "4XX", body = Problem)))]
 async fn list_console_logins(caller: Caller, Params(query): Params<TenantPart>) -> Result<Response, Problem> {
-    let (caller, Params(part)) = caller.narrowed(query)?;
+    let (caller, part) = caller.narrowed(query)?;
     let mut views = BTreeMap::new();
     for (principal, login) in identity::active_logins(&caller.admin, caller.tenant.as_deref()) {
         let identity::Principal { who, tenant, role, .. } = principal;

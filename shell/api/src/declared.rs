@@ -1,6 +1,7 @@
 //! The steps that the routes for groups and streams share.
 
 use super::change::describe_errors;
+use super::owner::Owner;
 use super::plans::owned_by_plan;
 use super::wire::Caller;
 use mast_admin::resources::declared::{self, Declaration};
@@ -25,7 +26,7 @@ pub(super) struct DeclaredSettings {
 pub(super) struct DeclarationView {
     name: String,
     /// `file`: the configuration sets it. `plan`: the tenant's plan does. `store`: this API does.
-    pub owner: &'static str,
+    pub owner: Owner,
     /// All keys, including those that have their default.
     pub settings: BTreeMap<String, Value>,
     pub revision: u64,
@@ -35,11 +36,11 @@ impl DeclarationView {
     pub fn of<T: Declaration>(caller: &Caller, stored: &Stored<T>) -> DeclarationView {
         let mut name = stored.value.name();
         let owner = if T::is_of_file(&caller.admin.control.config(), &name) {
-            "file"
+            Owner::File
         } else if is_of_plan::<T>(&caller.admin.state(), &name[0], &name[1]) {
-            "plan"
+            Owner::Plan
         } else {
-            "store"
+            Owner::Store
         };
         DeclarationView {
             name: name.pop().unwrap_or_default(),

@@ -20,7 +20,6 @@ const GROUPS_MAX: usize = 1000;
 /// The action to check.
 #[derive(Debug, Clone, Copy, Serialize, Deserialize, utoipa::ToSchema)]
 #[serde(rename_all = "lowercase")]
-#[schema(as = Deed)]
 pub enum ExplainAction {
     /// Publish to the topic, including as a will.
     Publish,

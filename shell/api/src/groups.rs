@@ -1,6 +1,7 @@
 //! Routes that declare a group, and that show, purge and rewind any group.
 
 use super::declared::{self, DeclarationView, DeclaredSettings};
+use super::owner::Owner;
 use super::queue::{self, Purged, QueuedMessage};
 use super::subscribers::inspect;
 use super::wire::{AdminHandle, Body, Caller, Names, Page, Params, Part, answer, answer_of, escape, page_of};
@@ -51,7 +52,7 @@ struct GroupDetails {
     name: String,
     filter: String,
     /// For a declared group: `file` if the configuration sets it, `plan` if the tenant's plan does, and `store` if this API does.
-    owner: Option<&'static str>,
+    owner: Option<Owner>,
     /// For a declared group: all its keys.
     settings: Option<BTreeMap<String, serde_json::Value>>,
     /// 0 if the group is not declared.

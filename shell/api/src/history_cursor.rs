@@ -55,21 +55,20 @@ impl Cursor {
         format!("{}-{}-{end}-{}", self.since.0, self.until.0, stream.identity().format(&self.after))
     }
 
-    /// Earlier releases wrote a time in place of the end, which is then looked up.
     pub fn parse(text: &str, stream: &StreamObject) -> Result<Cursor, Problem> {
         let [since, until, end, after] = Vec::from_iter(text.splitn(4, '-'))[..] else {
             return Err(bad_cursor());
         };
         let time = |text: &str| text.parse().map(Wall).map_err(|_| bad_cursor());
         let position = |text| match Start::parse(text, Wall(0)) {
-            Ok(Start::After(position)) => Some(position),
-            _ => None,
+            Ok(Start::After(position)) => Ok(position),
+            _ => Err(bad_cursor()),
         };
         let cursor = Cursor {
             since: time(since)?,
             until: time(until)?,
-            after: position(after).ok_or_else(bad_cursor)?,
-            end: position(end),
+            after: position(after)?,
+            end: if end.is_empty() { None } else { Some(position(end)?) },
         };
         let identity = stream.identity();
         if identity.accepts(after, [&identity].into_iter()) {

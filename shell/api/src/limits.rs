@@ -3,7 +3,7 @@
 use super::Routes;
 use super::nodes;
 use super::wire::AdminHandle;
-use super::wire::{Body, Caller, Keyword, Names, Page, answer, answer_of, intern, present};
+use super::wire::{Body, Caller, Names, Page, answer, answer_of, present};
 use axum::extract::{Request, State};
 use axum::http::Method;
 use axum::middleware::{Next, from_fn_with_state};
@@ -28,9 +28,8 @@ use utoipa_axum::routes;
 #[derive(Debug, Serialize, Deserialize, utoipa::ToSchema)]
 pub struct LimitView {
     pub name: String,
-    #[serde(deserialize_with = "intern")]
-    #[schema(value_type = String)]
-    pub unit: Keyword,
+    /// The unit, as the reference of the limits prints it.
+    pub unit: String,
     /// The active value. Absent if there is no limit.
     pub value: Option<u64>,
     /// Violations are counted, but the limit is not enforced.
@@ -43,42 +42,14 @@ pub struct LimitView {
     pub source: Source,
     /// Changes with every update. 0 if the limit was not set through the API.
     pub revision: u64,
-}
-
-/// A limit of a tenant.
-#[derive(Serialize, Deserialize, utoipa::ToSchema)]
-#[schema(as = LimitView)]
-struct LimitDetails {
-    #[serde(flatten)]
-    #[schema(inline)]
-    limit: LimitView,
     /// The node's setting that applies if the tenant has no value. Null if there is none.
-    node_default: Option<u64>,
+    pub node_default: Option<u64>,
     /// Names a setting of the node that keeps the value from taking effect.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    warnings: Vec<String>,
+    pub warnings: Vec<String>,
     /// The tenant's plan, if the value comes from there. `source` is then `all_tenants`, as for any inherited value.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    plan: Option<String>,
-}
-
-impl LimitDetails {
-    fn of(admin: &Admin, tenant: &str, limit: LimitView) -> LimitDetails {
-        let node_default = Row::named(&limit.name).and_then(|row| node_default(&admin.control.config(), row));
-        let value = match limit.source {
-            Source::Api => limit.value.or(Some(Limit::NONE)),
-            _ => limit.value,
-        };
-        let warning = LimitId::named(&limit.name)
-            .zip(value)
-            .and_then(|(id, value)| limit_ceilings::warning(&admin.control.config(), id, value));
-        let resolved = LimitId::named(&limit.name).and_then(|id| admin.limit_layers(tenant, id).resolve());
-        let plan = match resolved.map(|resolved| resolved.source) {
-            Some(LimitSource::Plan) => admin.state().plan_name_of(tenant).map(str::to_owned),
-            Some(_) | None => None,
-        };
-        LimitDetails { limit, node_default, warnings: Vec::from_iter(warning), plan }
-    }
+    pub plan: Option<String>,
 }
 
 /// How often a limit was hit.
@@ -104,19 +75,9 @@ pub enum Source {
     Api,
 }
 
-/// A limit to set.
-#[derive(Debug, Deserialize, utoipa::ToSchema)]
-#[serde(deny_unknown_fields)]
-pub struct NewLimit {
-    pub value: u64,
-    #[serde(default)]
-    pub observe: bool,
-}
-
 /// A change of a limit, or a limit as it was read.
 #[derive(Serialize, Deserialize, utoipa::ToSchema)]
 #[serde(deny_unknown_fields)]
-#[schema(as = NewLimit)]
 pub struct LimitChange {
     /// Omitted, it stays with PATCH. Null together with `source` stands for no limit.
     #[serde(default, deserialize_with = "present")]
@@ -195,15 +156,24 @@ fn view(admin: &Admin, usage: &TenantUsage, tenant: &str, id: TenantId, key: Lim
         None => Source::None,
     };
     let (used, hits) = usage_and_hits(admin, usage, id, key);
+    let config = admin.control.config();
+    // A stored limit without a value exempts the tenant, which the node's settings may not allow either.
+    let exemption = matches!(source, Source::Api).then_some(Limit::NONE);
+    let value = limit.map(|limit| limit.value);
+    let warning = value.or(exemption).and_then(|value| limit_ceilings::warning(&config, key, value));
+    let is_of_plan = resolved.is_some_and(|resolved| matches!(resolved.source, LimitSource::Plan));
     LimitView {
         name: key.name().to_owned(),
-        unit: key.definition().unit.name(),
-        value: limit.map(|limit| limit.value),
+        unit: key.definition().unit.name().to_owned(),
+        value,
         observe: limit.is_some_and(|limit| limit.observe),
         used,
         hits,
         source,
         revision: revision.unwrap_or(0),
+        node_default: Row::named(key.name()).and_then(|row| node_default(&config, row)),
+        warnings: Vec::from_iter(warning),
+        plan: is_of_plan.then(|| admin.state().plan_name_of(tenant).map(str::to_owned)).flatten(),
     }
 }
 
@@ -268,7 +238,7 @@ pub(super) fn ceiling_warning(admin: &Admin, tenant: &str, name: &str) -> Option
 pub(super) fn routes(handle: &AdminHandle) -> Routes {
     Routes::new()
         .routes(routes!(list).layer(from_fn_with_state(handle.clone(), summed_list)))
-        .routes(routes!(read, put, patch, delete).layer(from_fn_with_state(handle.clone(), summed)))
+        .routes(routes!(read, write, patch, delete).layer(from_fn_with_state(handle.clone(), summed)))
 }
 
 /// Adds another edge's view of a limit. All edges report the same store.
@@ -289,13 +259,12 @@ async fn summed(State(handle): State<AdminHandle>, request: Request, next: Next)
     if request.method() != "GET" {
         return next.run(request).await;
     }
-    nodes::gather_as::<LimitDetails>(&handle, request, next, |sum, part| add(&mut sum.limit, &part.limit))
-        .await
+    nodes::gather_as::<LimitView>(&handle, request, next, |sum, part| add(sum, &part)).await
 }
 
 async fn summed_list(State(handle): State<AdminHandle>, request: Request, next: Next) -> Response {
-    nodes::gather_as(&handle, request, next, |all: &mut Page<LimitDetails>, page| {
-        all.items.iter_mut().zip(page.items).for_each(|(sum, part)| add(&mut sum.limit, &part.limit));
+    nodes::gather_as(&handle, request, next, |all: &mut Page<LimitView>, page| {
+        all.items.iter_mut().zip(page.items).for_each(|(sum, part)| add(sum, &part));
     })
     .await
 }
@@ -315,35 +284,31 @@ pub(super) async fn of_all_edges(caller: &Caller, tenant: &str) -> Result<Vec<Li
 /// Lists all tenant limits with their active value, its source and the current usage.
 #[utoipa::path(get, path = "/api/v1/tenants/{tenant}/limits", tag = "limits",
     params(("tenant" = String, Path, description = "The tenant")),
-    responses((status = 200, body = Page<LimitDetails>), (status = "4XX", body = Problem)))]
+    responses((status = 200, body = Page<LimitView>), (status = "4XX", body = Problem)))]
 pub async fn list(caller: Caller, Names(tenant): Names<String>) -> Result<Response, Problem> {
     let id = caller.tenant(&tenant)?;
-    let items = all(&caller.admin, &tenant, id)
-        .await?
-        .into_iter()
-        .map(|limit| LimitDetails::of(&caller.admin, &tenant, limit));
-    Ok(answer(200, &Page::whole(items.collect())))
+    Ok(answer(200, &Page::whole(all(&caller.admin, &tenant, id).await?)))
 }
 
 /// Returns a limit.
 #[utoipa::path(get, path = "/api/v1/tenants/{tenant}/limits/{name}", tag = "limits",
     params(("tenant" = String, Path, description = "The tenant"), ("name" = String, Path, description = "Limit name")),
-    responses((status = 200, body = LimitDetails), (status = "4XX", body = Problem)))]
+    responses((status = 200, body = LimitView), (status = "4XX", body = Problem)))]
 pub async fn read(
     caller: Caller,
     Names((tenant, name)): Names<(String, String)>,
 ) -> Result<Response, Problem> {
     let id = caller.tenant(&tenant)?;
     let view = one(&caller.admin, &tenant, id, named(&name)?).await?;
-    Ok(answer_of(200, view.revision, &LimitDetails::of(&caller.admin, &tenant, view)))
+    Ok(answer_of(200, view.revision, &view))
 }
 
 /// Sets a limit. Only the operator can do this; a tenant cannot set its own limits. A limit below the current
 /// usage removes nothing, but further use is refused.
-#[utoipa::path(put, path = "/api/v1/tenants/{tenant}/limits/{name}", tag = "limits", operation_id = "write", request_body = LimitChange,
+#[utoipa::path(put, path = "/api/v1/tenants/{tenant}/limits/{name}", tag = "limits", request_body = LimitChange,
     params(("tenant" = String, Path, description = "The tenant"), ("name" = String, Path, description = "Limit name")),
-    responses((status = 200, body = LimitDetails), (status = "4XX", body = Problem)))]
-async fn put(
+    responses((status = 200, body = LimitView), (status = "4XX", body = Problem)))]
+async fn write(
     caller: Caller,
     Names(names): Names<(String, String)>,
     Body(change): Body<LimitChange>,
@@ -354,23 +319,13 @@ async fn put(
 /// Changes a limit's value or its mode, and keeps the other.
 #[utoipa::path(patch, path = "/api/v1/tenants/{tenant}/limits/{name}", tag = "limits", operation_id = "patch_limit", request_body = LimitChange,
     params(("tenant" = String, Path, description = "The tenant"), ("name" = String, Path, description = "Limit name")),
-    responses((status = 200, body = LimitDetails), (status = "4XX", body = Problem)))]
+    responses((status = 200, body = LimitView), (status = "4XX", body = Problem)))]
 async fn patch(
     caller: Caller,
     Names(names): Names<(String, String)>,
     Body(change): Body<LimitChange>,
 ) -> Result<Response, Problem> {
     update(caller, names, change, true).await
-}
-
-/// Stores a limit for a tenant.
-pub async fn write(
-    caller: Caller,
-    Names(names): Names<(String, String)>,
-    Body(new): Body<NewLimit>,
-) -> Result<Response, Problem> {
-    let change = LimitChange { value: Some(Some(new.value)), observe: Some(new.observe), source: None };
-    update(caller, names, change, false).await
 }
 
 async fn update(
@@ -401,10 +356,10 @@ async fn update(
                 None => stored.iter().for_each(|stored| batch.delete(&stored.value)),
             }
             admin.commit(batch).await?;
-            Ok(LimitDetails::of(&admin, &tenant, one(&admin, &tenant, id, key).await?))
+            one(&admin, &tenant, id, key).await
         })
         .await?;
-    Ok(answer_of(200, view.limit.revision, &view))
+    Ok(answer_of(200, view.revision, &view))
 }
 
 /// Removes a limit, so that of the plan or the default for all tenants applies again.

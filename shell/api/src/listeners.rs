@@ -1,6 +1,7 @@
 //! Routes that list, create, update and delete listeners.
 
 use super::Routes;
+use super::owner::Owner;
 use super::wire::{Body, Caller, Names, Page, Params, Part, answer, answer_of, page_of};
 use axum::response::Response;
 use mast_admin::Admin;
@@ -20,7 +21,7 @@ use utoipa_axum::routes;
 
 /// A listener.
 #[derive(Debug, Serialize, utoipa::ToSchema)]
-pub struct ListenerView {
+pub(super) struct ListenerView {
     pub name: String,
     /// `mqtt`, `mqtts`, `ws`, `wss` or `unix`.
     pub kind: &'static str,
@@ -34,18 +35,9 @@ pub struct ListenerView {
     pub chain_locked: bool,
     pub max_connections: usize,
     /// `store`: created through the API. `file`: defined in the configuration file, and changed only there.
-    pub owner: &'static str,
+    pub owner: Owner,
     /// 0 for listeners of the configuration file.
     pub revision: u64,
-}
-
-/// A listener.
-#[derive(Debug, Serialize, utoipa::ToSchema)]
-#[schema(as = ListenerView)]
-pub(super) struct ListenerDetails {
-    #[serde(flatten)]
-    #[schema(inline)]
-    summary: ListenerView,
     /// The chain as it was set, including authenticators that are off; empty means all. `authenticators` is its effect.
     configured_authenticators: Vec<String>,
     /// Null for a listener without TLS.
@@ -56,9 +48,9 @@ pub(super) struct ListenerDetails {
     warnings: Vec<String>,
 }
 
-impl ListenerDetails {
+impl ListenerView {
     pub fn respond(&self, status: u16) -> Response {
-        answer_of(status, self.summary.revision, self)
+        answer_of(status, self.revision, self)
     }
 }
 
@@ -83,7 +75,7 @@ fn addresses_of(listener: &Listener) -> Vec<String> {
 }
 
 /// Shows the sockets in use, if a reload has changed those of a listener of the configuration file.
-fn show_pending_change(details: &mut ListenerDetails, opened: Option<&Listener>, wanted: Option<&Listener>) {
+fn show_pending_change(details: &mut ListenerView, opened: Option<&Listener>, wanted: Option<&Listener>) {
     let warning = match wanted {
         Some(wanted) if opened.is_some_and(|opened| opened.has_same_sockets(wanted)) => return,
         Some(wanted) => {
@@ -96,46 +88,37 @@ fn show_pending_change(details: &mut ListenerDetails, opened: Option<&Listener>,
         None => "it is no longer in the configuration, and closes at the next restart".to_owned(),
     };
     details.warnings.push(warning);
-    details.summary.addresses = opened.map(addresses_of).unwrap_or_default();
+    details.addresses = opened.map(addresses_of).unwrap_or_default();
     if let Some(opened) = opened {
-        details.summary.kind = opened.scheme();
+        details.kind = opened.scheme();
     }
 }
 
 /// Describes a listener. `chain` is the authenticator chain that was set through the API.
-fn view(
-    admin: &Admin,
-    listener: &Listener,
-    owner: &'static str,
-    revision: u64,
-    chain: Vec<String>,
-) -> ListenerDetails {
-    let chain_locked = owner == "file" && !listener.automatic;
-    let summary = ListenerView {
-        chain_locked,
+fn view(admin: &Admin, listener: &Listener, owner: Owner, revision: u64, chain: Vec<String>) -> ListenerView {
+    let chain_locked = owner == Owner::File && !listener.automatic;
+    // The file requires client certificates by default, even without `client_ca`.
+    let checked = listener.tls.as_ref().filter(|tls| owner == Owner::Store || tls.client_ca.is_some());
+    let closed = owner == Owner::Store && !admin.listeners().is_open(&listener.name);
+    let closed = closed.then_some("the listener is not open on this node; its log has the cause");
+    let is_relative = |tls: &TlsFiles| {
+        let pair = [&tls.cert, &tls.key].into_iter().filter(|_| tls.given.is_none());
+        pair.chain(&tls.client_ca).chain(&tls.crl).any(|path| path.is_relative())
+    };
+    let relative = (owner == Owner::Store && listener.tls.as_ref().is_some_and(is_relative)).then_some(
+        "a relative path depends on the directory that the broker is started in; use absolute paths",
+    );
+    ListenerView {
         name: listener.name.clone(),
         kind: listener.scheme(),
         addresses: addresses_of(listener),
         tenant: listener.tenant.clone(),
         allow_anonymous: listener.allow_anonymous,
         authenticators: admin.control.auth.chain(listener).iter().map(|a| a.as_str()).collect(),
+        chain_locked,
         max_connections: listener.max_connections,
         owner,
         revision,
-    };
-    // The file requires client certificates by default, even without `client_ca`.
-    let checked = listener.tls.as_ref().filter(|tls| owner == "store" || tls.client_ca.is_some());
-    let closed = owner == "store" && !admin.listeners().is_open(&listener.name);
-    let closed = closed.then_some("the listener is not open on this node; its log has the cause");
-    let is_relative = |tls: &TlsFiles| {
-        let pair = [&tls.cert, &tls.key].into_iter().filter(|_| tls.given.is_none());
-        pair.chain(&tls.client_ca).chain(&tls.crl).any(|path| path.is_relative())
-    };
-    let relative = (owner == "store" && listener.tls.as_ref().is_some_and(is_relative)).then_some(
-        "a relative path depends on the directory that the broker is started in; use absolute paths",
-    );
-    ListenerDetails {
-        summary,
         configured_authenticators: if chain_locked {
             listener.authenticators.iter().map(|a| a.as_str().to_owned()).collect()
         } else {
@@ -157,12 +140,13 @@ fn named<'a>(listeners: &'a [Listener], name: &str) -> Option<&'a Listener> {
     listeners.iter().find(|listener| listener.name == name)
 }
 
-fn all_details(admin: &Admin) -> BTreeMap<String, ListenerDetails> {
+/// All listeners by name.
+pub(super) fn all(admin: &Admin) -> BTreeMap<String, ListenerView> {
     let (config, state, mut all) = (admin.control.config(), admin.state(), BTreeMap::new());
     for stored in state.listeners.values() {
         if let Ok(listener) = stored.value.settings() {
             let chain = stored.value.authenticators.clone();
-            all.insert(listener.name.clone(), view(admin, &listener, "store", stored.revision, chain));
+            all.insert(listener.name.clone(), view(admin, &listener, Owner::Store, stored.revision, chain));
         }
     }
     let opened = admin.control.opened_listeners();
@@ -172,7 +156,7 @@ fn all_details(admin: &Admin) -> BTreeMap<String, ListenerDetails> {
         let stored = state.chains.get(std::slice::from_ref(&listener.name));
         let (revision, chain) =
             stored.map(|chain| (chain.revision, chain.value.authenticators.clone())).unwrap_or_default();
-        let mut details = view(admin, listener, "file", revision, chain);
+        let mut details = view(admin, listener, Owner::File, revision, chain);
         show_pending_change(
             &mut details,
             named(opened, &listener.name),
@@ -188,34 +172,29 @@ fn all_details(admin: &Admin) -> BTreeMap<String, ListenerDetails> {
     all
 }
 
-pub(super) fn details(admin: &Admin, name: &str) -> Result<ListenerDetails, Problem> {
-    all_details(admin).remove(name).ok_or_else(|| Problem::missing("listener"))
-}
-
-/// All listeners by name.
-pub fn all(admin: &Admin) -> BTreeMap<String, ListenerView> {
-    all_details(admin).into_iter().map(|(name, listener)| (name, listener.summary)).collect()
+pub(super) fn details(admin: &Admin, name: &str) -> Result<ListenerView, Problem> {
+    all(admin).remove(name).ok_or_else(|| Problem::missing("listener"))
 }
 
 pub(super) fn routes() -> Routes {
     Routes::new()
         .routes(routes!(list, create))
         .routes(routes!(show_listener, update_listener, delete))
-        .routes(routes!(update_tls))
+        .routes(routes!(certificate))
 }
 
 /// Lists all listeners.
 #[utoipa::path(get, path = "/api/v1/listeners", tag = "listeners", params(Part),
-    responses((status = 200, body = Page<ListenerDetails>), (status = "4XX", body = Problem)))]
+    responses((status = 200, body = Page<ListenerView>), (status = "4XX", body = Problem)))]
 pub async fn list(caller: Caller, Params(part): Params<Part>) -> Result<Response, Problem> {
     caller.is_global()?;
-    Ok(answer(200, &page_of(all_details(&caller.admin).into_iter(), &part)?))
+    Ok(answer(200, &page_of(all(&caller.admin).into_iter(), &part)?))
 }
 
 /// Returns a listener. The response never contains its private key.
 #[utoipa::path(get, path = "/api/v1/listeners/{name}", tag = "listeners", operation_id = "listeners_show",
     params(("name" = String, Path, description = "Listener name")),
-    responses((status = 200, body = ListenerDetails), (status = "4XX", body = Problem)))]
+    responses((status = 200, body = ListenerView), (status = "4XX", body = Problem)))]
 async fn show_listener(caller: Caller, Names(name): Names<String>) -> Result<Response, Problem> {
     caller.is_global()?;
     Ok(details(&caller.admin, &name)?.respond(200))
@@ -223,7 +202,7 @@ async fn show_listener(caller: Caller, Names(name): Names<String>) -> Result<Res
 
 /// Opens a listener. Clients can connect once the request returns.
 #[utoipa::path(post, path = "/api/v1/listeners", tag = "listeners", request_body = ListenerObject,
-    responses((status = 201, body = ListenerDetails), (status = "4XX", body = Problem)))]
+    responses((status = 201, body = ListenerView), (status = "4XX", body = Problem)))]
 pub async fn create(caller: Caller, Body(listener): Body<ListenerObject>) -> Result<Response, Problem> {
     caller.is_global()?;
     caller.may_write()?;
@@ -274,10 +253,9 @@ pub(super) fn owned_by_file(admin: &Admin, name: &str) -> Result<(), Problem> {
 /// Changes the TLS settings that the request names, such as the certificate, and keeps the others. Existing connections
 /// stay open unless the CRL revokes their certificate.
 #[utoipa::path(put, path = "/api/v1/listeners/{name}/certificate", tag = "listeners", request_body = ListenerTls,
-    operation_id = "certificate",
     params(("name" = String, Path, description = "Listener name")),
-    responses((status = 200, body = ListenerDetails), (status = "4XX", body = Problem)))]
-async fn update_tls(
+    responses((status = 200, body = ListenerView), (status = "4XX", body = Problem)))]
+async fn certificate(
     caller: Caller,
     Names(name): Names<String>,
     Body(changes): Body<Map<String, Value>>,
@@ -285,23 +263,12 @@ async fn update_tls(
     change(caller, name, Map::from_iter([("tls".to_owned(), Value::Object(changes))])).await
 }
 
-/// Sets the TLS settings that `tls` has a value for, and keeps the others. It never clears a setting or turns one off.
-pub async fn certificate(
-    caller: Caller,
-    name: Names<String>,
-    Body(tls): Body<ListenerTls>,
-) -> Result<Response, Problem> {
-    let mut changes = json!(tls).as_object().cloned().unwrap_or_default();
-    changes.retain(|_, value| !value.is_null() && *value != false);
-    update_tls(caller, name, Body(changes)).await
-}
-
 /// Changes the fields of `tls` that the request names. Other fields of the listener may be sent back unchanged. Existing
 /// connections stay open unless the CRL revokes their certificate.
 #[utoipa::path(patch, path = "/api/v1/listeners/{name}", tag = "listeners", request_body = ListenerUpdate,
     operation_id = "listeners_update",
     params(("name" = String, Path, description = "Listener name")),
-    responses((status = 200, body = ListenerDetails), (status = "4XX", body = Problem)))]
+    responses((status = 200, body = ListenerView), (status = "4XX", body = Problem)))]
 async fn update_listener(
     caller: Caller,
     Names(name): Names<String>,
@@ -311,7 +278,7 @@ async fn update_listener(
 }
 
 /// The changes to `tls` among the fields of an update. Any other difference from `current` is an error.
-fn tls_changes(current: &ListenerDetails, fields: Map<String, Value>) -> Result<Map<String, Value>, Problem> {
+fn tls_changes(current: &ListenerView, fields: Map<String, Value>) -> Result<Map<String, Value>, Problem> {
     let (current, mut changes) = (json!(current), Map::new());
     for (field, value) in fields {
         match (field.as_str(), current.get(&field), value) {

@@ -3,7 +3,7 @@
 use super::Routes;
 use super::nodes;
 use super::wire::AdminHandle;
-use super::wire::{Caller, Keyword, Names, Page, answer, intern};
+use super::wire::{Caller, Names, Page, answer};
 use axum::middleware::from_fn_with_state;
 use axum::response::Response;
 use mast_base::model::problem::Problem;
@@ -35,12 +35,8 @@ pub struct RefusedLogin {
 #[derive(Debug, Serialize, Deserialize, utoipa::ToSchema)]
 pub struct Reason {
     /// An authenticator such as `password`, or what was checked, such as `ban`.
-    #[serde(deserialize_with = "intern")]
-    #[schema(value_type = String)]
-    pub by: Keyword,
-    #[serde(deserialize_with = "intern")]
-    #[schema(value_type = String)]
-    pub why: Keyword,
+    pub by: String,
+    pub why: String,
 }
 
 fn view(attempts: Attempts, node: Option<String>) -> RefusedLogin {
@@ -50,7 +46,11 @@ fn view(attempts: Attempts, node: Option<String>) -> RefusedLogin {
         user: attempt.user,
         address: attempt.address.map(|address| address.to_string()),
         node,
-        reasons: attempt.said.iter().map(|said| Reason { by: said.by, why: said.why }).collect(),
+        reasons: attempt
+            .said
+            .iter()
+            .map(|said| Reason { by: said.by.to_owned(), why: said.why.to_owned() })
+            .collect(),
         count: attempts.count,
         first: attempts.first.0,
         last: attempts.last.0,

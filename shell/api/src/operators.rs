@@ -135,7 +135,7 @@ async fn store(
     params(TenantPart),
     responses((status = 200, body = Page<OperatorView>), (status = "4XX", body = Problem)))]
 async fn list_operators(caller: Caller, Params(query): Params<TenantPart>) -> Result<Response, Problem> {
-    let (caller, Params(part)) = caller.narrowed(query)?;
+    let (caller, part) = caller.narrowed(query)?;
     let state = caller.admin.state();
     let seen = state.operators.values().filter(|stored| sees(&caller, &stored.value));
     Ok(answer(

@@ -1,6 +1,7 @@
 //! Routes that turn a tenant's presence messages on and off.
 
 use super::Routes;
+use super::owner::Owner;
 use super::wire::{Body, Caller, Names, answer};
 use axum::response::Response;
 use mast_admin::Admin;
@@ -15,7 +16,7 @@ use utoipa_axum::routes;
 struct PresenceView {
     enabled: bool,
     /// `file`: the configuration turns it on. `plan`: the tenant's plan does. `store`: this API can change it.
-    owner: &'static str,
+    owner: Owner,
 }
 
 #[derive(Serialize, Deserialize, ToSchema)]
@@ -49,11 +50,14 @@ pub(super) fn check_change(caller: &Caller, tenant: &str, enabled: bool) -> Resu
 
 fn respond(admin: &Admin, tenant: &str) -> Response {
     let view = if is_of_file(admin, tenant) {
-        PresenceView { enabled: true, owner: "file" }
+        PresenceView { enabled: true, owner: Owner::File }
     } else if is_of_plan(admin, tenant) {
-        PresenceView { enabled: true, owner: "plan" }
+        PresenceView { enabled: true, owner: Owner::Plan }
     } else {
-        PresenceView { enabled: admin.state().get::<PresenceObject>(&[tenant]).is_some(), owner: "store" }
+        PresenceView {
+            enabled: admin.state().get::<PresenceObject>(&[tenant]).is_some(),
+            owner: Owner::Store,
+        }
     };
     answer(200, &view)
 }

@@ -1,6 +1,7 @@
 //! Routes that turn a tenant's receipts on and off.
 
 use super::Routes;
+use super::owner::Owner;
 use super::wire::{Body, Caller, Names, answer};
 use axum::response::Response;
 use mast_admin::Admin;
@@ -15,7 +16,7 @@ use utoipa_axum::routes;
 struct ReceiptsView {
     enabled: bool,
     /// `plan`: the tenant's plan turns them on. `store`: this API can change it.
-    owner: &'static str,
+    owner: Owner,
 }
 
 #[derive(Serialize, Deserialize, ToSchema)]
@@ -51,9 +52,9 @@ fn is_stored(admin: &Admin, tenant: &str) -> bool {
 
 fn respond(admin: &Admin, tenant: &str) -> Response {
     let view = if is_of_plan(admin, tenant) {
-        ReceiptsView { enabled: true, owner: "plan" }
+        ReceiptsView { enabled: true, owner: Owner::Plan }
     } else {
-        ReceiptsView { enabled: is_stored(admin, tenant), owner: "store" }
+        ReceiptsView { enabled: is_stored(admin, tenant), owner: Owner::Store }
     };
     answer(200, &view)
 }

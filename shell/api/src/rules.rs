@@ -27,40 +27,28 @@ pub struct RulesView {
     pub rules: Vec<RuleSpec>,
     /// Changes with every update. 0 if no list is stored.
     pub revision: u64,
-}
-
-/// The rules that replace the stored list.
-#[derive(Debug, Deserialize, utoipa::ToSchema)]
-#[serde(deny_unknown_fields)]
-pub struct NewRules {
-    pub rules: Vec<RuleSpec>,
-}
-
-/// A rule list as the API returns it.
-#[derive(Serialize, utoipa::ToSchema)]
-#[schema(as = RulesView)]
-struct RuleList {
-    rules: Vec<RuleSpec>,
-    /// Changes with every update. 0 if no list is stored.
-    revision: u64,
     /// An empty list is stored. Unlike no list, it denies by default.
-    #[serde(skip_serializing_if = "std::ops::Not::not")]
-    #[schema(required = false)]
-    empty: bool,
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub empty: bool,
     /// When reading a tenant's list: the rules of its plan, which follow its own.
     #[serde(skip_serializing_if = "Option::is_none")]
-    plan_rules: Option<Vec<RuleSpec>>,
+    pub plan_rules: Option<Vec<RuleSpec>>,
     /// After a change: rules that allow topics by client ID to clients that can choose it.
-    #[serde(skip_serializing_if = "Vec::is_empty")]
-    #[schema(required = false)]
-    warnings: Vec<String>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub warnings: Vec<String>,
+}
+
+impl RulesView {
+    pub const fn new(rules: Vec<RuleSpec>, revision: u64) -> RulesView {
+        let empty = rules.is_empty() && revision > 0;
+        RulesView { rules, revision, empty, plan_rules: None, warnings: Vec::new() }
+    }
 }
 
 /// The rules that replace the stored list.
 #[derive(Serialize, Deserialize, utoipa::ToSchema)]
 #[serde(deny_unknown_fields)]
-#[schema(as = NewRules)]
-pub struct Replacement {
+pub struct NewRules {
     pub rules: Vec<RuleSpec>,
     /// As it was read. 0 with no rules stands for no list, instead of an empty list that denies by default.
     pub revision: Option<u64>,
@@ -85,19 +73,10 @@ fn read_list(caller: &Caller, of: &str) -> Response {
     let stored = caller.admin.state().get::<RulesObject>(&[of]).cloned();
     let (rules, revision) = stored.map(|stored| (stored.value.rules, stored.revision)).unwrap_or_default();
     let plan_rules = caller.admin.state().plan_of(of).and_then(|plan| plan.rules.clone());
-    let empty = rules.is_empty() && revision > 0;
-    answer_of(200, revision, &RuleList { rules, revision, empty, plan_rules, warnings: Vec::new() })
+    answer_of(200, revision, &RulesView { plan_rules, ..RulesView::new(rules, revision) })
 }
 
-fn respond(RulesView { rules, revision }: RulesView, warnings: Vec<String>) -> Response {
-    answer_of(
-        200,
-        revision,
-        &RuleList { empty: rules.is_empty() && revision > 0, rules, revision, plan_rules: None, warnings },
-    )
-}
-
-async fn apply(caller: Caller, of: String, new: Replacement) -> Result<Response, Problem> {
+async fn apply(caller: Caller, of: String, new: NewRules) -> Result<Response, Problem> {
     if !new.rules.is_empty() || new.revision != Some(0) {
         return replace(caller, of, new.rules).await;
     }
@@ -111,7 +90,7 @@ async fn apply(caller: Caller, of: String, new: Replacement) -> Result<Response,
         admin.commit(batch).await
     });
     clear.await?;
-    Ok(respond(RulesView { rules: Vec::new(), revision: 0 }, Vec::new()))
+    Ok(answer_of(200, 0, &RulesView::new(Vec::new(), 0)))
 }
 
 async fn replace(caller: Caller, of: String, rules: Vec<RuleSpec>) -> Result<Response, Problem> {
@@ -135,12 +114,12 @@ async fn replace(caller: Caller, of: String, rules: Vec<RuleSpec>) -> Result<Res
             }
             admin.control.rules_owned_by_file(&object.of, caller.reader())?;
             let revision = caller.store(&admin, object).await?;
-            Ok(RulesView { rules, revision })
+            Ok(RulesView::new(rules, revision))
         })
         .await?;
     // The change is stored, so a failure of this check must not fail the request.
     let warnings = requester.compute(move || Ok(client_binding::warnings(&admin, tenant.as_deref()))).await;
-    Ok(respond(view, warnings.unwrap_or_default()))
+    Ok(answer_of(200, view.revision, &RulesView { warnings: warnings.unwrap_or_default(), ..view }))
 }
 
 async fn remove(caller: Caller, of: String) -> Result<Response, Problem> {
@@ -152,31 +131,25 @@ async fn remove(caller: Caller, of: String) -> Result<Response, Problem> {
 
 pub(super) fn routes(handle: &AdminHandle) -> Routes {
     Routes::new()
-        .routes(routes!(read_node, put_node, delete_node))
-        .routes(routes!(read, put, delete))
+        .routes(routes!(read_node, write_node, delete_node))
+        .routes(routes!(read, write, delete))
         .routes(routes!(denied).layer(from_fn_with_state(handle.clone(), nodes::listed)))
 }
 
 /// Returns the node rules.
 #[utoipa::path(get, path = "/api/v1/rules", tag = "rules",
-    responses((status = 200, body = RuleList), (status = "4XX", body = Problem)))]
+    responses((status = 200, body = RulesView), (status = "4XX", body = Problem)))]
 pub async fn read_node(caller: Caller) -> Result<Response, Problem> {
     caller.is_global()?;
     Ok(read_list(&caller, NODE))
 }
 
 /// Replaces the node rules. They are active once the request returns.
-#[utoipa::path(put, path = "/api/v1/rules", tag = "rules", operation_id = "write_node", request_body = Replacement,
-    responses((status = 200, body = RuleList), (status = "4XX", body = Problem)))]
-async fn put_node(caller: Caller, Body(new): Body<Replacement>) -> Result<Response, Problem> {
+#[utoipa::path(put, path = "/api/v1/rules", tag = "rules", request_body = NewRules,
+    responses((status = 200, body = RulesView), (status = "4XX", body = Problem)))]
+async fn write_node(caller: Caller, Body(new): Body<NewRules>) -> Result<Response, Problem> {
     caller.is_global()?;
     apply(caller, NODE.to_owned(), new).await
-}
-
-/// Stores these node rules, even if there are none.
-pub async fn write_node(caller: Caller, Body(new): Body<NewRules>) -> Result<Response, Problem> {
-    caller.is_global()?;
-    replace(caller, NODE.to_owned(), new.rules).await
 }
 
 /// Removes the node rules.
@@ -190,33 +163,23 @@ pub async fn delete_node(caller: Caller) -> Result<Response, Problem> {
 /// Returns a tenant's rules.
 #[utoipa::path(get, path = "/api/v1/tenants/{tenant}/rules", tag = "rules",
     params(("tenant" = String, Path, description = "The tenant")),
-    responses((status = 200, body = RuleList), (status = "4XX", body = Problem)))]
+    responses((status = 200, body = RulesView), (status = "4XX", body = Problem)))]
 pub async fn read(caller: Caller, Names(tenant): Names<String>) -> Result<Response, Problem> {
     caller.tenant(&tenant)?;
     Ok(read_list(&caller, &tenant))
 }
 
 /// Replaces a tenant's rules. They are active once the request returns; an empty list denies everything.
-#[utoipa::path(put, path = "/api/v1/tenants/{tenant}/rules", tag = "rules", operation_id = "write", request_body = Replacement,
+#[utoipa::path(put, path = "/api/v1/tenants/{tenant}/rules", tag = "rules", request_body = NewRules,
     params(("tenant" = String, Path, description = "The tenant")),
-    responses((status = 200, body = RuleList), (status = "4XX", body = Problem)))]
-async fn put(
-    caller: Caller,
-    Names(tenant): Names<String>,
-    Body(new): Body<Replacement>,
-) -> Result<Response, Problem> {
-    caller.tenant(&tenant)?;
-    apply(caller, tenant, new).await
-}
-
-/// Stores these rules for a tenant, even if there are none.
-pub async fn write(
+    responses((status = 200, body = RulesView), (status = "4XX", body = Problem)))]
+async fn write(
     caller: Caller,
     Names(tenant): Names<String>,
     Body(new): Body<NewRules>,
 ) -> Result<Response, Problem> {
     caller.tenant(&tenant)?;
-    replace(caller, tenant, new.rules).await
+    apply(caller, tenant, new).await
 }
 
 /// Removes a tenant's rules.

@@ -4,7 +4,7 @@ use super::Routes;
 use super::nodes;
 use super::ownership::check_session;
 use super::wire::AdminHandle;
-use super::wire::{Caller, Keyword, Names, Page, Params, answer, bad_cursor, done, intern, page_size};
+use super::wire::{Caller, Names, Page, Params, answer, bad_cursor, done, page_size};
 use axum::middleware::from_fn_with_state;
 use axum::response::Response;
 use futures_util::StreamExt as _;
@@ -13,7 +13,7 @@ use mast_base::model::declared::GroupObject;
 use mast_base::model::problem::Problem;
 use mast_core::ask::Disconnected;
 use mast_core::ask::{Answer, Ask, SessionFilter, SessionInfo, SubscriptionInfo};
-use mast_core::codec::Reason;
+use mast_core::codec::{Reason, Version};
 use mast_core::declared::anchor_id;
 use mast_core::history::filter_as_sent;
 use mast_core::ids::{ShardIx, TenantId};
@@ -66,10 +66,7 @@ pub struct SessionView {
 #[derive(Debug, Serialize, Deserialize, utoipa::ToSchema)]
 pub struct ConnectionView {
     pub address: String,
-    /// `3.1`, `3.1.1` or `5`.
-    #[serde(deserialize_with = "intern")]
-    #[schema(value_type = String)]
-    pub version: Keyword,
+    pub version: MqttVersion,
     /// In seconds; 0 means disabled.
     pub keep_alive: u32,
     /// Milliseconds since the epoch.
@@ -78,6 +75,27 @@ pub struct ConnectionView {
     pub expires: Option<u64>,
     /// Bytes waiting to be written to the socket.
     pub out_bytes: u64,
+}
+
+/// A version of the MQTT protocol.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize, utoipa::ToSchema)]
+pub enum MqttVersion {
+    #[serde(rename = "3.1")]
+    V31,
+    #[serde(rename = "3.1.1")]
+    V311,
+    #[serde(rename = "5")]
+    V5,
+}
+
+impl From<Version> for MqttVersion {
+    fn from(version: Version) -> MqttVersion {
+        match version {
+            Version::V31 => MqttVersion::V31,
+            Version::V311 => MqttVersion::V311,
+            Version::V5 => MqttVersion::V5,
+        }
+    }
 }
 
 /// A subscription.
@@ -139,7 +157,7 @@ pub(super) fn view(admin: &Admin, info: &SessionInfo, peer: &str) -> SessionView
     let connection = info.connection.as_ref().map(|conn| ConnectionView {
         // `peer` has the form `ADDRESS (CLIENT_ID)`.
         address: peer.split(" (").next().unwrap_or_default().to_owned(),
-        version: conn.version.name(),
+        version: conn.version.into(),
         keep_alive: conn.keep_alive,
         since: conn.since.0,
         expires: conn.expires.map(|at| at.0),

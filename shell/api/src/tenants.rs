@@ -2,10 +2,10 @@
 
 use super::Routes;
 use super::nodes;
+use super::owner::Owner;
 use super::wire::AdminHandle;
 use super::wire::{
-    Body, Caller, Keyword, Names, Page, Params, Part, answer, answer_of, check_description, intern, page_of,
-    present,
+    Body, Caller, Names, Page, Params, Part, answer, answer_of, check_description, page_of, present,
 };
 use axum::middleware::from_fn_with_state;
 use axum::response::Response;
@@ -16,7 +16,6 @@ use mast_admin::objects::restores::RestoreObject;
 use mast_admin::resources::connectors::shared::membership;
 use mast_admin::resources::plans::copies::roll_out;
 use mast_admin::resources::plans::{self, Joining};
-use mast_admin::state::Kind;
 use mast_base::model::problem::Problem;
 use mast_base::model::records::{Object, TenantObject, UserObject};
 use mast_core::ask::{Answer, Ask};
@@ -38,72 +37,40 @@ pub struct TenantView {
     pub description: String,
     /// `serving`, `starting` until its plan and its shared connectors are in place, `suspended`, `ending` while it is being
     /// deleted, `restoring` until an online restore has finished, or `unloaded` if it has stored data but was missing from the configuration at startup.
-    #[serde(deserialize_with = "intern")]
-    #[schema(value_type = String)]
-    pub state: Keyword,
+    pub state: TenantState,
     /// `store`: created through the API. `file`: defined in the configuration file, and changed only there.
-    #[serde(deserialize_with = "intern")]
-    #[schema(value_type = String)]
-    pub owner: Keyword,
+    pub owner: Owner,
     /// A password file holds its users, so the API cannot change them.
-    #[serde(default)]
-    #[schema(required)]
     pub users_locked: bool,
     /// Milliseconds since the epoch; 0 for tenants of the configuration file.
     pub created: u64,
     /// Changes with every update; 0 for tenants of the configuration file.
     pub revision: u64,
-}
-
-/// A tenant to create.
-#[derive(Debug, Serialize, Deserialize, utoipa::ToSchema)]
-#[serde(deny_unknown_fields)]
-pub struct NewTenant {
-    /// 1 to 64 characters from A-Z, a-z, 0-9, _ and -.
-    pub name: String,
-    #[serde(default)]
-    pub description: String,
-}
-
-/// Changes to a tenant.
-#[derive(Debug, Serialize, Deserialize, utoipa::ToSchema)]
-#[serde(deny_unknown_fields)]
-pub struct TenantChange {
-    pub description: Option<String>,
-}
-
-/// A tenant.
-#[derive(Serialize, utoipa::ToSchema)]
-#[schema(as = TenantView)]
-struct TenantDetails {
-    #[serde(flatten)]
-    #[schema(inline)]
-    tenant: TenantView,
     /// Absent if it has no plan.
     #[serde(skip_serializing_if = "Option::is_none")]
-    plan: Option<String>,
+    pub plan: Option<String>,
     /// In the response to a change of the plan: the streams whose history it shortens.
-    #[serde(skip_serializing_if = "Vec::is_empty")]
-    #[schema(required = false)]
-    warnings: Vec<String>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub warnings: Vec<String>,
 }
 
-impl TenantDetails {
-    fn of(admin: &Admin, tenant: TenantView) -> TenantDetails {
-        let plan = admin.state().plan_name_of(&tenant.name).map(str::to_owned);
-        TenantDetails { tenant, plan, warnings: Vec::new() }
-    }
-}
-
-fn respond(admin: &Admin, status: u16, view: TenantView) -> Response {
-    answer_of(status, view.revision, &TenantDetails::of(admin, view))
+/// Whether a tenant is served, and if not, why.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, utoipa::ToSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum TenantState {
+    Serving,
+    Starting,
+    Suspended,
+    #[serde(rename = "ending")]
+    Deleting,
+    Restoring,
+    Unloaded,
 }
 
 /// A tenant to create.
 #[derive(Serialize, Deserialize, utoipa::ToSchema)]
 #[serde(deny_unknown_fields)]
-#[schema(as = NewTenant)]
-pub struct TenantRequest {
+pub struct NewTenant {
     /// 1 to 64 characters from A-Z, a-z, 0-9, _ and -.
     pub name: String,
     #[serde(default)]
@@ -115,8 +82,7 @@ pub struct TenantRequest {
 /// Changes to a tenant.
 #[derive(Serialize, Deserialize, utoipa::ToSchema)]
 #[serde(deny_unknown_fields)]
-#[schema(as = TenantChange)]
-pub struct TenantUpdate {
+pub struct TenantChange {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub description: Option<String>,
     /// Null leaves the tenant without a plan. It keeps its streams and groups.
@@ -143,19 +109,6 @@ pub struct Usage {
     pub delivered: u64,
 }
 
-fn view(name: &str, record: Option<(&TenantObject, u64)>, of_file: bool) -> TenantView {
-    let (object, revision) = record.unzip();
-    TenantView {
-        name: name.to_owned(),
-        description: object.map(|o| o.description.clone()).unwrap_or_default(),
-        state: if object.is_some_and(|o| o.ending) { "ending" } else { "serving" },
-        owner: if of_file { "file" } else { "store" },
-        users_locked: false,
-        created: object.map_or(0, |o| o.created),
-        revision: revision.unwrap_or(0),
-    }
-}
-
 /// The configured, stored or unloaded tenant with this name.
 fn find_tenant(admin: &Admin, name: &str) -> Option<TenantView> {
     let of_file = admin.control.is_of_file(name);
@@ -167,31 +120,50 @@ fn find_tenant(admin: &Admin, name: &str) -> Option<TenantView> {
         .is_some_and(|section| section.password_file.is_some());
     let is_suspended = admin.suspension_of(name).is_some();
     let is_unloaded = admin.control.is_unloaded(name);
+    let is_starting = admin.is_starting(name);
     let state = admin.state();
     let record = state.get::<TenantObject>(&[name]).map(|stored| (&stored.value, stored.revision));
     let marker = state.get::<RestoreObject>(&[name]);
     let record = record.or(marker.map(|marker| (&marker.value.record, marker.revision)));
-    let view = (of_file || is_unloaded || record.is_some()).then(|| view(name, record, of_file))?;
-    let state = match view.state {
-        _ if marker.is_some() => "restoring",
-        "serving" if is_unloaded => "unloaded",
-        "serving" if is_suspended => "suspended",
-        "serving" if admin.is_starting(name) => "starting",
-        other => other,
-    };
-    Some(TenantView { state, users_locked, ..view })
+    if !of_file && !is_unloaded && record.is_none() {
+        return None;
+    }
+    let (object, revision) = record.unzip();
+    Some(TenantView {
+        name: name.to_owned(),
+        description: object.map(|object| object.description.clone()).unwrap_or_default(),
+        state: if marker.is_some() {
+            TenantState::Restoring
+        } else if object.is_some_and(|object| object.ending) {
+            TenantState::Deleting
+        } else if is_unloaded {
+            TenantState::Unloaded
+        } else if is_suspended {
+            TenantState::Suspended
+        } else if is_starting {
+            TenantState::Starting
+        } else {
+            TenantState::Serving
+        },
+        owner: if of_file { Owner::File } else { Owner::Store },
+        users_locked,
+        created: object.map_or(0, |object| object.created),
+        revision: revision.unwrap_or(0),
+        plan: state.plan_name_of(name).map(str::to_owned),
+        warnings: Vec::new(),
+    })
 }
 
 pub(super) fn routes(handle: &AdminHandle) -> Routes {
     Routes::new()
-        .routes(routes!(list, post))
-        .routes(routes!(read, patch, delete))
+        .routes(routes!(list, create))
+        .routes(routes!(read, change, delete))
         .routes(routes!(usage).layer(from_fn_with_state(handle.clone(), nodes::summed)))
 }
 
 /// Lists the tenants visible to the caller.
 #[utoipa::path(get, path = "/api/v1/tenants", tag = "tenants", params(Part),
-    responses((status = 200, body = Page<TenantDetails>), (status = "4XX", body = Problem)))]
+    responses((status = 200, body = Page<TenantView>), (status = "4XX", body = Problem)))]
 pub async fn list(caller: Caller, Params(part): Params<Part>) -> Result<Response, Problem> {
     let admin = &caller.admin;
     let unloaded = admin.control.unloaded_tenants();
@@ -200,7 +172,7 @@ pub async fn list(caller: Caller, Params(part): Params<Part>) -> Result<Response
         Some(own) => vec![own],
         None => {
             let defined = config.tenants.iter().chain(state.tenants.keys().flatten());
-            let defined = defined.chain(RestoreObject::table(&state).keys().flatten());
+            let defined = defined.chain(state.restores.keys().flatten());
             defined.chain(unloaded.iter().map(|(_, name)| name)).map(String::as_str).collect()
         }
     };
@@ -209,12 +181,8 @@ pub async fn list(caller: Caller, Params(part): Params<Part>) -> Result<Response
     let Page { items, total, next } = page_of(names.into_iter().map(|name| (name.to_owned(), name)), &part)?;
     let names: Vec<String> = items.into_iter().map(str::to_owned).collect();
     drop(state);
-    let items = names
-        .iter()
-        .filter_map(|name| find_tenant(admin, name))
-        .map(|view| TenantDetails::of(admin, view))
-        .collect();
-    Ok(answer(200, &Page::<TenantDetails> { items, total, next }))
+    let items = names.iter().filter_map(|name| find_tenant(admin, name)).collect();
+    Ok(answer(200, &Page::<TenantView> { items, total, next }))
 }
 
 fn name_problem(error: NameError) -> Problem {
@@ -234,17 +202,10 @@ pub(super) fn check_tenant_name(name: &str) -> Result<(), Problem> {
 }
 
 /// Creates a tenant. Once the request returns, it is available to clients on every listener.
-#[utoipa::path(post, path = "/api/v1/tenants", tag = "tenants", operation_id = "create", request_body = TenantRequest,
-    responses((status = 201, body = TenantDetails), (status = "4XX", body = Problem)))]
-async fn post(caller: Caller, Body(new): Body<TenantRequest>) -> Result<Response, Problem> {
-    add(caller, new).await
-}
-
-/// Creates a tenant without a plan.
 #[utoipa::path(post, path = "/api/v1/tenants", tag = "tenants", request_body = NewTenant,
     responses((status = 201, body = TenantView), (status = "4XX", body = Problem)))]
-pub async fn create(caller: Caller, Body(new): Body<NewTenant>) -> Result<Response, Problem> {
-    add(caller, TenantRequest { name: new.name, description: new.description, plan: None }).await
+async fn create(caller: Caller, Body(new): Body<NewTenant>) -> Result<Response, Problem> {
+    add(caller, new).await
 }
 
 /// Starts the groups that a tenant has got from its plan and its shared connectors, and returns the tenant.
@@ -269,10 +230,10 @@ async fn finish(
         admin.change(|admin| async move { admin.admit_ready_tenants().await }).await?;
     }
     let view = find_tenant(admin, &name).ok_or_else(|| Problem::missing("tenant"))?;
-    Ok(answer_of(status, view.revision, &TenantDetails { warnings, ..TenantDetails::of(admin, view) }))
+    Ok(answer_of(status, view.revision, &TenantView { warnings, ..view }))
 }
 
-pub(super) async fn add(caller: Caller, new: TenantRequest) -> Result<Response, Problem> {
+pub(super) async fn add(caller: Caller, new: NewTenant) -> Result<Response, Problem> {
     caller.is_global()?;
     caller.may_write()?;
     check_tenant_name(&new.name)?;
@@ -283,12 +244,12 @@ pub(super) async fn add(caller: Caller, new: TenantRequest) -> Result<Response, 
         .requester()
         .change(|admin| async move {
             match find_tenant(&admin, &new.name).map(|view| view.state) {
-                Some("ending") => {
+                Some(TenantState::Deleting) => {
                     let hint = "wait for the deletion to finish; the name can then be reused";
                     return Err(Problem::new(409, "ending", "a tenant of this name is being deleted", hint));
                 }
-                Some("restoring") => return Err(online::problem(&new.name)),
-                Some("unloaded") => return Err(unloaded_tenants::problem(&new.name)),
+                Some(TenantState::Restoring) => return Err(online::problem(&new.name)),
+                Some(TenantState::Unloaded) => return Err(unloaded_tenants::problem(&new.name)),
                 Some(_) => return Err(Problem::exists("tenant", "choose another name").at("name")),
                 None => {}
             }
@@ -313,11 +274,11 @@ pub(super) async fn add(caller: Caller, new: TenantRequest) -> Result<Response, 
 /// Returns a tenant.
 #[utoipa::path(get, path = "/api/v1/tenants/{tenant}", tag = "tenants",
     params(("tenant" = String, Path, description = "Tenant name")),
-    responses((status = 200, body = TenantDetails), (status = "4XX", body = Problem)))]
+    responses((status = 200, body = TenantView), (status = "4XX", body = Problem)))]
 pub async fn read(caller: Caller, Names(name): Names<String>) -> Result<Response, Problem> {
     let found = find_tenant(&caller.admin, &name).filter(|_| caller.sees(&name));
     let view = found.ok_or_else(|| Problem::missing("tenant"))?;
-    Ok(respond(&caller.admin, 200, view))
+    Ok(answer_of(200, view.revision, &view))
 }
 
 pub(super) fn owned_by_file(admin: &Admin, name: &str) -> Result<(), Problem> {
@@ -334,30 +295,18 @@ pub(super) fn owned_by_file(admin: &Admin, name: &str) -> Result<(), Problem> {
 }
 
 /// Updates a tenant. One of the configuration file can change only its plan.
-#[utoipa::path(patch, path = "/api/v1/tenants/{tenant}", tag = "tenants", operation_id = "change", request_body = TenantUpdate,
-    params(("tenant" = String, Path, description = "Tenant name")),
-    responses((status = 200, body = TenantDetails), (status = "4XX", body = Problem)))]
-async fn patch(
-    caller: Caller,
-    Names(name): Names<String>,
-    Body(change): Body<TenantUpdate>,
-) -> Result<Response, Problem> {
-    update(caller, name, change).await
-}
-
-/// Updates a tenant's description.
 #[utoipa::path(patch, path = "/api/v1/tenants/{tenant}", tag = "tenants", request_body = TenantChange,
     params(("tenant" = String, Path, description = "Tenant name")),
     responses((status = 200, body = TenantView), (status = "4XX", body = Problem)))]
-pub async fn change(
+async fn change(
     caller: Caller,
     Names(name): Names<String>,
     Body(change): Body<TenantChange>,
 ) -> Result<Response, Problem> {
-    update(caller, name, TenantUpdate { description: change.description, plan: None }).await
+    update(caller, name, change).await
 }
 
-pub(super) async fn update(caller: Caller, name: String, change: TenantUpdate) -> Result<Response, Problem> {
+pub(super) async fn update(caller: Caller, name: String, change: TenantChange) -> Result<Response, Problem> {
     caller.tenant(&name)?;
     caller.is_global()?;
     caller.may_write()?;
@@ -374,7 +323,7 @@ pub(super) async fn update(caller: Caller, name: String, change: TenantUpdate) -
     finish(&admin, name, 200, warnings).await
 }
 
-async fn commit_update(caller: Caller, name: String, change: TenantUpdate) -> Result<(), Problem> {
+async fn commit_update(caller: Caller, name: String, change: TenantChange) -> Result<(), Problem> {
     let admin = &caller.admin;
     let stored = admin.state().get::<TenantObject>(&[&name]).cloned();
     let description = stored.as_ref().map_or("", |stored| stored.value.description.as_str());
@@ -411,7 +360,7 @@ async fn commit_update(caller: Caller, name: String, change: TenantUpdate) -> Re
 /// tenant is `ending` until the deletion finishes.
 #[utoipa::path(delete, path = "/api/v1/tenants/{tenant}", tag = "tenants",
     params(("tenant" = String, Path, description = "Tenant name")),
-    responses((status = 202, body = TenantDetails), (status = "4XX", body = Problem)))]
+    responses((status = 202, body = TenantView), (status = "4XX", body = Problem)))]
 pub async fn delete(caller: Caller, Names(name): Names<String>) -> Result<Response, Problem> {
     if !caller.sees(&name) || find_tenant(&caller.admin, &name).is_none() {
         return Err(Problem::missing("tenant"));

@@ -3,7 +3,7 @@
 use super::Routes;
 use super::wire::AdminHandle;
 use super::wire::TenantPart;
-use super::wire::{Body, Caller, Names, Page, Params, Part, answer, check_description, done, page_of};
+use super::wire::{Body, Caller, Names, Page, Params, answer, check_description, done, page_of};
 use axum::extract::State;
 use axum::http::{header::AUTHORIZATION, request::Parts};
 use axum::response::Response;
@@ -79,20 +79,15 @@ pub(super) fn routes() -> Routes {
     Routes::new()
         .routes(routes!(scope))
         .routes(routes!(reset))
-        .routes(routes!(list_selected, create))
+        .routes(routes!(list, create))
         .routes(routes!(revoke))
 }
 
 /// Lists the tokens visible to the caller.
-#[utoipa::path(get, path = "/api/v1/tokens", tag = "tokens", operation_id = "list", params(TenantPart),
+#[utoipa::path(get, path = "/api/v1/tokens", tag = "tokens", params(TenantPart),
     responses((status = 200, body = Page<TokenView>), (status = "4XX", body = Problem)))]
-async fn list_selected(caller: Caller, Params(query): Params<TenantPart>) -> Result<Response, Problem> {
+async fn list(caller: Caller, Params(query): Params<TenantPart>) -> Result<Response, Problem> {
     let (caller, part) = caller.narrowed(query)?;
-    list(caller, part).await
-}
-
-/// A page of the entries that the caller may see.
-pub async fn list(caller: Caller, Params(part): Params<Part>) -> Result<Response, Problem> {
     let state = caller.admin.state();
     let seen = state.tokens.values().map(|stored| &stored.value).filter(|token| sees(&caller, token));
     Ok(answer(200, &page_of(seen.map(|token| (token.id.clone(), view(token))), &part)?))

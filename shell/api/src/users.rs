@@ -125,23 +125,23 @@ fn view(stored: &Stored<UserObject>) -> UserView {
 }
 
 pub(super) fn routes() -> Routes {
-    Routes::new().routes(routes!(search, create)).routes(routes!(read, change, delete))
+    Routes::new().routes(routes!(list, create)).routes(routes!(read, change, delete))
 }
 
 /// Lists a tenant's stored users.
-#[utoipa::path(get, path = "/api/v1/tenants/{tenant}/users", tag = "users", operation_id = "list",
+#[utoipa::path(get, path = "/api/v1/tenants/{tenant}/users", tag = "users",
     params(("tenant" = String, Path, description = "The tenant"), UserQuery),
     responses((status = 200, body = Page<UserView>), (status = "4XX", body = Problem)))]
-async fn search(
+async fn list(
     caller: Caller,
     Names(tenant): Names<String>,
     Params(query): Params<UserQuery>,
 ) -> Result<Response, Problem> {
+    caller.tenant(&tenant)?;
     let part = Part { limit: query.limit, after: query.after };
     let Some(text) = query.search.filter(|text| !text.is_empty()) else {
-        return list(caller, Names(tenant), Params(part)).await;
+        return page(&caller, &tenant, &part);
     };
-    caller.tenant(&tenant)?;
     let admin = Arc::clone(&caller.admin);
     let search = move || {
         let is_match = |user: &UserObject| {
@@ -161,19 +161,14 @@ async fn search(
 }
 
 /// A page of a tenant's stored users.
-pub async fn list(
-    caller: Caller,
-    Names(tenant): Names<String>,
-    Params(part): Params<Part>,
-) -> Result<Response, Problem> {
-    caller.tenant(&tenant)?;
+fn page(caller: &Caller, tenant: &str, part: &Part) -> Result<Response, Problem> {
     let state = caller.admin.state();
-    let first = std::iter::once(tenant.clone()).chain(part.after.clone()).collect::<Vec<_>>();
+    let first = std::iter::once(tenant.to_owned()).chain(part.after.clone()).collect::<Vec<_>>();
     // One more than the page, to learn whether another follows; the first may be the cursor itself.
     let users = state.users.range(first..).map(|(_, stored)| stored).take(page_size(part.limit)? + 2);
     let users = users.take_while(|stored| stored.value.tenant == tenant);
-    let page = page_of(users.map(|stored| (stored.value.name.clone(), stored)), &part)?;
-    let total = Some(caller.admin.catalog().count(UserObject::KIND, &tenant));
+    let page = page_of(users.map(|stored| (stored.value.name.clone(), stored)), part)?;
+    let total = Some(caller.admin.catalog().count(UserObject::KIND, tenant));
     let page = Page { items: page.items.into_iter().map(view).collect(), next: page.next, total };
     Ok(answer(200, &page))
 }

@@ -22,7 +22,7 @@ use mast_net::auth::permissions::Reader;
 use mast_net::auth::services::ServiceLogin;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 /// Larger bodies are parsed on a blocking thread.
 const MAX_INLINE_BODY_BYTES: usize = 64 << 10;
@@ -288,9 +288,9 @@ impl Caller {
     }
 
     /// The caller as limited to the tenant that a list's query names, and the page.
-    pub(super) fn narrowed(self, query: TenantPart) -> Result<(Caller, Params<Part>), Problem> {
+    pub(super) fn narrowed(self, query: TenantPart) -> Result<(Caller, Part), Problem> {
         let TenantPart { tenant, limit, after } = query;
-        Ok((Caller { tenant: self.selected_tenant(tenant)?, ..self }, Params(Part { limit, after })))
+        Ok((Caller { tenant: self.selected_tenant(tenant)?, ..self }, Part { limit, after }))
     }
 
     /// Fails if the request has an `If-Match` header that does not match `revision`.
@@ -374,27 +374,6 @@ pub(super) fn present<'de, D: serde::Deserializer<'de>, T: Deserialize<'de>>(
     input: D,
 ) -> Result<Option<T>, D::Error> {
     T::deserialize(input).map(Some)
-}
-
-/// One of a few fixed words in a released type. The alias keeps serde from borrowing it from the input.
-pub(super) type Keyword = &'static str;
-
-/// Reads a [`Keyword`] in a broker's response. Each distinct word stays allocated, so requests must not use this.
-pub(super) fn intern<'de, D: serde::Deserializer<'de>>(input: D) -> Result<Keyword, D::Error> {
-    const MAX_WORDS: usize = 4096;
-    const MAX_WORD_BYTES: usize = 1024;
-    static KNOWN: Mutex<Vec<Keyword>> = Mutex::new(Vec::new());
-    let text = String::deserialize(input)?;
-    let mut known = KNOWN.lock().unwrap_or_else(PoisonError::into_inner);
-    if let Some(word) = known.iter().copied().find(|word| *word == text) {
-        return Ok(word);
-    }
-    if known.len() >= MAX_WORDS || text.len() > MAX_WORD_BYTES {
-        return Err(serde::de::Error::custom("expected one of a few keywords"));
-    }
-    let word: Keyword = text.leak();
-    known.push(word);
-    Ok(word)
 }
 
 /// Extracts the query parameters. `T` rejects unknown ones.

@@ -51,11 +51,11 @@ impl WriteBack {
     fn read_only_fields(&self) -> Vec<&'static str> {
         let item: &'static Value = &DOCUMENT["paths"][self.route];
         let read = &item[if self.route == CHAIN { "get" } else { &self.method }]["responses"];
-        // A cluster adds `missing`. `on` is another name for an authenticator's `enabled`.
+        // A cluster adds `missing`.
         let mut returned = BTreeSet::from(["missing", "revision"]);
         returned.extend(["200", "201"].into_iter().flat_map(|status| fields_of(&read[status])));
         let accepted = fields_of(&item[&self.method]["requestBody"]);
-        returned.into_iter().filter(|field| *field != "on" && !accepted.contains(field)).collect()
+        returned.into_iter().filter(|field| !accepted.contains(field)).collect()
     }
 
     /// The value that a read-only field must have, if ignoring another one would mislead the caller.

@@ -7,6 +7,7 @@ use futures_util::StreamExt;
 use futures_util::stream::select_all;
 use mast_base::clock::Clock;
 use mast_base::entropy::entropy;
+use mast_base::model::problem::Problem;
 use mast_base::sync::lock;
 use mast_base::task;
 use serde::{Deserialize, Serialize};
@@ -360,11 +361,10 @@ impl Members {
         let largest = self.client.server_info().max_payload;
         let mut answer = self.encode(&self.me, &reply);
         if answer.as_ref().is_ok_and(|answer| answer.len() > largest) {
-            let body = serde_json::json!({
-                "code": "too_large", "what": "the response exceeds the maximum inter-node message size",
-                "way_out": "request fewer entries (limit)",
-            });
-            answer = self.encode(&self.me, Reply { status: 413, body });
+            let message = "the response exceeds the maximum inter-node message size";
+            let problem = Problem::new(413, "too_large", message, "request fewer entries (limit)");
+            answer =
+                self.encode(&self.me, Reply { status: problem.status, body: serde_json::json!(problem) });
         }
         let Ok(answer) = answer else { return };
         if let Err(error) = self.client.publish(to, answer).await {

@@ -45,6 +45,12 @@ fn an_http_authenticator_applies_immediately_and_survives_a_kill() {
     api.put("/api/v1/authenticators/magic", &settings).is(404, "missing");
     api.for_tenant("default").put(http, &settings).is(403, "scope");
     assert_eq!(connack_reason(&broker, "eve"), 0);
+    // The response can be sent back, but `on` changes nothing and must not seem to.
+    let mut read = api.put(http, &json!({})).ok();
+    assert_eq!(api.put(http, &read).ok()["on"], true);
+    read["on"] = json!(false);
+    api.put(http, &read).is(422, "invalid");
+    assert_eq!(connack_reason(&broker, "eve"), 0);
     // Disabling and enabling keeps the settings.
     api.run(&["authenticator", "off", "http"]);
     assert_ne!(connack_reason(&broker, "eve"), 0);

@@ -17,9 +17,7 @@ fn a_console_login_survives_a_restart_and_reflects_changes_to_its_account() {
     browser.csrf = csrf;
     browser.send("PUT", "/branding", r#"{"name": "Acme"}"#).ok();
     let refused = browser.send("PUT", "/branding", r#"{"logo": "/elsewhere.png"}"#).json();
-    assert!(
-        refused["field"] == "logo" && refused["message"] == refused["what"] && refused["hint"].is_string()
-    );
+    assert!(refused["field"] == "logo" && refused["message"].is_string() && refused["hint"].is_string());
     assert_contains(
         &sh(&broker, "mast branding --color '#102030'; mast audit; mast operator set admin --role viewer"),
         &["Acme", "operator:admin"],

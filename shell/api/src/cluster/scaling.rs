@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 use utoipa_axum::routes;
 
 pub(super) fn routes() -> Routes {
-    Routes::new().routes(routes!(remove_core)).routes(routes!(set_partitions)).routes(routes!(rebalance))
+    Routes::new().routes(routes!(remove)).routes(routes!(set_partitions)).routes(routes!(rebalance))
 }
 
 /// The number of log partitions.
@@ -99,7 +99,7 @@ async fn rebalance(caller: Caller) -> Result<Response, Problem> {
     Ok(answer(200, &Rebalancing { step }))
 }
 
-#[derive(Default, Deserialize, utoipa::IntoParams)]
+#[derive(Deserialize, utoipa::IntoParams)]
 #[serde(deny_unknown_fields)]
 #[into_params(parameter_in = Query)]
 struct Removal {
@@ -110,10 +110,10 @@ struct Removal {
 
 /// Removes a core that is permanently gone or renamed from the quorum. The other cores replicate its data. A
 /// running core must be stopped first. It must not rejoin with its old data.
-#[utoipa::path(delete, path = "/api/v1/cluster/nodes/{node}", tag = "cluster", operation_id = "remove",
+#[utoipa::path(delete, path = "/api/v1/cluster/nodes/{node}", tag = "cluster",
     params(("node" = String, Path, description = "Name of the core"), Removal),
     responses((status = 204), (status = "4XX", body = Problem)))]
-async fn remove_core(
+async fn remove(
     caller: Caller,
     Names(node): Names<String>,
     Params(removal): Params<Removal>,
@@ -134,9 +134,4 @@ async fn remove_core(
         caller.note("remove", format!("node/{node}")).await?;
     }
     Ok(respond(&reply))
-}
-
-/// The released form of the handler that removes a core, which has no `force`.
-pub async fn remove(caller: Caller, node: Names<String>) -> Result<Response, Problem> {
-    remove_core(caller, node, Params(Removal::default())).await
 }

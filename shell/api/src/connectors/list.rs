@@ -225,7 +225,7 @@ fn mentions(connector: &Connector, search: &str) -> bool {
 }
 
 /// Lists the shared connectors, and then the own connectors of all tenants. In a cluster, `missing` names the edges that did not
-/// respond or run an older version; their connectors appear as `standby`.
+/// respond; their connectors appear as `standby`.
 #[utoipa::path(get, path = "/api/v1/connectors", tag = "connectors", params(ConnectorsQuery),
     responses((status = 200, body = Page<ConnectorRow>), (status = "4XX", body = Problem)))]
 async fn list_all_connectors(

@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-/// The path of the request, which exists only between edges. An older edge responds with 404.
+/// The path of the request, which exists only between edges.
 pub(crate) const URI: &str = "/internal/connectors";
 const REPLY_TIMEOUT: Duration = Duration::from_secs(5);
 /// Errors are cut to this size, because a report must fit into one NATS message.

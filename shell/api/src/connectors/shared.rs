@@ -48,7 +48,7 @@ pub(super) struct SharedConnectorView {
     pub failing_tenants: u64,
     /// The tenants that are no longer selected, and whose remaining backlog it still delivers.
     pub leaving_tenants: u64,
-    /// The edges that did not respond or run an older version. The sums lack their tenants.
+    /// The edges that did not respond. The sums lack their tenants.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub missing: Option<Vec<String>>,
 }

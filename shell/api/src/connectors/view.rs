@@ -1,6 +1,7 @@
 //! A connector as the API shows it, and a tenant's connectors on all edges.
 
 use super::activity::{Activity, Counting, broker_drops};
+use crate::owner::Owner;
 use crate::wire::{Caller, Page, escape};
 use crate::{nodes, ownership};
 use axum::http::Method;
@@ -27,7 +28,7 @@ pub(super) struct ConnectorView {
     /// Such as `mqtt`, `http`, `kafka`, `nats` or `postgres`.
     pub r#type: String,
     /// `file`: the configuration sets it. `store`: this API does.
-    pub owner: String,
+    pub owner: Owner,
     /// The operator manages it. The tenant cannot change it, and gets no `settings`, `last_error` or `ddl`.
     #[serde(default)]
     pub locked: bool,
@@ -89,7 +90,7 @@ impl ConnectorView {
         ConnectorView {
             name: name.clone(),
             r#type: connector.kind.name().to_owned(),
-            owner: if of_file { "file" } else { "store" }.to_owned(),
+            owner: if of_file { Owner::File } else { Owner::Store },
             locked: ownership::is_connector_locked(admin, tenant, name),
             shared: connector.is_shared,
             settings: Settings::from_iter(shown.map(|(key, value)| ((*key).to_owned(), json_of(value))))
@@ -141,7 +142,7 @@ pub(super) async fn views(
     forwarded: bool,
 ) -> Result<BTreeMap<String, ConnectorView>, Problem> {
     let mut all = complete_views(caller, tenant, name, forwarded).await?;
-    // After the merge, because an edge of an earlier release hides nothing.
+    // After the merge, so that it covers what the other edges have added.
     for view in all.values_mut() {
         view.locked = ownership::is_connector_locked(&caller.admin, tenant, &view.name);
         if view.locked && caller.tenant.is_some() {

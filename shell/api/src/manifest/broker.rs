@@ -156,6 +156,7 @@ impl Declarable for AuthenticatorObject {
     async fn store(caller: &Caller, changes: Vec<Change<Self>>) -> Result<(), Problem> {
         for Change { object, .. } in changes {
             let new = authenticators::NewAuthenticator {
+                on: None,
                 enabled: Some(object.enabled),
                 settings: Some(object.settings),
             };

@@ -8,7 +8,7 @@ use crate::limits;
 use crate::plan_change::{self, PlanChange};
 use crate::plans::{self, MAX_PLANS, Mode};
 use crate::receipts::ReceiptsChange;
-use crate::tenants::{self, TenantRequest, TenantUpdate};
+use crate::tenants::{self, NewTenant, TenantChange};
 use crate::wire::{Caller, Names, check_description};
 use mast_admin::Admin;
 use mast_admin::objects::plans::{AssignmentObject, PlanLimit, PlanObject};
@@ -191,10 +191,10 @@ impl Declarable for AssignmentObject {
     async fn store(caller: &Caller, changes: Vec<Change<Self>>) -> Result<(), Problem> {
         for Change { object: AssignmentObject { tenant, plan }, .. } in changes {
             if caller.admin.control.id_of(&tenant).is_some() {
-                let update = TenantUpdate { description: None, plan: Some(Some(plan)) };
+                let update = TenantChange { description: None, plan: Some(Some(plan)) };
                 tenants::update(caller.duplicate(), tenant, update).await?;
             } else {
-                let new = TenantRequest { name: tenant, description: String::new(), plan: Some(plan) };
+                let new = NewTenant { name: tenant, description: String::new(), plan: Some(plan) };
                 tenants::add(caller.duplicate(), new).await?;
             }
         }
@@ -203,7 +203,7 @@ impl Declarable for AssignmentObject {
 
     async fn delete(caller: &Caller, objects: Vec<Self>) -> Result<(), Problem> {
         for assignment in objects {
-            let update = TenantUpdate { description: None, plan: Some(None) };
+            let update = TenantChange { description: None, plan: Some(None) };
             tenants::update(caller.duplicate(), assignment.tenant, update).await?;
         }
         Ok(())

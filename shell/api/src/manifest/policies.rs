@@ -80,10 +80,11 @@ impl Declarable for TenantObject {
     async fn store(caller: &Caller, changes: Vec<Change<Self>>) -> Result<(), Problem> {
         for Change { former, object: TenantObject { name, description, .. } } in changes {
             if former.is_some() {
-                let change = tenants::TenantChange { description: Some(description) };
-                tenants::change(caller.duplicate(), Names(name), Body(change)).await?;
+                let change = tenants::TenantChange { description: Some(description), plan: None };
+                tenants::update(caller.duplicate(), name, change).await?;
             } else {
-                tenants::create(caller.duplicate(), Body(tenants::NewTenant { name, description })).await?;
+                tenants::add(caller.duplicate(), tenants::NewTenant { name, description, plan: None })
+                    .await?;
             }
         }
         Ok(())

@@ -33,18 +33,13 @@ struct ProblemBody<'a> {
     /// The request field at fault, if known.
     #[serde(skip_serializing_if = "Option::is_none")]
     field: Option<&'a str>,
-    /// The same as `message`.
-    what: &'a str,
-    /// The same as `hint`.
-    way_out: &'a str,
 }
 
 impl Serialize for Problem {
     fn serialize<S: serde::Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         let Problem { code, what, way_out, .. } = self;
         let what = &crate::masking::mask_text(what);
-        ProblemBody { code, message: what, hint: way_out, field: self.field, what, way_out }
-            .serialize(serializer)
+        ProblemBody { code, message: what, hint: way_out, field: self.field }.serialize(serializer)
     }
 }
 

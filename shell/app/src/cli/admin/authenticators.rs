@@ -77,7 +77,7 @@ pub fn run(args: AuthenticatorArgs) -> Result<(), Failure> {
         job.change(
             "PUT",
             &at(name),
-            &given(&NewAuthenticator { enabled: Some(on), settings: None }),
+            &given(&NewAuthenticator { enabled: Some(on), on: None, settings: None }),
             format!(
                 "the authenticator {name} is {} for new logins; connected clients stay",
                 if on { "on" } else { "off" }
@@ -96,7 +96,7 @@ pub fn run(args: AuthenticatorArgs) -> Result<(), Failure> {
             job.change(
                 if replace { "PUT" } else { "PATCH" },
                 &at(&name),
-                &given(&NewAuthenticator { enabled: None, settings: Some(values) }),
+                &given(&NewAuthenticator { enabled: None, on: None, settings: Some(values) }),
                 format!("set the authenticator {name} for new logins; connected clients stay"),
             )
         }

@@ -3,6 +3,7 @@
 use super::http::escape;
 use super::progress::{LONG_TIMEOUT, Wait};
 use super::{Failure, Job, devices};
+use mast_api::tenants::TenantState;
 use serde_json::{Value, json};
 
 /// With more tenants, only those in which the text is found are searched.
@@ -10,7 +11,9 @@ const MAX_TENANTS: usize = 100;
 
 fn tenants_to_search(job: &Job, text: &str) -> Result<Vec<String>, Failure> {
     let all = job.tenants(MAX_TENANTS as u64 + 1)?;
-    let serving = all.iter().filter(|tenant| !matches!(tenant.state, "ending" | "restoring" | "unloaded"));
+    let serving = all.iter().filter(|tenant| {
+        !matches!(tenant.state, TenantState::Deleting | TenantState::Restoring | TenantState::Unloaded)
+    });
     match all.len() {
         0..=MAX_TENANTS => Ok(serving.map(|tenant| tenant.name.clone()).collect()),
         _ if text.is_empty() => {

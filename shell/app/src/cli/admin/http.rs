@@ -97,7 +97,7 @@ impl Client {
         if problem["code"].is_null() {
             return Failure::new(format!("{} returned status {status}", self.address));
         }
-        Failure::new(format!("{}; {} ({})", text("what"), text("way_out"), text("code")))
+        Failure::new(format!("{}; {} ({})", text("message"), text("hint"), text("code")))
     }
 
     /// A request that the cluster did not serve cannot tell why, but the alarms can.

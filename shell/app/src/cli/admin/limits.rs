@@ -61,14 +61,6 @@ enum LimitCommand {
     },
 }
 
-#[derive(serde::Deserialize)]
-struct ChangedLimit {
-    #[serde(flatten)]
-    limit: LimitView,
-    #[serde(default)]
-    warnings: Vec<String>,
-}
-
 fn run_on_plan(job: &Job, plan: &Plan<'_>, command: LimitCommand) -> Result<(), Failure> {
     match command {
         LimitCommand::List { .. } => plan.list("limit", &["name", "value", "observe"]),
@@ -119,15 +111,15 @@ pub fn limit(args: LimitArgs) -> Result<(), Failure> {
             let mut change = LimitChange { value: value.map(Some), observe: Some(observe), source: None };
             if !observe && !enforce {
                 let current: LimitView = job.client.read(&at(&name))?;
-                // Scripts that predate --enforce end the observation by repeating the value.
+                // Repeating the value ends the observation.
                 if current.observe && current.value != value {
                     change.observe = None;
                     eprintln!("mast: {name} is still only observed; add --enforce to enforce it");
                 }
             }
-            job.change_with("PATCH", &at(&name), &given(&change), |ChangedLimit { limit, warnings }| {
-                for warning in warnings {
-                    eprintln!("mast: warning: {}", show::printable(&warning));
+            job.change_with("PATCH", &at(&name), &given(&change), |limit: LimitView| {
+                for warning in &limit.warnings {
+                    eprintln!("mast: warning: {}", show::printable(warning));
                 }
                 let mode = if limit.observe { "only observed" } else { "enforced from now on" };
                 format!("the limit {name} is {}, and is {mode}", show::cell(&json!(limit.value)))

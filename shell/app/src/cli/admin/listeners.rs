@@ -231,7 +231,6 @@ pub fn run(args: ListenerArgs) -> Result<(), Failure> {
             job.report(format!("created the listener {name}"));
             show_listener(&job, listener)
         }
-        // This uses PATCH, because with PUT to `/certificate` an older broker resets the absent settings.
         ListenerCommand::Update(update) | ListenerCommand::Certificate(update) => {
             let path = at(&update.name);
             let listener = job.client.send("PATCH", &path, &update.body()?)?;

@@ -66,7 +66,7 @@ use mast_api::queue::Purged;
 use mast_api::receipts::ReceiptsChange;
 use mast_api::retained::RetainedMessage;
 use mast_api::sparkplug::Sparkplug;
-use mast_api::tenants::{TenantRequest, TenantUpdate, TenantView};
+use mast_api::tenants::{NewTenant, TenantChange, TenantView};
 use mast_api::tokens::NewToken;
 use mast_api::wire::Page;
 use mast_base::user_file::Limit;
@@ -287,7 +287,7 @@ fn pick(items: Vec<Value>, field: &str, value: &str) -> Result<Value, Failure> {
     found.ok_or_else(|| Failure::new(format!("nothing has the {field} {value:?}; `list` shows what exists")))
 }
 
-/// A request without its absent fields, which an older broker may not know.
+/// A request without its absent fields. The broker may read a null as "clear this field".
 fn given(request: &impl Serialize) -> Value {
     let mut request = json!(request);
     if let Some(fields) = request.as_object_mut() {
@@ -355,7 +355,7 @@ pub fn tenant(args: TenantArgs) -> Result<(), Failure> {
         TenantCommand::Show { name } => job.get(&at(&name)),
         TenantCommand::Create { name, description, plan } => {
             let with_plan = plan.as_ref().map(|plan| format!(" with the plan {plan}")).unwrap_or_default();
-            let body = TenantRequest { name: name.clone(), description, plan };
+            let body = NewTenant { name: name.clone(), description, plan };
             job.change("POST", "/api/v1/tenants", &body, format!("created the tenant {name}{with_plan}"))
         }
         TenantCommand::Set { name, description, plan, no_plan, presence, sparkplug, receipts } => {
@@ -370,7 +370,7 @@ pub fn tenant(args: TenantArgs) -> Result<(), Failure> {
             }
             if !parts.is_empty() {
                 let plan = if no_plan { Some(None) } else { plan.map(Some) };
-                job.change("PATCH", &at(&name), &TenantUpdate { description, plan }, parts.join(", and "))?;
+                job.change("PATCH", &at(&name), &TenantChange { description, plan }, parts.join(", and "))?;
             }
             if let Some(state) = presence {
                 let sentence = format!("turned presence {state} for the tenant {name}");

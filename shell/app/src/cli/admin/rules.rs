@@ -8,7 +8,7 @@ use super::{Job, confirm, given, of_tenant, parse, print, show};
 use crate::cli::Failure;
 use mast_admin::objects::rules::RuleSpec;
 use mast_api::configured::{AclText, ConfiguredRules};
-use mast_api::rules::{Replacement, RulesView};
+use mast_api::rules::{NewRules, RulesView};
 use mast_base::user_file;
 use mast_net::auth::permissions::ONLY_DENIALS;
 use serde_json::{Value, json};
@@ -29,7 +29,7 @@ fn run_on_plan(job: &Job, plan: &Plan<'_>, command: RuleCommand) -> Result<(), F
         RuleCommand::List { files: false } => {
             let rules: Option<Vec<RuleSpec>> = parse(plan.field("rules"))?;
             let revision = if rules.is_some() { parse(plan.field("revision"))? } else { 0 };
-            let list = RulesView { rules: rules.unwrap_or_default(), revision };
+            let list = RulesView::new(rules.unwrap_or_default(), revision);
             if job.json {
                 return job.show(&json!(list));
             }
@@ -108,7 +108,7 @@ pub fn rule(args: RuleArgs) -> Result<(), Failure> {
         RuleCommand::Set { file } => {
             let (parsed, text) = read_file(&file)?;
             let revision = (parsed.rules.is_empty() && parsed.revision == 0).then_some(0);
-            let body = Replacement { rules: parsed.rules, revision };
+            let body = NewRules { rules: parsed.rules, revision };
             let response = job.client.send("PUT", &rules, &given(&body))?;
             let list: RulesView = parse(&response)?;
             if list.revision == 0 {

@@ -86,7 +86,7 @@ pub(super) fn run(job: &Job, timeout: Duration) -> Result<(), Failure> {
             }
             Some(_) if node.view.problems.is_empty() => "it has not finished".to_owned(),
             Some(_) => node.view.problems.join("; "),
-            None => "it does not respond, or has an older version".to_owned(),
+            None => "it does not respond".to_owned(),
         };
         Some(format!("{} is not verified: {cause}", node.view.name))
     };
