@@ -191,8 +191,7 @@ impl Admin {
 
     /// Fails in a cluster that may have an edge that cannot read the records of `level`. `feature` names them.
     pub fn require_format_level(&self, level: u64, feature: &str) -> Result<(), Problem> {
-        if self.control.shared_store().is_none_or(|store| store.log().is_some_and(|log| log.supports(level)))
-        {
+        if self.control.shared_store().is_none_or(|store| store.log().supports(level)) {
             return Ok(());
         }
         let hint = "the operator must upgrade every edge and run `mast cluster upgrade`";

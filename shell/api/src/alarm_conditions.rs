@@ -6,7 +6,6 @@ use mast_admin::Admin;
 use mast_admin::jobs::alarm_events::operator_tenant;
 use mast_admin::jobs::unloaded_tenants;
 use mast_admin::objects::alarms::Alarm;
-use mast_base::shares::RecentRefusals;
 use mast_config::connector::Connector;
 use mast_config::connector::shared::unmarked_name;
 use mast_config::limit_table::LimitId;
@@ -179,7 +178,7 @@ fn connector_alarms(admin: &Admin, only: Option<&str>) -> Vec<Alarm> {
 }
 
 fn storage_alarms(admin: &Admin, only: Option<&str>) -> Vec<Alarm> {
-    let mut refused = admin.control.store().share_refusals().map(RecentRefusals::current).unwrap_or_default();
+    let mut refused = admin.control.store().share_refusals().current();
     refused.retain(|(tenant, _)| {
         only.is_none_or(|only| only == tenant) && admin.control.tenant(tenant).is_some()
     });

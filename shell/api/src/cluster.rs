@@ -202,7 +202,7 @@ pub async fn status(caller: Caller) -> Result<Response, Problem> {
 
 fn log_of(caller: &Caller) -> Result<&Log, Problem> {
     edge_of(caller)?;
-    caller.admin.control.shared_store().and_then(NatsClient::log).ok_or_else(Problem::slow)
+    caller.admin.control.shared_store().map(NatsClient::log).ok_or_else(Problem::slow)
 }
 
 /// The cluster's format level.

@@ -70,7 +70,7 @@ impl SessionRequests<'_> {
     /// Like `find`, but it waits for a stored session that no edge has at present.
     pub async fn find_after_move(&self, client: &str) -> Result<Option<SessionView>, Problem> {
         let store = self.caller.admin.control.shared_store();
-        let Some(log) = store.as_ref().and_then(|store| store.log()) else { return self.find(client).await };
+        let Some(log) = store.as_ref().map(|store| store.log()) else { return self.find(client).await };
         for _ in 0..END_ATTEMPTS {
             let session = self.find(client).await?;
             if session.is_some() || !log.has_session(self.tenant, client).await.ok_or_else(unavailable)? {

@@ -242,7 +242,7 @@ impl Scope {
             role: caller.role,
             bootstrap,
             csrf_token: cookie.map(super::access::csrf_token),
-            format_level: caller.admin.control.shared_store().and_then(|store| Some(store.log()?.level())),
+            format_level: caller.admin.control.shared_store().map(|store| store.log().level()),
         }
     }
 }

@@ -327,7 +327,7 @@ impl AllInOne {
         if let Some(elder) = self.context.admin.edge.get().and_then(|edge| edge.members.elder()) {
             return Some(elder);
         }
-        let log = self.context.admin.control.shared_store().and_then(|store| store.log());
+        let log = self.context.admin.control.shared_store().map(|store| store.log());
         if let Some(replacement) = log.and_then(|log| log.replacement()) {
             return Some(replacement.to_owned());
         }

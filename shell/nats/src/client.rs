@@ -2,7 +2,7 @@
 
 use super::LinkFigures;
 use super::api::ApiError;
-use super::backend::Backend;
+use super::log::Log;
 use super::records;
 use super::shared::{CommitOrigin, Shared};
 use mast_base::task;
@@ -27,7 +27,7 @@ use tokio::runtime::Handle;
 pub struct NatsClient {
     pub(super) shared: Arc<Shared>,
     pub(super) runtime: Handle,
-    pub(super) backend: Arc<dyn Backend>,
+    pub(super) log: Arc<Log>,
 }
 
 impl NatsClient {
@@ -46,7 +46,7 @@ impl NatsClient {
     ) -> Result<(), Refusal> {
         let bytes = bytes_of(&writes);
         let asker = CommitOrigin { shard, op, bytes, place: 0, more: false };
-        self.backend.commit(asker, writes)
+        self.log.commit(asker, writes)
     }
 
     /// Starts a read. Its result goes to the sink of `shard`, tagged with `op`.
@@ -71,31 +71,30 @@ impl NatsClient {
         if *self.shared.closed.borrow() {
             return Err(Refusal::Unavailable);
         }
-        Arc::clone(&self.backend).start_read(&self.runtime, shard, op, read, scope);
+        task::spawn_on(&self.runtime, Arc::clone(&self.log).read(shard, op, read, scope));
         Ok(())
     }
 
     /// Sets the topics of a tenant that a shard needs. The store need not announce others.
     pub fn set_interest(&self, shard: ShardIx, tenant: TenantId, shapes: Shapes) {
-        self.backend.set_interest(shard, tenant, shapes);
+        self.log.set_interest(shard, tenant, shapes);
     }
 
-    pub fn log(&self) -> Option<&super::log::Log> {
-        self.backend.log()
+    /// The partitioned log, for managing partitions, format levels and backups.
+    #[must_use]
+    pub fn log(&self) -> &Log {
+        &self.log
     }
 
     /// Raises the number of partitions, and returns whether that succeeded. For the simulator.
     pub async fn set_partitions(&self, count: u16) -> bool {
-        match self.log() {
-            Some(log) => log.set_partitions(count, None).await.is_ok(),
-            None => false,
-        }
+        self.log.set_partitions(count, None).await.is_ok()
     }
 
     /// Replaces the set of tenants that this node serves. Commits with another tenant's message are refused, and such
     /// messages from other nodes are skipped.
     pub fn set_tenants(&self, registry: &Registry) {
-        self.backend.set_tenants(registry);
+        self.log.set_tenants(registry);
         self.shared.registry.store(Arc::new(registry.clone()));
         self.shared.registered.notify_waiters();
     }
@@ -114,12 +113,12 @@ impl NatsClient {
     /// Whether to stop reading from a client, because too much of it or its tenant waits to be admitted. `publisher` is
     /// `None` if it has not published yet.
     pub fn holds_back(&self, tenant: TenantId, publisher: Option<SessionUid>) -> bool {
-        self.log().is_some_and(|log| log.holds_back(tenant, publisher))
+        self.log.holds_back(tenant, publisher)
     }
 
     /// The size of the commits that wait to be admitted.
     pub fn held_bytes(&self) -> usize {
-        self.log().map_or(0, super::log::Log::held_bytes)
+        self.log.held_bytes()
     }
 
     pub fn link_figures(&self) -> LinkFigures {
@@ -141,18 +140,18 @@ impl NatsClient {
     /// A tenant's bytes and messages in the log, as far as this node knows.
     #[must_use]
     pub fn log_of(&self, tenant: TenantId) -> (u64, u64) {
-        self.backend.amount_of(tenant)
+        self.log.amount_of(tenant)
     }
 
     /// The log usage and limit hits of each tenant that has messages or a limit.
     #[must_use]
     pub fn log_use(&self) -> BTreeMap<String, LogUse> {
-        self.backend.usage()
+        self.log.usage()
     }
 
     /// Applies the per-tenant limits on log bytes.
     pub fn set_log_limits(&self, registry: &Registry, limits: &Limits) {
-        self.backend.set_limits(registry, limits);
+        self.log.set_limits(registry, limits);
     }
 
     /// The NATS connection, for messages that are not stored.
@@ -218,7 +217,7 @@ impl NatsClient {
     /// # Errors
     /// The stream is unavailable. Some of the data may have been deleted.
     pub async fn purge(&self, tenant: &str, before: Seq) -> Result<(), Refusal> {
-        if let Err(error) = self.backend.purge_messages(tenant, before).await {
+        if let Err(error) = self.log.purge(tenant).await {
             mast_base::warn!(%error, tenant, "store: cannot remove a tenant's messages");
             return Err(Refusal::Unavailable);
         }
@@ -229,9 +228,7 @@ impl NatsClient {
                 return Err(Refusal::Unavailable);
             }
         }
-        if let Some(log) = self.log()
-            && let Err(error) = log.purge_moved_keys(tenant, before.0).await
-        {
+        if let Err(error) = self.log.purge_moved_keys(tenant, before.0).await {
             mast_base::warn!(%error, tenant, "store: cannot remove a tenant's moved keys");
             return Err(Refusal::Unavailable);
         }

@@ -9,7 +9,6 @@ use super::log::{Log, name_in_generation_key};
 use super::ordered::Ordered;
 use super::plan::LONG_TOMBSTONE;
 use super::shared::{Shared, empty_announcement};
-use super::subjects::Named;
 use super::wire::Stored;
 use crate::log::upkeep::state_moves::Repeats;
 use bytes::Bytes;
@@ -99,7 +98,7 @@ pub(super) async fn follow_state(
             }
             log.record_seen(&stored);
             if !announcer.is_own_fence(&stored)
-                && let Some(Named::Key(key)) = shared.subjects.read(&stored.subject)
+                && let Some(key) = shared.subjects.read(&stored.subject)
             {
                 announcer.add_record(key, &stored).await;
             }
@@ -242,7 +241,7 @@ fn note_deletion(shared: &Shared, tenant: &str, record: &Stored, removed: bool) 
 }
 
 /// Waits until `name` no longer maps to the tenant ID `former`. Returns false after [`REGISTRY_TIMEOUT`].
-pub(super) async fn wait_for_change(shared: &Shared, name: &str, former: Option<TenantId>) -> bool {
+async fn wait_for_change(shared: &Shared, name: &str, former: Option<TenantId>) -> bool {
     let changed = async {
         loop {
             let changed = shared.registered.notified();

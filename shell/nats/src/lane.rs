@@ -26,7 +26,7 @@ use super::connection::{self, Subscription};
 use super::fault::Fault;
 use super::missed_groups::MissedGroups;
 use super::moved_keys::MovedKeys;
-use super::plan::{BatchFormat, Commit, Context, Group, MAX_MESSAGES, Marker, Publish, portions};
+use super::plan::{Commit, Context, Group, MAX_MESSAGES, Marker, Publish, portions};
 use super::records::last_of;
 use super::refusal::{classify, needs_space};
 use super::shared::{CommitOrigin, CommitResponse, Shared, unknown_outcome};
@@ -109,7 +109,6 @@ enum SendOutcome {
 
 /// Builds a request's commit, or one commit per portion if it is too long for a batch.
 fn build_commits(
-    format: &dyn BatchFormat,
     asker: CommitOrigin,
     writes: Vec<Write>,
     context: &Context<'_>,
@@ -118,7 +117,7 @@ fn build_commits(
     let last = portions.len() - 1;
     let portion = |(n, writes): (usize, Vec<Write>)| {
         let asker = if n < last { CommitOrigin { more: true, bytes: 0, ..asker } } else { asker };
-        format.commit(asker, &writes, context)
+        Commit::build(asker, &writes, context)
     };
     portions.into_iter().enumerate().map(portion).collect()
 }
@@ -249,8 +248,6 @@ impl Lane {
         let context = Context {
             subjects: &shared.subjects,
             registry: &registry,
-            max_age: shared.options.max_age,
-            now: (shared.options.clock)(),
             max_payload: shared.api.connection().max_payload(),
         };
         let full = shared.is_full();
@@ -261,7 +258,7 @@ impl Lane {
             let commits = if full && r.writes.iter().any(|write| needs_space(write, reserve_used)) {
                 Err(Refusal::Full)
             } else {
-                build_commits(shared.format, r.asker, r.writes, &context)
+                build_commits(r.asker, r.writes, &context)
             };
             match commits {
                 Ok(mut commits) => {
@@ -311,9 +308,7 @@ impl Lane {
                 return self.report_stored(group, self.marker.last, 0);
             }
             group.follow_moves(&self.moved_keys);
-            // `first` is the index of the first commit's first part in the batch.
-            let (batch, first) =
-                shared.format.compose(group, &self.marker, &|subject| self.tombstones.get(subject));
+            let batch = group.compose(&self.marker, &|subject| self.tombstones.get(subject));
             let count = batch.len();
             let sent = Instant::now();
             match self.send(batch).await {
@@ -325,7 +320,7 @@ impl Lane {
                         self.shared.pace.stored(sent.elapsed());
                     }
                     fault.clear();
-                    return self.report_stored(group, last, count - first);
+                    return self.report_stored(group, last, count);
                 }
                 SendOutcome::Miscounted(last) => {
                     mast_base::error!(
@@ -346,7 +341,7 @@ impl Lane {
                     }
                     if let Some(last) = stored {
                         fault.clear();
-                        return self.report_stored(group, last, count - first);
+                        return self.report_stored(group, last, count);
                     }
                     if std::mem::take(&mut self.lost_marker) && was_resent {
                         fault.clear();
@@ -378,7 +373,7 @@ impl Lane {
                 sent @ (SendOutcome::Refused(..) | SendOutcome::Incomplete(_)) => {
                     // A refusal is final only once no earlier attempt can still be applied.
                     if timed_out && let Some(last) = self.seal().await {
-                        return self.report_stored(group, last, count - first);
+                        return self.report_stored(group, last, count);
                     }
                     if self.lost_marker {
                         fault.clear();
@@ -439,16 +434,14 @@ impl Lane {
         self.report(refused.collect());
     }
 
-    /// Reports a group whose batch was applied. Its marker has sequence `last`, and `tail_len` counts the messages from the
-    /// first commit's first part through the marker.
-    fn report_stored(&mut self, group: &mut Group, last: u64, tail_len: usize) {
+    /// Reports a group whose batch was applied. Its marker has sequence `last`, and `count` is the length of the batch.
+    fn report_stored(&mut self, group: &mut Group, last: u64, count: usize) {
         self.marker.last = last;
         self.shared.advance_known(last);
         let bytes: usize = group.commits.iter().map(Commit::stored_bytes).sum();
         self.shared.spend(bytes as u64);
         // A batch has consecutive sequences, so counting back from the marker gives the sequence of the first part.
-        let mut next = last + 1 - tail_len as u64;
-        self.shared.format.stored(&self.shared, group, next);
+        let mut next = last + 1 - count as u64;
         let mut responses = Vec::with_capacity(group.commits.len());
         for commit in std::mem::take(&mut group.commits) {
             // `told` is the index of the commit's last part that the feed announces. The result waits for that part.

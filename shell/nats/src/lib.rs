@@ -22,7 +22,6 @@
 //! This crate talks to NATS and to the shards' mailboxes. It touches no client socket and starts no server.
 
 pub mod api;
-mod backend;
 pub mod bus;
 mod bus_channels;
 pub mod client;
@@ -34,7 +33,6 @@ pub mod error;
 pub mod external;
 mod fault;
 pub mod feed;
-pub mod format1;
 mod incoming;
 pub mod lane;
 mod link;
@@ -54,6 +52,7 @@ mod replies;
 pub mod ring;
 mod room;
 pub mod shared;
+pub mod single_stream;
 mod startup;
 pub mod subjects;
 pub mod timeout;
@@ -76,6 +75,7 @@ use mast_core::store::port::Restored;
 use mast_store::{Sink, TenantsOf};
 use startup::{Started, Startup};
 use std::io;
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::runtime::{Builder, Handle, Runtime};
 use tokio::task::JoinHandle;
@@ -115,22 +115,11 @@ impl NatsStore {
     /// # Errors
     /// The servers cannot be reached or are too old, the options, streams or admin records are unusable, or the threads
     /// cannot start.
-    pub fn open_partitioned(
+    pub fn open(
         options: NatsOptions,
         settings: LogSettings,
         tenants: TenantsOf<'_>,
         sinks: Vec<Box<dyn Sink>>,
-    ) -> Result<(NatsStore, Vec<Restored>), NatsError> {
-        let copy = (options.clone(), settings.clone());
-        let opening =
-            async move { open::open_buckets(open::connect_both(&copy.0).await?, &copy.0, &copy.1).await };
-        NatsStore::launch(opening, |found| Ok(Startup::new(options, found, tenants)?.start(settings, sinks)))
-    }
-
-    /// Runs `opening` on a new runtime, `prepare` on the calling thread, and then the future that it returns on the runtime.
-    fn launch<F: Future<Output = Result<Started, NatsError>> + Send + 'static>(
-        opening: impl Future<Output = Result<open::InitialState, NatsError>> + Send + 'static,
-        prepare: impl FnOnce(open::InitialState) -> Result<F, NatsError>,
     ) -> Result<(NatsStore, Vec<Restored>), NatsError> {
         let threads = Builder::new_multi_thread()
             .worker_threads(thread_count())
@@ -139,15 +128,16 @@ impl NatsStore {
             .enable_all()
             .build();
         let runtime = threads.map_err(NatsError::Thread)?;
-        let found = wait(runtime.handle(), opening).flatten();
-        match found.and_then(|found| wait(runtime.handle(), prepare(found)?)?) {
+        let copy = (options.clone(), settings.clone());
+        let opening =
+            async move { open::open_buckets(open::connect_both(&copy.0).await?, &copy.0, &copy.1).await };
+        let started = wait(runtime.handle(), opening).flatten().and_then(|found| {
+            wait(runtime.handle(), Startup::new(options, found, tenants)?.start(settings, sinks))?
+        });
+        match started {
             Ok(Started { client, lanes, restored }) => {
-                let backend = client.backend.clone();
-                task::spawn_on(runtime.handle(), async move {
-                    if let Some(log) = backend.log() {
-                        log.forget_departed_edges().await;
-                    }
-                });
+                let log = Arc::clone(&client.log);
+                task::spawn_on(runtime.handle(), async move { log.forget_departed_edges().await });
                 Ok((NatsStore { client, runtime: Some(runtime), lanes }, restored))
             }
             Err(error) => {
@@ -170,10 +160,11 @@ impl NatsStore {
     fn stop(&mut self) {
         let Some(runtime) = self.runtime.take() else { return };
         self.client.shared.close();
-        let backend = self.client.backend.clone();
-        drop(wait(runtime.handle(), async move {
-            tokio::time::timeout(SHUTDOWN_TIMEOUT / 2, backend.leave()).await
-        }));
+        let log = Arc::clone(&self.client.log);
+        drop(wait(
+            runtime.handle(),
+            async move { tokio::time::timeout(SHUTDOWN_TIMEOUT / 2, log.leave()).await },
+        ));
         // Each lane reports its unfinished commits before it stops.
         let lanes = std::mem::take(&mut self.lanes);
         let ended =

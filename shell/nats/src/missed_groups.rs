@@ -6,7 +6,6 @@
 
 use crate::plan::Commit;
 use crate::shared::{Shared, empty_announcement};
-use crate::subjects::Named;
 use crate::wire::Stored;
 use mast_core::store::key::Space;
 use mast_core::store::port::{Committed, CommittedRecord, Expect};
@@ -28,7 +27,7 @@ impl MissedGroups {
     /// Adds the current state of the group records that a refused commit depends on.
     pub fn add(&mut self, shared: &Shared, commit: &Commit, found: &HashMap<String, Stored>) {
         for condition in &commit.conditions {
-            let Some(Named::Key(key)) = shared.subjects.read(&condition.subject) else { continue };
+            let Some(key) = shared.subjects.read(&condition.subject) else { continue };
             let (seq, value) = match (found.get(&condition.subject), condition.expect) {
                 (Some(stored), _) => (stored.revision(), (!stored.is_removal()).then(|| stored.body.clone())),
                 // The tombstone has expired. This sequence removes only the revision that the shard expected.

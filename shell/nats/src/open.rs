@@ -9,7 +9,7 @@ use super::options::NatsOptions;
 use super::ordered::Ordered;
 use super::subjects::Subjects;
 use super::version::check_version;
-use super::wire::{Entry, Stored, read};
+use super::wire::Stored;
 use crate::log::upkeep::setup;
 use crate::timeout::AdaptiveTimeout;
 use async_nats::{Client, Event};
@@ -40,8 +40,6 @@ pub struct InitialState {
     pub head: u64,
     /// The latest record of each subject.
     pub kept: BTreeMap<String, Stored>,
-    /// The saved records of each tenant's log usage. Only format 1 has them.
-    pub usage: Vec<Bytes>,
 }
 
 async fn connect(options: &NatsOptions, purpose: &str, missed: &Arc<AtomicU64>) -> Result<Client, NatsError> {
@@ -160,15 +158,6 @@ pub(super) async fn open_buckets(
     read_state(apis, options, &["meta", "cluster"]).await
 }
 
-/// The subjects of the stream that `api` addresses.
-pub(super) fn subjects_of(api: &Api, options: &NatsOptions) -> Subjects {
-    if api.stream() == options.stream() {
-        Subjects::new(&options.root, 0, options.max_subject)
-    } else {
-        Subjects::in_bucket(&options.root, options.max_subject)
-    }
-}
-
 /// Reads the latest record of each subject of the given kinds.
 ///
 /// It first overwrites this edge's lane markers, so that batches of its previous process that are still in transit
@@ -178,7 +167,7 @@ pub(super) async fn read_state(
     options: &NatsOptions,
     kinds: &[&str],
 ) -> Result<InitialState, NatsError> {
-    let subjects = subjects_of(&api, options);
+    let subjects = Subjects::in_bucket(&options.root, options.max_subject);
     let mut markers = Vec::with_capacity(options.lanes);
     for lane in 0..options.lanes {
         markers.push(write_marker(&api, subjects.lane(&options.node, lane), options).await?);
@@ -196,28 +185,26 @@ pub(super) async fn read_state(
             mast_base::warn!(what, "store: cannot read the stored state yet");
         }
     };
-    let is_bucket = api.stream() != options.stream();
     let mut last = 0;
     let mut end = head;
     while last < end {
         for stored in ordered.next(LOAD_BATCH, &report_fault).await {
             last = stored.seq;
             // The feed announces everything after the fence.
-            if last <= head || is_bucket && stored.revision() <= head {
+            if last <= head || stored.revision() <= head {
                 kept.insert(stored.subject.clone(), stored);
             }
         }
         // An erasure may have moved keys past the fence before they were read. Those precede a second fence.
-        if is_bucket && end == head && last >= head {
+        if end == head && last >= head {
             end = write_marker(&api, fence.clone(), options).await?;
         }
     }
     ordered.end();
-    Ok(InitialState { api: (api, feed), markers, head, kept, usage: Vec::new() })
+    Ok(InitialState { api: (api, feed), markers, head, kept })
 }
 
-/// Builds the tenant registry and the shards' startup records: the keys in order, the retained messages, and the head of
-/// the log.
+/// Builds the tenant registry and the shards' startup records: the keys in order, then the head of the log.
 ///
 /// # Errors
 /// `tenants` rejects the stored admin records.
@@ -226,17 +213,12 @@ pub fn restore(
     found: &mut InitialState,
     tenants: TenantsOf<'_>,
 ) -> Result<(Registry, Vec<Restored>), NatsError> {
-    let subjects = subjects_of(&found.api.0, options);
-    let (mut keys, mut messages): (BTreeMap<Key, (Bytes, Seq)>, Vec<Stored>) = Default::default();
-    // The tenants are not known until the admin records are read, so messages are set aside and decoded afterwards.
-    let no_tenants = Registry::default();
+    let subjects = Subjects::in_bucket(&options.root, options.max_subject);
+    let mut keys: BTreeMap<Key, (Bytes, Seq)> = BTreeMap::new();
     for stored in std::mem::take(&mut found.kept).into_values().filter(|s| !s.is_removal()) {
-        match read(subjects.read(&stored.subject), &stored, &no_tenants) {
-            Entry::Key(key, Some(value)) => {
-                keys.insert(key, (value, Seq(stored.revision())));
-            }
-            Entry::Stranger(_) => messages.push(stored),
-            Entry::Key(_, None) | Entry::Message(..) | Entry::Nothing => {}
+        if let Some(key) = subjects.read(&stored.subject) {
+            let revision = Seq(stored.revision());
+            keys.insert(key, (stored.body, revision));
         }
     }
     let is_admin = |key: &Key| key.split().is_some_and(|(space, ..)| space == Space::Admin);
@@ -250,18 +232,8 @@ pub fn restore(
         })
         .collect();
     let registry = tenants(&admin).map_err(NatsError::Admin)?;
-    let now = (options.clock)();
     let key = |(key, (value, revision))| Restored::Key { key, value, revision };
     let mut restored: Vec<Restored> = keys.into_iter().map(key).collect();
-    for stored in messages {
-        if let Entry::Message(append, _) = read(subjects.read(&stored.subject), &stored, &registry)
-            && !append.message.is_expired(now)
-        {
-            let partition = append.partition;
-            let seq = Seq(stored.seq + stored.offset);
-            restored.push(Restored::Retained { partition, seq, message: append.message });
-        }
-    }
     restored.push(Restored::End { head: Position::at(Partition(0), Seq(found.head)) });
     Ok((registry, restored))
 }

@@ -9,17 +9,16 @@
 
 use super::lane::MESSAGE_OVERHEAD;
 use super::moved_keys::MovedKeys;
-use super::shared::{CommitOrigin, Shared};
+use super::shared::CommitOrigin;
 use super::subjects::Subjects;
 use super::wire::{HEAD, HEADER_PROPS_MAX, REMOVED};
 use async_nats::HeaderMap;
 use bytes::Bytes;
 use mast_core::ids::TenantId;
 use mast_core::store::key::{Key, Space};
-use mast_core::store::port::{Append, Expect, Refusal, Write};
+use mast_core::store::port::{Expect, Refusal, Write};
 use mast_core::store::position::Seq;
 use mast_core::tenant::registry::Registry;
-use mast_core::time::Wall;
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::time::Duration;
 
@@ -39,8 +38,7 @@ pub fn max_packet(max_payload: usize, max_subject: usize) -> usize {
     room - (room / 4).min(HEADER_PROPS_MAX / 3)
 }
 
-/// The tombstone lifetime of shared keys, and in format 1 of retained messages. Nodes that follow the stream must see these
-/// deletions even after an outage.
+/// The tombstone lifetime of shared keys. Nodes that follow the stream must see these deletions even after an outage.
 pub const LONG_TOMBSTONE: Duration = Duration::from_secs(24 * 3600);
 /// The tombstone lifetime of keys that no node follows.
 pub const SHORT_TOMBSTONE: Duration = Duration::from_secs(120);
@@ -134,51 +132,45 @@ pub struct Commit {
     pub asker: CommitOrigin,
     /// One stream message for each write except checks.
     pub parts: Vec<Part>,
-    /// The retained copies of format 1, each with the index of the part that it duplicates.
-    pub(super) copies: Vec<(usize, Part)>,
     /// The conditions that must hold for it to apply.
     pub conditions: Vec<Condition>,
     /// The index in `parts` of the last write that the feed announces to all nodes, if any. The commit's result is held
     /// back until that write has been announced on this node.
     pub told: Option<usize>,
-    /// The tenant to which it adds a message or a new key. Other writes depend on a record that a deletion removes.
+    /// The tenant to which it adds a new key. Other writes depend on a record that a deletion removes.
     pub(super) adds_to: Option<TenantId>,
 }
 
 /// The settings and state needed to build a commit.
 pub struct Context<'a> {
-    /// Maps keys and topics to subjects.
+    /// Maps keys to subjects.
     pub subjects: &'a Subjects,
     /// Maps tenant IDs to names.
     pub registry: &'a Registry,
-    /// Messages leave the log at this age.
-    pub max_age: Duration,
-    /// The current time.
-    pub now: Wall,
     /// The maximum size of a NATS message, in bytes.
     pub max_payload: usize,
 }
 
 impl Commit {
-    /// Converts `writes` to stream messages. `append` adds those of a [`Write::Append`].
+    /// Converts `writes` to stream messages.
     pub(super) fn build(
         asker: CommitOrigin,
         writes: &[Write],
         context: &Context<'_>,
-        append: fn(&mut Commit, &Append, &Context<'_>) -> Result<(), Refusal>,
     ) -> Result<Commit, Refusal> {
         let parts = Vec::with_capacity(writes.len());
-        let copies = Vec::new();
         let conditions = Vec::new();
         let adds_to = writes.iter().find_map(|write| match write {
-            Write::Append(append) => Some(append.message.tenant),
             Write::Put { key, expect: Expect::Absent, .. } => context.registry.id(key.split()?.1),
-            Write::Put { .. } | Write::Delete { .. } | Write::Check { .. } => None,
+            Write::Append(_) | Write::Put { .. } | Write::Delete { .. } | Write::Check { .. } => None,
         });
-        let mut commit = Commit { asker, parts, copies, conditions, told: None, adds_to };
+        let mut commit = Commit { asker, parts, conditions, told: None, adds_to };
         for (i, write) in writes.iter().enumerate() {
             match write {
-                Write::Append(message) => append(&mut commit, message, context)?,
+                Write::Append(_) => {
+                    debug_assert!(false, "the log replaces a message with an outbox entry");
+                    return Err(Refusal::Unavailable);
+                }
                 Write::Put { key, value, expect } => {
                     let subject = commit.condition(i, key, *expect, context)?;
                     commit.write(key, subject, Some(value));
@@ -202,8 +194,7 @@ impl Commit {
 
     /// An estimate of the space that it takes in the stream.
     pub(super) fn stored_bytes(&self) -> usize {
-        let copies = self.copies.iter().map(|(_, copy)| copy);
-        self.parts.iter().chain(copies).map(|part| part.bytes() + MESSAGE_OVERHEAD).sum()
+        self.parts.iter().map(|part| part.bytes() + MESSAGE_OVERHEAD).sum()
     }
 
     /// Records the condition of write number `part`, and returns the key's subject.
@@ -242,7 +233,7 @@ impl Commit {
         }
         let tombstone = if shared { LONG_TOMBSTONE } else { SHORT_TOMBSTONE };
         // A starting edge finds departed nodes by the tombstones of their leases.
-        let expires = value.is_none() && !(key.space() == Some(Space::Node) && subject.starts_with("$KV."));
+        let expires = value.is_none() && key.space() != Some(Space::Node);
         self.parts.push(Part {
             subject,
             head: value.is_none().then(|| REMOVED.to_owned()),
@@ -256,7 +247,7 @@ impl Commit {
     /// The most messages that the commit needs in a batch, including the marker.
     #[must_use]
     pub fn count(&self) -> usize {
-        self.parts.len() + self.copies.len() + self.conditions.len() + 1
+        self.parts.len() + self.conditions.len() + 1
     }
 
     /// True if there is nothing to write or to check.
@@ -378,14 +369,10 @@ impl Group {
         self.required.keys()
     }
 
-    /// Adds the group's messages and the marker to `batch`. `absent` returns the last sequence of an absent key's subject: that
+    /// The group's messages, then the marker. `absent` returns the last sequence of an absent key's subject: that
     /// of its tombstone, or 0.
-    pub(super) fn extend(
-        &self,
-        mut batch: Vec<Publish>,
-        marker: &Marker,
-        absent: &dyn Fn(&str) -> u64,
-    ) -> Vec<Publish> {
+    pub(super) fn compose(&self, marker: &Marker, absent: &dyn Fn(&str) -> u64) -> Vec<Publish> {
+        let mut batch = Vec::with_capacity(self.count);
         let mut required: BTreeMap<&str, u64> = BTreeMap::new();
         for (subject, expect) in &self.required {
             let seq = match expect {
@@ -421,39 +408,6 @@ impl Group {
     }
 }
 
-/// How a lane builds its batches. Chosen when the store is opened.
-pub(super) trait BatchFormat: Sync {
-    fn commit(&self, asker: CommitOrigin, writes: &[Write], context: &Context<'_>)
-    -> Result<Commit, Refusal>;
-
-    /// A group's batch, and the number of messages in it that precede the first commit's parts.
-    fn compose(&self, group: &Group, marker: &Marker, absent: &dyn Fn(&str) -> u64) -> (Vec<Publish>, usize);
-
-    /// Called once a group is stored. Its first part has the sequence `first`.
-    fn stored(&self, _shared: &Shared, _group: &Group, _first: u64) {}
-}
-
-/// Batches for the state bucket, which holds only keys.
-pub(super) struct KeysOnly;
-
-impl BatchFormat for KeysOnly {
-    fn commit(
-        &self,
-        asker: CommitOrigin,
-        writes: &[Write],
-        context: &Context<'_>,
-    ) -> Result<Commit, Refusal> {
-        Commit::build(asker, writes, context, |_, _, _| {
-            debug_assert!(false, "the log replaces a message with an outbox entry");
-            Err(Refusal::Unavailable)
-        })
-    }
-
-    fn compose(&self, group: &Group, marker: &Marker, absent: &dyn Fn(&str) -> u64) -> (Vec<Publish>, usize) {
-        (group.extend(Vec::with_capacity(group.count), marker, absent), 0)
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -464,11 +418,9 @@ mod tests {
     fn commit(writes: &[Write]) -> Result<Commit, Refusal> {
         let subjects = Subjects::in_bucket("mast", 4000);
         let registry = Registry::new(&["acme"]).expect("the tenant name is valid");
-        let (max_age, now) = (Duration::from_secs(60), Wall(1000));
-        let context =
-            Context { subjects: &subjects, registry: &registry, max_age, now, max_payload: 1 << 20 };
+        let context = Context { subjects: &subjects, registry: &registry, max_payload: 1 << 20 };
         let op = OpId { idx: 0, generation: 0 };
-        KeysOnly.commit(
+        Commit::build(
             CommitOrigin { shard: ShardIx(0), op, bytes: 100, place: 0, more: false },
             writes,
             &context,
@@ -491,7 +443,7 @@ mod tests {
         let group =
             Group::of(commits.iter().map(|w| commit(w).expect("the commit fits into a batch")).collect());
         let marker = Marker { subject: "m".to_owned(), last: 9, id: "b".to_owned() };
-        let (batch, _) = KeysOnly.compose(&group, &marker, &|_| 3);
+        let batch = group.compose(&marker, &|_| 3);
         let of = |p: &Publish, name: &str| p.headers.get(name).map(|v| v.as_str().to_owned());
         let line = |p: &Publish| {
             let mut out = p.subject.replace(PREFIX, "");

@@ -5,7 +5,7 @@ use super::api::{ApiError, Backoff};
 use super::fault::Fault;
 use super::refusal::classify;
 use super::shared::Shared;
-use super::wire::{Entry, Stored, read};
+use super::wire::Stored;
 use bytes::Bytes;
 use mast_core::store::key::Key;
 use mast_core::store::port::{ReadResult, Refusal};
@@ -117,12 +117,13 @@ pub(crate) async fn client_at(shared: &Shared, tenant: &str, client: &str, min_s
         }
     };
     let Some(messages) = messages else { return ReadResult::Failed(Refusal::Unavailable) };
-    let registry = shared.registry.load();
     let mut records: BTreeMap<Key, (Bytes, Seq)> = BTreeMap::new();
     for stored in messages {
-        if let Entry::Key(key, Some(value)) = read(shared.subjects.read(&stored.subject), &stored, &registry)
+        if !stored.is_removal()
+            && let Some(key) = shared.subjects.read(&stored.subject)
         {
-            records.insert(key, (value, Seq(stored.revision())));
+            let revision = Seq(stored.revision());
+            records.insert(key, (stored.body, revision));
         }
     }
     ReadResult::Client { records: records.into_iter().map(|(k, (v, seq))| (k, v, seq)).collect() }
@@ -132,14 +133,8 @@ pub(crate) async fn client_at(shared: &Shared, tenant: &str, client: &str, min_s
 pub async fn of_tenant(shared: &Shared, tenant: &str) -> Option<Vec<Key>> {
     let subjects = shared.subjects.keys_of(tenant);
     let messages = read_paged(shared, &subjects).await?;
-    let registry = shared.registry.load();
-    let keys = messages.iter().filter_map(|stored| {
-        match read(shared.subjects.read(&stored.subject), stored, &registry) {
-            Entry::Key(key, Some(_)) => Some(key),
-            _ => None,
-        }
-    });
-    Some(keys.collect())
+    let values = messages.iter().filter(|stored| !stored.is_removal());
+    Some(values.filter_map(|stored| shared.subjects.read(&stored.subject)).collect())
 }
 
 /// Reads more keys than one request can return. It pages through any replica, confirms the end with the leader, and repeats

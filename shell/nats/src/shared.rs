@@ -3,15 +3,11 @@
 
 use super::api::Api;
 use super::deletions::Deletions;
-use super::format1::shelf::ScanCache;
-use super::format1::usage::Usage;
 use super::lane::MESSAGE_OVERHEAD;
 use super::log::Log;
 use super::options::NatsOptions;
 use super::pace::Pace;
 use super::peers::Peers;
-use super::plan::BatchFormat;
-use super::ring::Ring;
 use super::room::{FreeSpace, Mark};
 use super::subjects::Subjects;
 use arc_swap::ArcSwap;
@@ -123,25 +119,16 @@ pub struct Shared {
     pub lanes: Vec<Waiting>,
     /// Limits concurrent reads.
     pub reads: Semaphore,
-    /// The latest messages. Released field that only format 1 uses.
-    pub ring: Mutex<Ring>,
     /// Throttles long backlog reads.
     pub pace: Pace,
-    /// Paused scans. Released field that only format 1 uses.
-    pub scans: Mutex<ScanCache>,
-    /// Log usage by tenant. Released field that only format 1 uses.
-    pub usage: Mutex<Usage>,
     /// The highest sequence that this node has seen from any source. A replica that is behind it is too stale to read from.
     pub known: AtomicU64,
     /// The space left for messages, excluding the reserve for keys.
     free_space: FreeSpace,
-    /// Messages below this sequence have aged out. Released field that only format 1 uses.
-    pub first: AtomicU64,
     /// The number and sequence of the last fence that this node wrote and read back.
     pub fence: watch::Sender<(u64, u64)>,
     /// Set to true to stop the tasks.
     pub closed: watch::Sender<bool>,
-    pub(super) format: &'static dyn BatchFormat,
     pub(super) deletions: Mutex<Deletions>,
     /// Takes the results of commits that include an outbox entry.
     pub(super) log: OnceLock<Weak<Log>>,
@@ -164,14 +151,12 @@ pub struct Shared {
 
 impl Shared {
     /// Creates the state for shards that start at the sequence `head`.
-    pub(super) fn with_format(
+    pub(super) fn new(
         options: NatsOptions,
         (api, feed): (Api, Api),
         registry: Registry,
         sinks: Vec<Box<dyn Sink>>,
         head: u64,
-        subjects: Subjects,
-        format: &'static dyn BatchFormat,
     ) -> Shared {
         let life = api.connection().unique_id();
         Shared {
@@ -180,21 +165,16 @@ impl Shared {
             peers: Mutex::new(Peers::new(crc32fast::hash(life.as_bytes()).into())),
             notices_due: Notify::new(),
             life,
-            subjects,
-            format,
+            subjects: Subjects::in_bucket(&options.root, options.max_subject),
             api,
             feed,
             registry: ArcSwap::from_pointee(registry),
             registered: Notify::new(),
             lanes: (0..options.lanes).map(|_| Waiting::default()).collect(),
             reads: Semaphore::new(MAX_CONCURRENT_READS),
-            ring: Mutex::new(Ring::new(options.ring_bytes, head)),
             pace: Pace::default(),
-            scans: Mutex::default(),
-            usage: Mutex::new(Usage::new(options.max_age, (options.tenant_bytes, options.max_bytes), &[])),
             known: AtomicU64::new(head),
             free_space: FreeSpace::new(),
-            first: AtomicU64::new(0),
             fence: watch::Sender::new((0, head)),
             closed: watch::Sender::new(false),
             fences: Mutex::default(),
@@ -389,9 +369,8 @@ impl Shared {
     pub async fn barrier(&self) -> Option<u64> {
         let announced = self.announced();
         let fence = self.pass_fence().await?;
-        let is_bucket = self.api.stream() != self.options.stream();
         // An erasure may have moved unread keys past the fence before the feed got to them. Those precede a second fence.
-        if is_bucket && fence > announced + 1 {
+        if fence > announced + 1 {
             self.pass_fence().await?;
         }
         Some(fence)
@@ -448,17 +427,12 @@ impl Shared {
         health.reason = faults.iter().next().map(|(part, what)| format!("{part}: {what}"));
     }
 
-    /// Records the stream's free bytes, of which `reserve` are reserved for keys.
-    pub fn space(&self, free: u64, reserve: u64) {
-        self.measured(self.measuring(), free, reserve);
-    }
-
     /// Starts a measurement. Call it before requesting the size of the streams.
     pub(super) fn measuring(&self) -> Mark {
         self.free_space.mark()
     }
 
-    /// Like [`Shared::space`], but also counts what was written since the request.
+    /// Records the streams' free bytes, of which `reserve` are reserved for keys. Also counts what was written since the request.
     pub(super) fn measured(&self, requested: Mark, free: u64, reserve: u64) {
         lock(&self.health).free_bytes = free;
         self.free_space.measured(requested, free.saturating_sub(reserve));

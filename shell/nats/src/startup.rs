@@ -1,13 +1,11 @@
 //! Starts the store's tasks, once [`super::open`] has read its state.
 
 use super::api::Api;
-use super::backend::Backend;
 use super::connection::Transport;
 use super::feed::{self, TenantCreationTimes};
 use super::lane::Lane;
 use super::log::{Log, LogSettings};
 use super::open::{self, InitialState};
-use super::plan::KeysOnly;
 use super::shared::Shared;
 use super::wire::Stored;
 use super::{NatsClient, NatsError, NatsOptions};
@@ -52,16 +50,7 @@ impl Startup {
     /// The state that the store's tasks share.
     pub fn shared(&self, sinks: Vec<Box<dyn Sink>>) -> Arc<Shared> {
         let Startup { options, found, registry, restored, .. } = self;
-        let subjects = open::subjects_of(&found.api.0, options);
-        let shared = Shared::with_format(
-            options.clone(),
-            found.api.clone(),
-            registry.clone(),
-            sinks,
-            found.head,
-            subjects,
-            &KeysOnly,
-        );
+        let shared = Shared::new(options.clone(), found.api.clone(), registry.clone(), sinks, found.head);
         note_restored(&shared, restored);
         Arc::new(shared)
     }
@@ -87,7 +76,7 @@ impl Startup {
 }
 
 /// Notes the other edges, and the tenants that are being deleted.
-pub(super) fn note_restored(shared: &Shared, restored: &[Restored]) {
+fn note_restored(shared: &Shared, restored: &[Restored]) {
     for record in restored {
         if let Restored::Key { key, value, .. } = record {
             lock(&shared.peers).record_seen(key, true);
@@ -99,12 +88,7 @@ pub(super) fn note_restored(shared: &Shared, restored: &[Restored]) {
 impl Started {
     /// Spawns the task that serves barriers, and one lane for each entry of `markers`, which is the sequence of that
     /// lane's last marker.
-    pub fn new(
-        shared: Arc<Shared>,
-        backend: Arc<dyn Backend>,
-        markers: Vec<u64>,
-        restored: Vec<Restored>,
-    ) -> Started {
+    pub fn new(shared: Arc<Shared>, log: Arc<Log>, markers: Vec<u64>, restored: Vec<Restored>) -> Started {
         let spawn_lane = |(ix, last)| {
             let shared = Arc::clone(&shared);
             task::spawn(async move {
@@ -116,27 +100,20 @@ impl Started {
         };
         let lanes = markers.into_iter().enumerate().map(spawn_lane).collect();
         task::spawn(feed::fences(Arc::clone(&shared)));
-        Started { client: NatsClient { shared, runtime: Handle::current(), backend }, lanes, restored }
+        Started { client: NatsClient { shared, runtime: Handle::current(), log }, lanes, restored }
     }
 }
 
-/// Opens a store on the current runtime and runs it until that ends. Without `log`, it opens format 1.
+/// Opens a store on the current runtime and runs it until that ends.
 pub async fn open_on_current_runtime(
     options: NatsOptions,
-    log: Option<LogSettings>,
+    settings: LogSettings,
     registry: Registry,
     sinks: Vec<Box<dyn Sink>>,
 ) -> Result<NatsClient, NatsError> {
-    let found = match &log {
-        Some(settings) => open::open_buckets(open::connect_both(&options).await?, &options, settings).await?,
-        None => crate::format1::open(&options).await?,
-    };
+    let found = open::open_buckets(open::connect_both(&options).await?, &options, &settings).await?;
     let startup = Startup::new(options, found, &mut |_| Ok(registry.clone()))?;
-    let started = match log {
-        Some(settings) => startup.start(settings, sinks).await?,
-        None => super::format1::start(startup, sinks).await?,
-    };
-    Ok(started.client)
+    Ok(startup.start(settings, sinks).await?.client)
 }
 
 /// Opens the store on the current runtime, over one transport for writes and one for reads. For the simulator.

@@ -1,4 +1,4 @@
-//! Converts tenants, topics, filters and keys to NATS subjects and back.
+//! Converts keys to the subjects of the state bucket and back, and escapes the tokens of all subjects.
 //!
 //! Each MQTT level becomes one token, so `+` is `*` and `#` is `>`. Separators, wildcards, control characters, invalid
 //! UTF-8 and Unicode whitespace (on which NATS clients split protocol lines) are escaped as `%XX`. An empty token is `%`.
@@ -8,10 +8,9 @@
 
 use mast_core::store::key::{Key, Space};
 use mast_core::tenant::registry::OWN;
-use std::str::Split;
 
 /// The subject token of each key space.
-pub(super) const SPACES: [(Space, &str); 11] = [
+const SPACES: [(Space, &str); 11] = [
     (Space::Session, "session"),
     (Space::Filter, "filter"),
     (Space::Cursor, "cursor"),
@@ -25,79 +24,29 @@ pub(super) const SPACES: [(Space, &str); 11] = [
     (Space::Owner, "owner"),
 ];
 
-/// A parsed subject.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Named {
-    /// A message.
-    Message {
-        /// The tenant's name.
-        tenant: String,
-        /// The MQTT topic.
-        topic: String,
-        /// How the message is stored.
-        kind: Kind,
-    },
-    /// A key.
-    Key(Key),
-}
-
-/// How a message is stored.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Kind {
-    /// In the log, for all subscribers.
-    Log,
-    /// In the log, for specific sessions only.
-    Spill,
-    /// As the retained message of its topic.
-    Retained,
-}
-
-/// Builds and parses the subjects of one stream. A subject above the length limit is `None`, because the server closes a
+/// Builds and parses the subjects of the state bucket. A subject above the length limit is `None`, because the server closes a
 /// connection that sends one.
 #[derive(Clone, Debug)]
 pub struct Subjects {
-    pub(super) root: String,
-    pub(super) partition: u16,
-    pub(super) max: usize,
-    pub(super) scheme: &'static Scheme,
+    root: String,
+    max: usize,
 }
 
-/// How a stream arranges its subjects.
-#[derive(Debug)]
-pub(super) struct Scheme {
-    /// The subject that names are appended to, for a kind of record.
-    pub prefix: fn(&Subjects, kind: &str) -> String,
-    pub push_name: fn(&mut String, &[u8]),
-    /// The kind of record that holds a space's keys.
-    pub kind_of: fn(Space) -> &'static str,
-    /// Two kinds that together cover all keys of a tenant.
-    pub key_kinds: [&'static str; 2],
-    /// Parses the tokens after the root.
-    pub read: fn(&Subjects, Split<'_, char>) -> Option<Named>,
-}
-
-const STATE_BUCKET: Scheme = Scheme {
-    prefix: |subjects, kind| match kind {
-        // The second token of every key is a tenant.
-        "fence" | "lane" => format!("{}.{kind}.{OWN}", subjects.root),
-        _ => format!("{}.{kind}", subjects.root),
-    },
-    push_name: push_key_token,
-    kind_of: |space| match space {
+/// The kind of record that holds a space's keys.
+fn kind_of(space: Space) -> &'static str {
+    match space {
         Space::Session => "sessions",
         Space::Outbox => "outbox",
         Space::Owner => "owners",
         _ if space.is_shared() => "meta",
         _ => "clients",
-    },
-    key_kinds: ["meta", "*"],
-    read: |subjects, mut tokens| {
-        let kind = tokens.next()?;
-        let tenant = tokens.next()?;
-        let key = read_key(tenant, tokens, read_key_token)?;
-        (subjects.kind_of(key.space()?) == kind).then_some(Named::Key(key))
-    },
-};
+    }
+}
+
+fn push_name(out: &mut String, raw: &[u8]) {
+    out.push('.');
+    push_key_token(out, raw);
+}
 
 fn is_plain(c: char) -> bool {
     !(c.is_control() || c.is_whitespace() || matches!(c, '.' | '*' | '>' | '%'))
@@ -183,24 +132,20 @@ pub(super) fn read_key_token(token: &str) -> Option<Vec<u8>> {
 
 impl Subjects {
     /// The keys of the state bucket of the cluster `root`.
-    pub(super) fn in_bucket(root: &str, max: usize) -> Subjects {
-        Subjects { root: format!("$KV.{root}_state"), partition: 0, max, scheme: &STATE_BUCKET }
-    }
-
-    fn push(&self, out: &mut String, raw: &[u8]) {
-        out.push('.');
-        (self.scheme.push_name)(out, raw);
+    #[must_use]
+    pub fn in_bucket(root: &str, max: usize) -> Subjects {
+        Subjects { root: format!("$KV.{root}_state"), max }
     }
 
     /// The subject prefix of a kind of record, followed by `names` as escaped tokens.
     pub(super) fn begin(&self, kind: &str, names: &[&str]) -> String {
-        let mut out = (self.scheme.prefix)(self, kind);
-        names.iter().for_each(|name| self.push(&mut out, name.as_bytes()));
+        let mut out = match kind {
+            // The second token of every key is a tenant.
+            "fence" | "lane" => format!("{}.{kind}.{OWN}", self.root),
+            _ => format!("{}.{kind}", self.root),
+        };
+        names.iter().for_each(|name| push_name(&mut out, name.as_bytes()));
         out
-    }
-
-    fn kind_of(&self, space: Space) -> &'static str {
-        (self.scheme.kind_of)(space)
     }
 
     /// All outbox entries of a client.
@@ -210,7 +155,7 @@ impl Subjects {
 
     /// All leases. A zero byte in a node's number starts another token.
     pub(super) fn leases(&self) -> [String; 2] {
-        [".*.node", ".*.node.*"].map(|rest| self.begin(self.kind_of(Space::Node), &[OWN]) + rest)
+        [".*.node", ".*.node.*"].map(|rest| self.begin(kind_of(Space::Node), &[OWN]) + rest)
     }
 
     pub(super) fn bounded(&self, subject: String) -> Option<String> {
@@ -226,7 +171,7 @@ impl Subjects {
     /// Two filters that together match all of a tenant's keys, both shared and unshared.
     #[must_use]
     pub fn keys_of(&self, tenant: &str) -> [String; 2] {
-        self.scheme.key_kinds.map(|token| format!("{}.>", self.begin(token, &[tenant])))
+        ["meta", "*"].map(|token| format!("{}.>", self.begin(token, &[tenant])))
     }
 
     /// The subject of a key; `None` if it is too long.
@@ -236,18 +181,18 @@ impl Subjects {
         if rest.len() > self.max {
             return None;
         }
-        let kind = self.kind_of(space);
+        let kind = kind_of(space);
         let (name, tail) = match rest.iter().position(|b| *b == 0) {
             Some(at) => (&rest[..at], Some(&rest[at + 1..])),
             None => (rest, None),
         };
         let mut out = self.begin(kind, &[tenant]);
-        self.push(&mut out, name);
+        push_name(&mut out, name);
         let (_, token) = SPACES.iter().find(|(s, _)| *s == space)?;
         out.push('.');
         out.push_str(token);
         if let Some(tail) = tail {
-            self.push(&mut out, tail);
+            push_name(&mut out, tail);
         }
         self.bounded(out)
     }
@@ -255,9 +200,8 @@ impl Subjects {
     /// The subject of a client's session record, and a filter for its other keys.
     #[must_use]
     pub fn client(&self, tenant: &str, client: &str) -> Option<[String; 2]> {
-        let shared =
-            self.bounded(self.begin(self.kind_of(Space::Session), &[tenant, client]) + ".session")?;
-        let own = self.bounded(self.begin(self.kind_of(Space::Filter), &[tenant, client]) + ".>")?;
+        let shared = self.bounded(self.begin(kind_of(Space::Session), &[tenant, client]) + ".session")?;
+        let own = self.bounded(self.begin(kind_of(Space::Filter), &[tenant, client]) + ".>")?;
         Some([shared, own])
     }
 
@@ -278,11 +222,13 @@ impl Subjects {
         self.begin("lane", &[]) + ".*.*"
     }
 
-    /// Parses a subject; `None` for markers and for subjects that this type does not produce.
+    /// The key of a subject; `None` for markers and for subjects that this type does not produce.
     #[must_use]
-    pub fn read(&self, subject: &str) -> Option<Named> {
-        let rest = subject.strip_prefix(self.root.as_str())?.strip_prefix('.')?;
-        (self.scheme.read)(self, rest.split('.'))
+    pub fn read(&self, subject: &str) -> Option<Key> {
+        let mut tokens = subject.strip_prefix(self.root.as_str())?.strip_prefix('.')?.split('.');
+        let (kind, tenant) = (tokens.next()?, tokens.next()?);
+        let key = read_key(tenant, tokens, read_key_token)?;
+        (kind_of(key.space()?) == kind).then_some(key)
     }
 }
 
@@ -302,5 +248,26 @@ pub(super) fn read_key<'a>(
     match tail {
         Some(tail) => Some(Key::new(*space, tenant, &[&name, &tail?])),
         None => Some(Key::new(*space, tenant, &[&name])),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use proptest::prelude::*;
+
+    proptest! {
+        #[test]
+        fn a_key_is_recovered_from_its_subject(
+            space in 0..SPACES.len(),
+            tenant in "[a-z_-]{1,8}",
+            parts in prop::collection::vec(prop::collection::vec(any::<u8>(), 0..9), 1..4),
+        ) {
+            let subjects = Subjects::in_bucket("mast", 4000);
+            let parts: Vec<&[u8]> = parts.iter().map(Vec::as_slice).collect();
+            let key = Key::new(SPACES[space].0, &tenant, &parts);
+            let subject = subjects.key(&key).expect("the subject is within the length limit");
+            prop_assert_eq!(subjects.read(&subject), Some(key));
+        }
     }
 }

@@ -10,7 +10,6 @@
 //! JetStream limits headers to 64 KiB, so format 2 puts large properties before the payload, and their length in
 //! the header.
 
-use super::subjects::{Kind, Named};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD_NO_PAD;
 use bytes::Bytes;
@@ -18,7 +17,6 @@ use mast_core::ids::{SessionUid, TenantId};
 use mast_core::message::{Message, MessageParts, QoS};
 use mast_core::store::port::Append;
 use mast_core::store::position::Partition;
-use mast_core::tenant::registry::Registry;
 use mast_core::time::Wall;
 use std::sync::Arc;
 
@@ -125,7 +123,8 @@ fn hex(field: &str) -> Option<u64> {
 }
 
 /// The inverse of [`head_of`] and [`body_of`]; `None` if the header is malformed.
-pub(super) fn append_of(head: &str, tenant: TenantId, topic: &str, payload: &[u8]) -> Option<Append> {
+#[must_use]
+pub fn append_of(head: &str, tenant: TenantId, topic: &str, payload: &[u8]) -> Option<Append> {
     let mut fields = head.split(' ');
     let format = fields.next().filter(|format| [FORMAT, FORMAT_LARGE_PROPS].contains(format))?;
     let flags = hex(fields.next()?)?;
@@ -162,33 +161,6 @@ pub(super) fn append_of(head: &str, tenant: TenantId, topic: &str, payload: &[u8
     let log = flags & LOG != 0;
     let retain = flags & RETAIN != 0;
     Some(Append { message, partition: Partition(0), log, retain, spill })
-}
-
-/// A decoded stream message.
-#[derive(Clone, Debug)]
-pub enum Entry {
-    /// A message.
-    Message(Append, Kind),
-    /// A key and its value; `None` = removed.
-    Key(mast_core::store::key::Key, Option<Bytes>),
-    /// A message of a tenant that this node does not know.
-    Stranger(String),
-    /// A deleted retained message, a marker, or a message that mast did not write.
-    Nothing,
-}
-
-/// Decodes a stream message, given its parsed subject.
-#[must_use]
-pub fn read(named: Option<Named>, stored: &Stored, registry: &Registry) -> Entry {
-    match named {
-        Some(Named::Key(key)) => Entry::Key(key, (!stored.is_removal()).then(|| stored.body.clone())),
-        Some(Named::Message { tenant, topic, kind }) => {
-            let Some(id) = registry.id(&tenant) else { return Entry::Stranger(tenant) };
-            let head = stored.head.as_deref().unwrap_or_default();
-            append_of(head, id, &topic, &stored.body).map_or(Entry::Nothing, |a| Entry::Message(a, kind))
-        }
-        None => Entry::Nothing,
-    }
 }
 
 #[cfg(test)]

@@ -37,19 +37,14 @@ impl StoreHandle {
     /// Waits until the shards have the messages of a filter that any node has acknowledged. False if the store is unavailable.
     pub async fn catch_up(&self, tenant: TenantId, filter: &str) -> bool {
         let StoreHandle::Shared(store) = self else { return true };
-        match store.log() {
-            Some(log) => log.wait_for_filter(tenant, filter).await,
-            None => store.barrier().await.is_some(),
-        }
+        store.log().wait_for_filter(tenant, filter).await
     }
 
     /// Whether every reader of this store understands a message with an origin.
     pub(crate) fn accepts_origin(&self) -> bool {
         match self {
             StoreHandle::Own(_) => true,
-            StoreHandle::Shared(store) => {
-                store.log().is_some_and(|log| log.supports(mast_nats::cluster_record::ORIGIN))
-            }
+            StoreHandle::Shared(store) => store.log().supports(mast_nats::cluster_record::ORIGIN),
         }
     }
 
@@ -57,27 +52,25 @@ impl StoreHandle {
     pub(crate) fn accepts_delays(&self) -> bool {
         match self {
             StoreHandle::Own(_) => true,
-            StoreHandle::Shared(store) => {
-                store.log().is_some_and(|log| log.supports(mast_nats::cluster_record::DELAYED_PUBLISHES))
-            }
+            StoreHandle::Shared(store) => store.log().supports(mast_nats::cluster_record::DELAYED_PUBLISHES),
         }
     }
 
     /// Whether every reader of this store understands cursor pages.
     pub(crate) fn reads_cursor_pages(&self) -> bool {
-        matches!(self, StoreHandle::Shared(store) if store.log().is_some_and(|log| log.supports(mast_nats::cluster_record::LARGE_FLEETS)))
+        matches!(self, StoreHandle::Shared(store) if store.log().supports(mast_nats::cluster_record::LARGE_FLEETS))
     }
 
     /// Whether this is a cluster whose nodes all understand the optional fields of a group's cursor.
     pub(crate) fn reads_cursor_fields(&self) -> bool {
-        matches!(self, StoreHandle::Shared(store) if store.log().is_some_and(|log| log.supports(mast_nats::cluster_record::ORIGIN_FIELDS)))
+        matches!(self, StoreHandle::Shared(store) if store.log().supports(mast_nats::cluster_record::ORIGIN_FIELDS))
     }
 
-    /// This node's refusals of tenants that have used their share of the store. Format 1 of a cluster has no shares.
-    pub fn share_refusals(&self) -> Option<&RecentRefusals> {
+    /// This node's refusals of tenants that have used their share of the store.
+    pub fn share_refusals(&self) -> &RecentRefusals {
         match self {
-            StoreHandle::Own(store) => Some(store.refusals()),
-            StoreHandle::Shared(store) => store.log().map(|log| log.refusals()),
+            StoreHandle::Own(store) => store.refusals(),
+            StoreHandle::Shared(store) => store.log().refusals(),
         }
     }
 
@@ -148,10 +141,8 @@ impl StoreHandle {
     }
 
     pub(crate) fn report_filters(&self, shard: ShardIx, report: &mast_core::cluster::FilterReport) {
-        if let StoreHandle::Shared(store) = self
-            && let Some(log) = store.log()
-        {
-            log.report_filters(shard, report);
+        if let StoreHandle::Shared(store) = self {
+            store.log().report_filters(shard, report);
         }
     }
 
@@ -166,10 +157,7 @@ impl StoreHandle {
     pub async fn erase(&self, objects: &[mast_base::model::erasure::ErasureObject]) -> Result<(), String> {
         match self {
             StoreHandle::Own(store) => store.erase(objects).await,
-            StoreHandle::Shared(store) => {
-                let log = store.log().ok_or("format level 1 cannot erase messages")?;
-                log.erase(objects).await.map_err(|error| error.to_string())
-            }
+            StoreHandle::Shared(store) => store.log().erase(objects).await.map_err(|error| error.to_string()),
         }
     }
 
@@ -230,7 +218,7 @@ impl StoreHandle {
     pub fn log_end(&self) -> Position {
         match self {
             StoreHandle::Own(store) => store.log_end(),
-            StoreHandle::Shared(store) => store.log().map(|log| log.announced_end()).unwrap_or_default(),
+            StoreHandle::Shared(store) => store.log().announced_end(),
         }
     }
 
@@ -245,7 +233,7 @@ impl StoreHandle {
     pub async fn history_use(&self) -> Option<Arc<BTreeMap<String, HistoryUse>>> {
         match self {
             StoreHandle::Own(store) => Some(Arc::new(store.history_use())),
-            StoreHandle::Shared(store) => store.log()?.history_use().await.ok(),
+            StoreHandle::Shared(store) => store.log().history_use().await.ok(),
         }
     }
 
@@ -262,7 +250,7 @@ impl StoreHandle {
     pub fn log_use_of(&self, tenant: TenantId) -> LogUse {
         match self {
             StoreHandle::Own(store) => store.log_use_of(tenant),
-            StoreHandle::Shared(store) => store.log().map(|log| log.use_of(tenant)).unwrap_or_default(),
+            StoreHandle::Shared(store) => store.log().use_of(tenant),
         }
     }
 

@@ -188,8 +188,6 @@ fn compare_random_read<S: StoreUnderTest>(bench: &mut StoreDriver<S>, history: &
 enum Mix {
     /// One message per commit, and none is spilled.
     Basic,
-    /// Several messages per commit. Some are spilled, and survive reopening because other nodes keep running.
-    Cluster,
     /// Several messages per commit, and trimming. Some messages are spilled, and are lost on reopening.
     SingleNode,
 }
@@ -200,10 +198,6 @@ pub fn random_reads_match_a_naive_log<S: StoreUnderTest>(store: S) {
 
 pub fn random_reads_match_a_naive_log_with_spills_and_trimming<S: StoreUnderTest>(store: S) {
     run_history(store, 1500, Mix::SingleNode);
-}
-
-pub fn random_reads_match_a_naive_log_with_spills_that_survive_reopening<S: StoreUnderTest>(store: S) {
-    run_history(store, 500, Mix::Cluster);
 }
 
 fn run_history<S: StoreUnderTest>(store: S, steps: u32, mix: Mix) {
@@ -217,7 +211,7 @@ fn run_history<S: StoreUnderTest>(store: S, steps: u32, mix: Mix) {
             97 => {
                 bench.store.reopen();
                 // On a single node, the sessions with spilled messages end with the process.
-                history.log.entries.retain(|(_, a)| !single_node || a.spill.is_none());
+                history.log.entries.retain(|(_, a)| a.spill.is_none());
             }
             _ if !single_node => {}
             _ => {

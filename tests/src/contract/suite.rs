@@ -1,7 +1,7 @@
 //! The list of contract rules, and which kind of store runs which.
 //!
 //! Add a new rule to `@every_store`, or to `@several_nodes` if it needs two nodes. The partitioned store runs both lists, and
-//! `@trimming` too. The remaining lists hold the rules that it cannot run, and each entry there must give the reason.
+//! `@trimming` too. `@single_node` holds the rules that it cannot run, and each entry there must give the reason.
 
 /// Makes one test of each rule that applies to a kind of store. The first expression creates a
 /// [`StoreUnderTest`](super::StoreUnderTest) that numbers its writes 1, 2, 3 and so on. The second, for a cluster store,
@@ -11,20 +11,12 @@ macro_rules! contract_suite {
     (single_node: $store:expr) => {
         $crate::contract_suite!(@every_store $store);
         $crate::contract_suite!(@trimming $store);
-        $crate::contract_suite!(@single_log $store);
         $crate::contract_suite!(@single_node $store);
     };
     (partitioned: $store:expr, $nodes:expr) => {
         $crate::contract_suite!(@every_store $store);
         $crate::contract_suite!(@trimming $store);
         $crate::contract_suite!(@several_nodes $nodes);
-    };
-    // Format 1 deletes messages by age, not by low-water marks, so it has no trimming rules.
-    (format1: $store:expr, $nodes:expr) => {
-        $crate::contract_suite!(@every_store $store);
-        $crate::contract_suite!(@several_nodes $nodes);
-        $crate::contract_suite!(@single_log $store);
-        $crate::contract_suite!(@format1 $store);
     };
 
     (@every_store $store:expr) => {
@@ -94,16 +86,12 @@ macro_rules! contract_suite {
     };
 
     // The rules that the partitioned store cannot run.
-    (@single_log $store:expr) => {
+    (@single_node $store:expr) => {
         $crate::contract_suite!(@not_partitioned $store,
             commits::a_commit_with_several_messages_stores_all_or_none:
                 "it refuses a commit with several messages, which could belong to different partitions"
             log::a_spilled_message_is_read_regardless_of_the_sessions_filters:
                 "it finds messages by topic, so a session reads only those that match its filters"
-        );
-    };
-    (@single_node $store:expr) => {
-        $crate::contract_suite!(@not_partitioned $store,
             commits::commits_without_messages_are_not_announced:
                 "it announces shared keys and its own progress"
             keys::conditions_see_earlier_writes_of_the_same_commit:
@@ -111,12 +99,6 @@ macro_rules! contract_suite {
             log::a_page_reports_the_first_untrimmed_sequence:
                 "its pages report the number of lost messages instead"
             model::random_reads_match_a_naive_log_with_spills_and_trimming:
-                "the history has commits with several messages, and spilled messages that match no filter"
-        );
-    };
-    (@format1 $store:expr) => {
-        $crate::contract_suite!(@not_partitioned $store,
-            model::random_reads_match_a_naive_log_with_spills_that_survive_reopening:
                 "the history has commits with several messages, and spilled messages that match no filter"
         );
     };

@@ -72,7 +72,7 @@ impl Edge {
         Edge {
             store: open_on_current_runtime(
                 options,
-                Some(log),
+                log,
                 Registry::new(&TENANTS).expect("valid names"),
                 sinks,
             )

@@ -7,7 +7,7 @@
 //! A *marker* is the last message of an atomic batch, and shows afterwards whether the batch was stored. A *floor*, or
 //! low-water mark, is the log position up to which messages are no longer needed.
 
-use super::shared::{Format, LOG_PARTITION, Node, fresh_root, now, options};
+use super::shared::{LOG_PARTITION, Node, fresh_root, now, options};
 use crate::contract::{SHARDS, StoreEvent, StoreUnderTest};
 use crate::nats::Servers;
 use mast_core::ids::{OpId, ShardIx, TenantId};
@@ -27,8 +27,6 @@ const UNUSED: u64 = 1 << 40;
 /// A [`Node`] with the sequences and times of the rules.
 pub struct Relative {
     node: Node,
-    /// The partition of the messages.
-    log: Partition,
     /// The store's sequence of each write. The rules' number 1 is at index 0.
     seqs: Vec<Seq>,
     /// The writes of each commit in progress, except for checks: the message, or `None` for a key.
@@ -49,14 +47,13 @@ impl Relative {
     /// Opens an empty store on the given number of shared servers. It has one commit queue, so that the commits of all
     /// shards apply in submission order, and a small cache, so that most reads go to the servers.
     #[must_use]
-    pub fn start(format: Format, servers: usize) -> Relative {
+    pub fn start(servers: usize) -> Relative {
         let servers = Servers::common(servers);
         let mut options = options(&servers, &fresh_root(), "a");
         options.lanes = 1;
         options.ring_bytes = 4 << 10;
         Relative {
-            node: Node::open_as(format, &servers, options),
-            log: if format == Format::Partitioned { LOG_PARTITION } else { Partition(0) },
+            node: Node::open(&servers, options),
             seqs: Vec::new(),
             in_progress: HashMap::new(),
             pending: vec![Vec::new(); SHARDS.into()],
@@ -73,7 +70,7 @@ impl Relative {
     /// The store's log position that covers the messages up to a number.
     fn store_position(&self, number: Seq) -> Position {
         let covered = self.seqs.iter().take(number.0 as usize);
-        covered.copied().filter(|seq| seq.partition() == self.log).collect()
+        covered.copied().filter(|seq| seq.partition() == LOG_PARTITION).collect()
     }
 
     /// The number of the write with this sequence. For a sequence between writes, the last number before the next write of
@@ -119,7 +116,7 @@ impl Relative {
         };
         LogRead {
             filters: read.filters.iter().map(filter).collect(),
-            after: self.store_position(read.after).get(self.log),
+            after: self.store_position(read.after).get(LOG_PARTITION),
             now: Wall(read.now.0 + self.epoch_ms),
             ..read
         }
@@ -193,7 +190,7 @@ impl Relative {
             for (seq, message) in (last.0 + 1 - writes.len() as u64..).zip(writes) {
                 // A commit with a message and keys reports the sequences of the state bucket, where the message was an
                 // outbox entry. Only its announcement has its sequence in the log.
-                let in_log = message.filter(|_| last.partition() != self.log).map(|message| {
+                let in_log = message.filter(|_| last.partition() != LOG_PARTITION).map(|message| {
                     let mut matching = announced.extract_if(.., |_, other| *other == message);
                     matching.next().expect("a message is announced before its commit completes").0
                 });
@@ -218,9 +215,10 @@ impl StoreUnderTest for Relative {
     fn read(&mut self, shard: ShardIx, op: OpId, read: Read) {
         let read = match read {
             Read::Log(read) => Read::Log(self.store_read(read)),
-            Read::At { partition, seqs } => {
-                Read::At { partition, seqs: seqs.into_iter().map(|n| self.store_seq(n, self.log)).collect() }
-            }
+            Read::At { partition, seqs } => Read::At {
+                partition,
+                seqs: seqs.into_iter().map(|n| self.store_seq(n, LOG_PARTITION)).collect(),
+            },
             Read::Bound { read, max_count, max_bytes } => {
                 Read::Bound { read: self.store_read(read), max_count, max_bytes }
             }
@@ -257,7 +255,7 @@ impl StoreUnderTest for Relative {
                     (*seq, *message) = (self.rule_number(*seq), self.rule_message(message));
                 }
                 Restored::End { head } => {
-                    *head = Position::at(Partition(0), self.rule_number(head.get(self.log)))
+                    *head = Position::at(Partition(0), self.rule_number(head.get(LOG_PARTITION)))
                 }
             }
         }

@@ -24,7 +24,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
-/// The partition that holds the messages of a partitioned [`Node`]. Partition 0 orders its keys.
+/// The partition that holds the messages of a [`Node`]. Partition 0 orders its keys.
 pub const LOG_PARTITION: Partition = Partition(1);
 /// The `OpId::generation` of the reads that a [`Node`] submits by itself. It tells their results from the test's.
 const INTERNAL: u32 = u32::MAX;
@@ -66,24 +66,14 @@ pub fn log_settings() -> LogSettings {
     LogSettings { partitions: 1, shards: SHARDS.into(), trim_interval: NEVER, ..LogSettings::default() }
 }
 
-/// The names of the streams that a partitioned [`Node`] writes commits to: its log partition and the state bucket.
+/// The names of the streams that a [`Node`] writes commits to: its log partition and the state bucket.
 #[must_use]
 pub fn commit_streams(root: &str) -> [String; 2] {
     [format!("{}_LOG_{}", root.to_ascii_uppercase(), LOG_PARTITION.0), format!("KV_{root}_state")]
 }
 
-/// The storage format of a cluster.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Format {
-    /// Buckets and log partitions, which the binary uses.
-    Partitioned,
-    /// Format 1, a single stream, which only the released library API opens.
-    One,
-}
-
 /// One node's cluster store.
 pub struct Node {
-    format: Format,
     options: NatsOptions,
     running: Option<(NatsStore, NatsClient)>,
     /// Collects the events that the store sends to the shards.
@@ -105,17 +95,10 @@ pub struct Node {
 }
 
 impl Node {
-    /// Opens the partitioned store.
+    /// Opens the store.
     #[must_use]
     pub fn open(servers: &Arc<Servers>, options: NatsOptions) -> Node {
-        Node::open_as(Format::Partitioned, servers, options)
-    }
-
-    /// Opens a store of either format.
-    #[must_use]
-    pub fn open_as(format: Format, servers: &Arc<Servers>, options: NatsOptions) -> Node {
         let mut node = Node {
-            format,
             options,
             running: None,
             collector: EventCollector::default(),
@@ -162,16 +145,11 @@ impl Node {
             store.shutdown();
         }
         let (options, sinks) = (self.options.clone(), self.collector.sinks());
-        let opened = match self.format {
-            Format::Partitioned => {
-                let settings = LogSettings { trim_interval, ..log_settings() };
-                NatsStore::open_partitioned(options, settings, &mut |_| Ok(super::registry()), sinks)
-            }
-            Format::One => NatsStore::open(options, &mut |_| Ok(super::registry()), sinks),
-        };
+        let settings = LogSettings { trim_interval, ..log_settings() };
+        let opened = NatsStore::open(options, settings, &mut |_| Ok(super::registry()), sinks);
         let (store, restored) = opened.unwrap_or_else(|e| panic!("the store does not open: {e}"));
         let client = store.client();
-        if let (Format::Partitioned, Some(Restored::End { head })) = (self.format, restored.last()) {
+        if let Some(Restored::End { head }) = restored.last() {
             self.head = head.get(LOG_PARTITION);
             for tenant in [ACME, ZETA] {
                 client.set_interest(ShardIx(0), tenant, Shapes::from_iter(["#"]));
@@ -351,13 +329,11 @@ impl StoreUnderTest for Node {
     }
 
     fn read(&mut self, shard: ShardIx, op: OpId, read: Read) {
-        let result = match (self.format, read) {
-            (Format::Partitioned, Read::Log(read)) => self.read_page(read),
-            (Format::Partitioned, Read::At { seqs, .. }) => self.read_at(&seqs),
-            (Format::Partitioned, Read::Bound { read, max_count, max_bytes }) => {
-                self.read_bound(&read, max_count, max_bytes)
-            }
-            (_, read) => return self.submit_read(shard, op, read),
+        let result = match read {
+            Read::Log(read) => self.read_page(read),
+            Read::At { seqs, .. } => self.read_at(&seqs),
+            Read::Bound { read, max_count, max_bytes } => self.read_bound(&read, max_count, max_bytes),
+            read => return self.submit_read(shard, op, read),
         };
         self.pending[usize::from(shard.0)]
             .push(StoreEvent::Read(op, result.unwrap_or_else(ReadResult::Failed)));
@@ -370,7 +346,6 @@ impl StoreUnderTest for Node {
     /// The store's trimming task cannot be started on request, so the store runs with a short trim interval for a
     /// while.
     fn trim(&mut self) {
-        assert_eq!(self.format, Format::Partitioned, "format 1 deletes messages only by age");
         self.restart(Duration::ZERO);
         self.low_water_requests.clear();
         // The only sign of a trim is that it asks the shards twice for their low-water marks (how much of the log they
@@ -392,22 +367,19 @@ impl StoreUnderTest for Node {
 
     fn reopen(&mut self) -> Vec<Restored> {
         let mut restored = self.restart(NEVER);
-        if self.format == Format::Partitioned {
-            let end = restored.pop();
-            // The store keeps its own totals of retained messages under `Space::Watermark`. The test did not write
-            // those keys, so hide them.
-            restored.retain(|record| !matches!(record, Restored::Key { key, .. } if matches!(key.split(), Some((Space::Watermark, ..)))));
-            restored.extend([ACME, ZETA].into_iter().flat_map(|tenant| self.stored_sessions(tenant)));
-            restored.extend([ACME, ZETA].into_iter().flat_map(|tenant| self.retained_messages(tenant)));
-            restored.extend(end);
-        }
+        let end = restored.pop();
+        // The store keeps its own totals of retained messages under `Space::Watermark`. The test did not write
+        // those keys, so hide them.
+        restored.retain(|record| !matches!(record, Restored::Key { key, .. } if matches!(key.split(), Some((Space::Watermark, ..)))));
+        restored.extend([ACME, ZETA].into_iter().flat_map(|tenant| self.stored_sessions(tenant)));
+        restored.extend([ACME, ZETA].into_iter().flat_map(|tenant| self.retained_messages(tenant)));
+        restored.extend(end);
         restored
     }
 }
 
 /// A cluster store that several nodes can open.
 pub struct Nodes {
-    format: Format,
     servers: Arc<Servers>,
     root: String,
 }
@@ -415,8 +387,8 @@ pub struct Nodes {
 impl Nodes {
     /// An empty store on the given number of shared servers.
     #[must_use]
-    pub fn on(format: Format, servers: usize) -> Nodes {
-        Nodes { format, servers: Servers::common(servers), root: fresh_root() }
+    pub fn on(servers: usize) -> Nodes {
+        Nodes { servers: Servers::common(servers), root: fresh_root() }
     }
 }
 
@@ -424,6 +396,6 @@ impl SharedStore for Nodes {
     type Node = Node;
 
     fn join(&mut self, name: &str) -> Node {
-        Node::open_as(self.format, &self.servers, options(&self.servers, &self.root, name))
+        Node::open(&self.servers, options(&self.servers, &self.root, name))
     }
 }

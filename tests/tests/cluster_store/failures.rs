@@ -12,7 +12,7 @@ use mast_tests::contract::{
     ACME, SHARDS, StoreDriver, StoreEvent, StoreUnderTest, TENANTS, log_read, logged, message, seqs,
 };
 use mast_tests::nats::Servers;
-use mast_tests::store::shared::{Format, Node, Nodes, commit_streams, fresh_root, options};
+use mast_tests::store::shared::{Node, Nodes, commit_streams, fresh_root, options};
 use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -252,7 +252,7 @@ fn a_late_response_does_not_apply_a_commit_twice() {
 /// Unescaped, these topics would break the NATS protocol or act as subject wildcards.
 #[test]
 fn topics_with_special_characters_are_stored_and_oversized_topics_are_refused() {
-    let mut nodes = Nodes::on(Format::Partitioned, 1);
+    let mut nodes = Nodes::on(1);
     let mut bench = StoreDriver::new(nodes.join("a"));
     let long = "x".repeat(60_000);
     let topics = [

@@ -44,7 +44,7 @@ impl Fleet {
     fn subscribe(&self, device: usize) {
         let mut report = FilterReport::default();
         report.filters.push((ACME, topic(device).into()));
-        self.edge.store.log().unwrap().report_filters(ShardIx(0), &report);
+        self.edge.store.log().report_filters(ShardIx(0), &report);
     }
 
     fn send(&self, device: usize) {

@@ -33,7 +33,7 @@ impl Edge {
         let options = NatsOptions { replicas: 1, ..NatsOptions::new(&[&url], "a", Arc::new(|| Wall(1))) };
         let log = LogSettings { partitions: 2, shards: 1, ..LogSettings::default() };
         let (events, registry) = (EventCollector::default(), Registry::new(&TENANTS).unwrap());
-        let store = open_on_current_runtime(options, Some(log), registry, events.sinks()).await.unwrap();
+        let store = open_on_current_runtime(options, log, registry, events.sinks()).await.unwrap();
         Edge { store, events, written: BTreeMap::new() }
     }
 

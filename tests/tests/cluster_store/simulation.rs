@@ -40,7 +40,7 @@ async fn fills_the_log(retain: bool) -> bool {
     let (log, collector) =
         (LogSettings { partitions: 1, shards: 1, ..LogSettings::default() }, EventCollector::default());
     let registry = Registry::new(&TENANTS).unwrap();
-    let store = open_on_current_runtime(options, Some(log), registry, collector.sinks()).await.unwrap();
+    let store = open_on_current_runtime(options, log, registry, collector.sinks()).await.unwrap();
     // Lets the tasks that measure at startup finish.
     tokio::time::sleep(Duration::from_millis(500)).await;
     let mut message = message(ACME, "t", &vec![7; 600_000]);

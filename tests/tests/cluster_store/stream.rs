@@ -13,21 +13,15 @@ use mast_tests::contract::{
 };
 use mast_tests::nats::Servers;
 use mast_tests::store::EventCollector;
-use mast_tests::store::shared::{Format, Node, commit_streams, fresh_root, log_settings, options};
+use mast_tests::store::shared::{Node, commit_streams, fresh_root, log_settings, options};
 use serde_json::Value;
 use std::assert_matches;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// The two formats create and measure their streams with separate code.
-const FORMATS: [Format; 2] = [Format::Partitioned, Format::One];
-
-fn streams_of(format: Format, options: &NatsOptions) -> Vec<String> {
+fn streams_of(options: &NatsOptions) -> Vec<String> {
     let buckets = ["retained", "queues"].map(|name| format!("KV_{}_{name}", options.root));
-    match format {
-        Format::Partitioned => [commit_streams(&options.root), buckets].concat(),
-        Format::One => vec![options.stream()],
-    }
+    [commit_streams(&options.root), buckets].concat()
 }
 
 fn stream_info(servers: &Servers, stream: &str) -> Value {
@@ -40,8 +34,8 @@ fn small_store(servers: &Servers) -> NatsOptions {
 }
 
 /// Opens a store whose shards need none of the logged messages.
-fn open_without_readers(format: Format, servers: &Arc<Servers>, options: NatsOptions) -> StoreDriver<Node> {
-    let mut node = Node::open_as(format, servers, options);
+fn open_without_readers(servers: &Arc<Servers>, options: NatsOptions) -> StoreDriver<Node> {
+    let mut node = Node::open(servers, options);
     (0..SHARDS).for_each(|shard| node.set_floor(ShardIx(shard), ACME, None));
     StoreDriver::new(node)
 }
@@ -49,27 +43,25 @@ fn open_without_readers(format: Format, servers: &Arc<Servers>, options: NatsOpt
 #[test]
 fn opening_the_store_repairs_stream_settings_that_were_changed_externally() {
     let servers = Servers::common(1);
-    for format in FORMATS {
-        let options = options(&servers, &fresh_root(), "a");
-        let streams = streams_of(format, &options);
-        let mut bench = StoreDriver::new(Node::open_as(format, &servers, options));
-        let first = bench.done(vec![logged(message(ACME, "t", b"1"))]);
-        for stream in streams {
-            let config = || stream_info(&servers, &stream)["config"].take();
-            let good = config();
-            assert_eq!((&good["discard"], &good["allow_atomic"]), (&"new".into(), &true.into()));
-            let mut bad = good.clone();
-            bad["discard"] = "old".into();
-            bad["allow_direct"] = false.into();
-            bad["max_age"] = 3_600_000_000_000_u64.into();
-            let update = format!("STREAM.UPDATE.{stream}");
-            let response = servers.tell(0, &update, &bad.to_string()).expect("the server responds");
-            assert!(response.get("error").is_none(), "{response}");
-            assert_ne!(config(), good);
-            bench.store.reopen();
-            assert_eq!(config(), good);
-            assert_eq!(seqs(&bench.log(log_read(&["t"], 0))), [first]);
-        }
+    let options = options(&servers, &fresh_root(), "a");
+    let streams = streams_of(&options);
+    let mut bench = StoreDriver::new(Node::open(&servers, options));
+    let first = bench.done(vec![logged(message(ACME, "t", b"1"))]);
+    for stream in streams {
+        let config = || stream_info(&servers, &stream)["config"].take();
+        let good = config();
+        assert_eq!((&good["discard"], &good["allow_atomic"]), (&"new".into(), &true.into()));
+        let mut bad = good.clone();
+        bad["discard"] = "old".into();
+        bad["allow_direct"] = false.into();
+        bad["max_age"] = 3_600_000_000_000_u64.into();
+        let update = format!("STREAM.UPDATE.{stream}");
+        let response = servers.tell(0, &update, &bad.to_string()).expect("the server responds");
+        assert!(response.get("error").is_none(), "{response}");
+        assert_ne!(config(), good);
+        bench.store.reopen();
+        assert_eq!(config(), good);
+        assert_eq!(seqs(&bench.log(log_read(&["t"], 0))), [first]);
     }
 }
 
@@ -77,15 +69,13 @@ fn opening_the_store_repairs_stream_settings_that_were_changed_externally() {
 #[test]
 fn opening_the_store_raises_the_replica_count_but_never_lowers_it() {
     let servers = Servers::common(3);
-    for format in FORMATS {
-        let root = fresh_root();
-        for (node, replicas, expected) in [("a", 1, 1), ("b", 3, 3), ("c", 1, 3)] {
-            let options = NatsOptions { replicas, ..options(&servers, &root, node) };
-            let streams = streams_of(format, &options);
-            drop(Node::open_as(format, &servers, options));
-            for stream in streams {
-                assert_eq!(stream_info(&servers, &stream)["config"]["num_replicas"], expected, "{stream}");
-            }
+    let root = fresh_root();
+    for (node, replicas, expected) in [("a", 1, 1), ("b", 3, 3), ("c", 1, 3)] {
+        let options = NatsOptions { replicas, ..options(&servers, &root, node) };
+        let streams = streams_of(&options);
+        drop(Node::open(&servers, options));
+        for stream in streams {
+            assert_eq!(stream_info(&servers, &stream)["config"]["num_replicas"], expected, "{stream}");
         }
     }
 }
@@ -94,62 +84,55 @@ fn opening_the_store_raises_the_replica_count_but_never_lowers_it() {
 fn opening_the_store_reports_a_server_without_jetstream() {
     let servers = Servers::without_jetstream();
     let options = NatsOptions { start_patience: Duration::from_secs(3), ..options(&servers, "mast", "a") };
-    let (tenants, sinks) = (&mut |_: &[_]| Ok(Registry::default()), || EventCollector::default().sinks());
-    let partitioned = NatsStore::open_partitioned(options.clone(), log_settings(), tenants, sinks());
-    for opened in [partitioned, NatsStore::open(options, tenants, sinks())] {
-        let Err(error) = opened else { panic!("the store opened") };
-        assert_matches!(error, NatsError::NoJetStream(_), "{error}");
-    }
+    let sinks = EventCollector::default().sinks();
+    let opened = NatsStore::open(options, log_settings(), &mut |_| Ok(Registry::default()), sinks);
+    let Err(error) = opened else { panic!("the store opened") };
+    assert_matches!(error, NatsError::NoJetStream(_), "{error}");
 }
 
 #[test]
 fn a_full_store_refuses_messages_but_accepts_key_value_writes() {
     let servers = Servers::common(1);
-    for format in FORMATS {
-        let options = small_store(&servers);
-        let streams = streams_of(format, &options);
-        let mut bench = open_without_readers(format, &servers, options);
-        let payload = vec![7; 20_000];
-        let mut stored = Vec::new();
-        let refused = loop {
-            // Retained messages, because the store deletes logged ones in the background to make room.
-            match bench.commit(vec![retained(message(ACME, &format!("t/{:03}", stored.len()), &payload))]) {
-                CommitResult::Done { last } => stored.push(last.0),
-                other => break other,
-            }
-        };
-        assert_eq!(refused, CommitResult::Refused(Refusal::Full));
-        assert!(stored.len() > 10);
-        // The last message, which is stored twice, may reach into the reserve. The partitioned store writes the second
-        // copy later, so only each stream by itself is certain to be within the limit.
-        for stream in streams {
-            let used = stream_info(&servers, &stream)["state"]["bytes"].as_u64().expect("a size");
-            assert!(used < (1 << 20) + 50_000, "messages use {used} bytes of {stream}");
+    let options = small_store(&servers);
+    let streams = streams_of(&options);
+    let mut bench = open_without_readers(&servers, options);
+    let payload = vec![7; 20_000];
+    let mut stored = Vec::new();
+    let refused = loop {
+        // Retained messages, because the store deletes logged ones in the background to make room.
+        match bench.commit(vec![retained(message(ACME, &format!("t/{:03}", stored.len()), &payload))]) {
+            CommitResult::Done { last } => stored.push(last.0),
+            other => break other,
         }
-        for i in 0..20 {
-            bench.done(vec![put(&format!("s{i}"), &"x".repeat(1000), Expect::Absent)]);
-        }
-        let retained = bench.store.reopen().into_iter().filter_map(|record| match record {
-            Restored::Retained { seq, .. } => Some(seq.0),
-            _ => None,
-        });
-        assert_eq!(retained.collect::<Vec<_>>(), stored);
+    };
+    assert_eq!(refused, CommitResult::Refused(Refusal::Full));
+    assert!(stored.len() > 10);
+    // The last message, which is stored twice, may reach into the reserve. The partitioned store writes the second
+    // copy later, so only each stream by itself is certain to be within the limit.
+    for stream in streams {
+        let used = stream_info(&servers, &stream)["state"]["bytes"].as_u64().expect("a size");
+        assert!(used < (1 << 20) + 50_000, "messages use {used} bytes of {stream}");
     }
+    for i in 0..20 {
+        bench.done(vec![put(&format!("s{i}"), &"x".repeat(1000), Expect::Absent)]);
+    }
+    let retained = bench.store.reopen().into_iter().filter_map(|record| match record {
+        Restored::Retained { seq, .. } => Some(seq.0),
+        _ => None,
+    });
+    assert_eq!(retained.collect::<Vec<_>>(), stored);
 }
 
 #[test]
 fn a_full_store_reports_that_immediately_after_opening() {
     let servers = Servers::common(1);
-    // Format 1 stores a retained message twice. The partitioned store may hold only one copy at a time.
-    for (format, sizes) in [(Format::Partitioned, &[200_000, 900_000][..]), (Format::One, &[600_000])] {
-        let mut bench = open_without_readers(format, &servers, small_store(&servers));
-        for size in sizes {
-            bench.done(vec![retained(message(ACME, &format!("t/{size}"), &vec![7; *size]))]);
-        }
-        for _ in 0..5 {
-            bench.store.reopen();
-            assert!(bench.store.client().health().full);
-        }
+    let mut bench = open_without_readers(&servers, small_store(&servers));
+    for size in [200_000, 900_000] {
+        bench.done(vec![retained(message(ACME, &format!("t/{size}"), &vec![7; size]))]);
+    }
+    for _ in 0..5 {
+        bench.store.reopen();
+        assert!(bench.store.client().health().full);
     }
 }
 
@@ -174,24 +157,6 @@ fn messages_past_the_maximum_age_are_deleted_and_a_read_reports_how_many_it_miss
         std::thread::sleep(Duration::from_millis(100));
     }
     assert_eq!(bench.reopened_keys(), [("s".to_owned(), "kept".to_owned(), last)]);
-}
-
-#[test]
-fn format1_deletes_old_messages_and_reports_the_first_remaining_sequence() {
-    let servers = Servers::common(1);
-    let options = NatsOptions { max_age: Duration::from_secs(1), ..options(&servers, &fresh_root(), "a") };
-    let mut bench = StoreDriver::new(Node::open_as(Format::One, &servers, options));
-    let last = bench.done(vec![logged(message(ACME, "t", b"x")), put("s", "kept", Expect::Any)]);
-    assert_eq!(seqs(&bench.log(log_read(&["t"], 0))), [last - 1]);
-    // The server deletes expired messages in the background, and a node reads the first sequence when it opens.
-    loop {
-        assert_eq!(bench.reopened_keys(), [("s".to_owned(), "kept".to_owned(), last)]);
-        let page = bench.log(log_read(&["#"], 0));
-        if page.entries.is_empty() && page.first.0 > last {
-            break;
-        }
-        std::thread::sleep(Duration::from_millis(100));
-    }
 }
 
 #[test]

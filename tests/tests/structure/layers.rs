@@ -179,32 +179,3 @@ fn the_core_reads_the_log_through_one_interface() {
         }
     }
 }
-
-/// The binary never opens format 1, so the running cluster store must not come to depend on it.
-#[test]
-fn only_startup_migration_and_released_api_use_the_code_of_the_old_cluster_format() {
-    const MIGRATION: &str = "log/upkeep/migrate.rs";
-    /// The file and text of each use.
-    const ALLOWED: [(&str, &str); 5] = [
-        ("lib.rs", "mod format1;"),
-        // Opening without log settings.
-        ("startup.rs", "crate::format1::open("),
-        ("startup.rs", "super::format1::start("),
-        // The types of two released fields.
-        ("shared.rs", "use super::format1::shelf::ScanCache;"),
-        ("shared.rs", "use super::format1::usage::Usage;"),
-    ];
-    let root = Path::new(ROOT).join("shell/nats/src");
-    for file in sources(root.clone()) {
-        let path = file.strip_prefix(&root).expect("below the root");
-        if path.starts_with("format1") || path == Path::new(MIGRATION) {
-            continue;
-        }
-        let mut code = code_of(&std::fs::read_to_string(&file).expect("a source file"));
-        for (_, text) in ALLOWED.iter().filter(|(allowed, _)| path == Path::new(allowed)) {
-            assert!(code.contains(text), "remove the exception for `{text}`");
-            code = code.replacen(text, "", 1);
-        }
-        assert!(!code.contains("format1"), "{path:?} uses format 1");
-    }
-}

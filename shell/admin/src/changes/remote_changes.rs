@@ -76,7 +76,7 @@ impl Admin {
     /// this node, so the operator's next change would otherwise conflict with it.
     pub(crate) async fn catch_up(&self) {
         let Some(store) = self.control.shared_store() else { return };
-        if store.log().is_some_and(|log| log.other_edges().is_empty()) {
+        if store.log().other_edges().is_empty() {
             return;
         }
         if tokio::time::timeout(CATCH_UP_TIMEOUT, store.barrier()).await.is_ok() {

@@ -97,7 +97,7 @@ async fn observe(admin: &Admin) -> Event {
 
 /// An edge of an earlier release expects the first edge by name to do the work. While one is registered, so do all.
 async fn is_responsible(admin: &Admin) -> bool {
-    let log = admin.control.shared_store().and_then(|store| store.log());
+    let log = admin.control.shared_store().map(|store| store.log());
     if log.is_some_and(|log| log.edge_levels().iter().any(|(_, level)| *level < ONE_RESPONSIBLE_EDGE)) {
         return admin
             .edge
@@ -184,10 +184,8 @@ async fn delete_topic(
     let active = active_in(&admin.state(), name);
     let message = retained_deletion(tenant, topic, Wall(admin.now()), &active);
     let append = Append { message, partition: Partition(0), log: false, retain: true, spill: None };
-    if let Some(store) = admin.control.shared_store()
-        && let Some(log) = store.log()
-    {
-        log.replace_retained_if(append, is_erased).await;
+    if let Some(store) = admin.control.shared_store() {
+        store.log().replace_retained_if(append, is_erased).await;
         return Ok(());
     }
     // An empty commit reports the end of the log.
@@ -234,7 +232,7 @@ async fn finish(admin: Arc<Admin>, names: Vec<Name>) -> Result<(), Problem> {
 
 /// An estimate of how long a round takes to rewrite a cluster's buckets, which is also the cooldown. Zero on a single node.
 pub fn rewrite_seconds(admin: &Admin) -> u64 {
-    admin.control.shared_store().and_then(|store| Some(store.log()?.rewrite_seconds())).unwrap_or(0)
+    admin.control.shared_store().map_or(0, |store| store.log().rewrite_seconds())
 }
 
 pub(crate) fn unfinished(state: &State) -> impl Iterator<Item = &ErasureObject> {
@@ -271,9 +269,8 @@ impl Resource for ErasureObject {
         let changed = cause.changed::<Self>();
         if !changed.is_empty()
             && let Some(store) = admin.control.shared_store()
-            && let Some(log) = store.log()
         {
-            log.clear_cache();
+            store.log().clear_cache();
         }
         admin.apply_shard_options().await?;
         for name in changed {

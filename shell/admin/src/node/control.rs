@@ -208,7 +208,7 @@ impl Control {
         policies.update(served, &config, &self.auth.rights());
         let Tenancy { registry, rules, limits } = policies.active();
         self.store.set_log_limits(registry, limits);
-        if let Some(log) = self.shared_store().and_then(NatsClient::log) {
+        if let Some(log) = self.shared_store().map(NatsClient::log) {
             log.configure(mast_nats::LogSettings::of(&config, self.mailboxes.len()));
         }
         let mut settings = mast_obs::budget::settings(&config);

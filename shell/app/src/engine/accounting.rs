@@ -36,9 +36,7 @@ pub(super) async fn exchange(admin: Arc<Admin>, pressure: Arc<Pressure>) {
                 store.set_claims(Claims { entitlements: entitlements.clone(), retained: retained.collect() });
                 log_topics = store.topic_memory();
             }
-            StoreHandle::Shared(store) => {
-                store.log().into_iter().for_each(|log| log.set_entitlements(Arc::clone(&by_name)))
-            }
+            StoreHandle::Shared(store) => store.log().set_entitlements(Arc::clone(&by_name)),
         }
         pressure.tenants().set_tenancy(Tenancy {
             is_shared: registry.ids().nth(1).is_some(),

@@ -184,8 +184,8 @@ impl Offline {
                 let options = stream_options(config, &config.node_name, link).map_err(io::Error::other)?;
                 // Packs would change the order of sequences within a batch.
                 let settings = LogSettings { telemetry: [].into(), ..LogSettings::of(config, 0) };
-                let (store, restored) = NatsStore::open_partitioned(options, settings, &mut tenants, sinks)
-                    .map_err(io::Error::other)?;
+                let (store, restored) =
+                    NatsStore::open(options, settings, &mut tenants, sinks).map_err(io::Error::other)?;
                 (OpenStore::Shared(store), restored)
             }
         };
@@ -199,13 +199,13 @@ impl Offline {
     /// The ID of the cluster whose store this is.
     pub fn cluster_id(&self) -> Option<String> {
         let StoreHandle::Shared(client) = &self.store else { return None };
-        client.log()?.cluster_id().map(str::to_owned)
+        client.log().cluster_id().map(str::to_owned)
     }
 
     /// Fails if a cluster is below the format level `needed`.
     pub fn check_level(&self, needed: u64) -> io::Result<()> {
         let StoreHandle::Shared(client) = &self.store else { return Ok(()) };
-        match client.log().map(|log| log.level()).filter(|level| *level < needed) {
+        match Some(client.log().level()).filter(|level| *level < needed) {
             Some(level) => Err(io::Error::other(format!(
                 "the cluster is at format level {level}; run `mast cluster upgrade` first"
             ))),
@@ -218,7 +218,7 @@ impl Offline {
         let (StoreHandle::Shared(client), Some(runtime)) = (&self.store, &self.runtime) else {
             return Ok(());
         };
-        let Some(log) = client.log() else { return Ok(()) };
+        let log = client.log();
         runtime.block_on(log.mark_restored()).map_err(io::Error::other)
     }
 
@@ -227,7 +227,10 @@ impl Offline {
         let (StoreHandle::Shared(client), Some(runtime)) = (&self.store, &self.runtime) else {
             return Ok(());
         };
-        let Some(log) = client.log().filter(|_| manifest.tenant.is_none()) else { return Ok(()) };
+        if manifest.tenant.is_some() {
+            return Ok(());
+        }
+        let log = client.log();
         let naming = manifest.connector_naming.as_ref().map(serde_json::to_string).transpose()?;
         runtime.block_on(log.set_connector_naming(naming.as_deref())).map_err(io::Error::other)
     }
@@ -241,7 +244,7 @@ impl Offline {
 
     pub fn check_no_edges(&self) -> io::Result<()> {
         let StoreHandle::Shared(client) = &self.store else { return Ok(()) };
-        let Some(log) = client.log() else { return Ok(()) };
+        let log = client.log();
         for _ in 0..EDGE_POLLS {
             if log.other_edges().is_empty() {
                 return Ok(());

@@ -62,7 +62,7 @@ pub(super) fn open_cluster_store(
         let sinks = new_sinks();
         let settings = mast_nats::LogSettings::of(config, sinks.len() - 1);
         let started = tokio::time::Instant::now();
-        match NatsStore::open_partitioned(clustered.stream.clone(), settings, &mut tenants, sinks) {
+        match NatsStore::open(clustered.stream.clone(), settings, &mut tenants, sinks) {
             // The store gives up earlier only on an error that waiting cannot fix.
             Err(error @ mast_nats::NatsError::NoJetStream(_))
                 if started.elapsed() >= clustered.stream.start_patience =>

@@ -129,7 +129,7 @@ impl Prepared {
             () = stop_requested(host, &mut reload_requested) => return Ok(()),
         };
         let store = api.load_full().and_then(|admin| admin.control.shared_store().cloned());
-        let joined = store.as_ref().and_then(|store| store.log()?.cluster_id());
+        let joined = store.as_ref().and_then(|store| store.log().cluster_id());
         identity::maintain(Arc::clone(config), joined.map(str::to_owned), &health).await;
         let (handle, mut reloads) = Process::new(health, tls.clone(), config.admin.token.is_none());
         if let Some(admin) = api.load_full() {

@@ -18,7 +18,7 @@ const FORMAT: u8 = 5;
 /// A snapshot of this edge's tenant tokens.
 #[derive(Default)]
 pub(super) struct Identities {
-    /// `None` in format 1, which has no tokens.
+    /// `None` once the store has been dropped.
     tokens: Option<Arc<BTreeMap<TenantId, Arc<str>>>>,
 }
 

@@ -32,7 +32,6 @@ use self::write::{admission, intake, outbox, replacement, space, writer};
 use crate::api::{ApiError, Backoff};
 use crate::cluster_id;
 use crate::shared::Shared;
-use crate::subjects::Named;
 use crate::wire::Stored;
 use mast_base::sync::lock;
 use mast_base::task;
@@ -41,14 +40,13 @@ use mast_core::store::key::{Key, Space};
 use mast_core::store::partitioned::ALL_TOPICS;
 use mast_core::store::port::Restored;
 use mast_core::store::position::{Partition, Position, Seq};
-use mast_core::tenant::registry::OWN;
+use mast_core::tenant::registry::{OWN, Registry};
 use mast_core::time::Wall;
 use serde_json::json;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-mod backend;
 mod format;
 mod read;
 mod retained;
@@ -380,18 +378,18 @@ impl Log {
                 }
             }
             None if key.starts_with("meta._sys.generation.") => {
-                if let Some(Named::Key(key)) = self.names().state.read(&stored.subject) {
+                if let Some(key) = self.names().state.read(&stored.subject) {
                     lock(&self.catalog.tenants).record_seen(&key, &stored.body);
                     self.quotas.retained_usage.generation_seen(&key, stored.revision());
                 }
             }
             None if key.starts_with("meta._sys.stream.") => {
-                if let Some(Named::Key(key)) = self.names().state.read(&stored.subject) {
+                if let Some(key) = self.names().state.read(&stored.subject) {
                     self.catalog.streams.record_seen(&key, stored);
                 }
             }
             None if key.ends_with(".retained-totals.watermark") => {
-                if let Some(Named::Key(key)) = self.names().state.read(&stored.subject) {
+                if let Some(key) = self.names().state.read(&stored.subject) {
                     self.quotas.retained_usage.record_seen(&key, stored);
                 }
             }
@@ -438,6 +436,17 @@ impl Log {
         scan::retry(|| cluster_id::set_connector_naming(&self.writes.state, naming)).await
     }
 
+    /// Assigns tokens to the tenants of `registry`.
+    pub(super) fn set_tenants(&self, registry: &Registry) {
+        lock(&self.catalog.tenants).register(registry);
+    }
+
+    /// Refuses further commits, and tells the other edges that this one is stopping.
+    pub(super) async fn leave(&self) {
+        self.close_intake();
+        self.deregister().await;
+    }
+
     /// Applies reloaded settings.
     pub fn configure(&self, settings: LogSettings) {
         self.settings.store(Arc::new(settings));
@@ -445,7 +454,7 @@ impl Log {
     }
 
     /// Deletes a tenant's retained messages and offline queues. Its log entries go with the next trim.
-    async fn purge(&self, tenant: &str) -> Result<(), ApiError> {
+    pub(super) async fn purge(&self, tenant: &str) -> Result<(), ApiError> {
         // An edge that started during the deletion may have no ID for the tenant.
         let token = lock(&self.catalog.tenants).current(tenant);
         self.state_barrier().await?;

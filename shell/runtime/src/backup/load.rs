@@ -124,10 +124,8 @@ pub fn delete(key: Key) -> Write {
 
 impl Loader {
     pub fn new(store: StoreHandle, results: Receiver<Done>, head: Position, node: Option<NodeId>) -> Loader {
-        if let StoreHandle::Shared(client) = &store
-            && let Some(log) = client.log()
-        {
-            log.keep_commit_order();
+        if let StoreHandle::Shared(client) = &store {
+            client.log().keep_commit_order();
         }
         Loader::create(store, results, head, node)
     }
@@ -139,10 +137,8 @@ impl Loader {
         online: Online,
         node: Option<NodeId>,
     ) -> Loader {
-        if let StoreHandle::Shared(client) = &store
-            && let Some(log) = client.log()
-        {
-            log.keep_order_of(Some(online.tenant));
+        if let StoreHandle::Shared(client) = &store {
+            client.log().keep_order_of(Some(online.tenant));
         }
         let head = store.log_end();
         let mut loader = Loader::create(store, results, head, node);
@@ -445,10 +441,8 @@ impl Loader {
 
 impl Drop for Loader {
     fn drop(&mut self) {
-        if let (Some(_), StoreHandle::Shared(client)) = (&self.online, &self.store)
-            && let Some(log) = client.log()
-        {
-            log.keep_order_of(None);
+        if let (Some(_), StoreHandle::Shared(client)) = (&self.online, &self.store) {
+            client.log().keep_order_of(None);
         }
     }
 }

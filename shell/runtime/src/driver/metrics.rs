@@ -250,10 +250,8 @@ fn add(sum: &mut Counters, other: &Counters) {
 }
 
 fn store_samples(client: &StoreHandle, out: &mut Samples) {
-    if let Some(refusals) = client.share_refusals() {
-        let help = "Messages refused because their tenant had used its share of the store.";
-        out.counter("mast_storage_share_refusals_total", help, &[], refusals.total());
-    }
+    let help = "Messages refused because their tenant had used its share of the store.";
+    out.counter("mast_storage_share_refusals_total", help, &[], client.share_refusals().total());
     if let StoreHandle::Own(store) = client {
         let help = "Journal writes that went through io_uring instead of the writer thread.";
         out.counter("mast_store_direct_writes_total", help, &[], store.direct_writes());

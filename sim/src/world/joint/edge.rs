@@ -175,7 +175,7 @@ impl World {
     ) {
         let (edge, local) = self.edge_of(shard);
         let store = edge.store().expect("shards run on an open store");
-        store.log().expect("the log is partitioned").report_filters(local, report);
+        store.log().report_filters(local, report);
         changes.into_iter().for_each(|(tenant, shapes)| store.set_interest(local, tenant, shapes));
     }
 

@@ -142,9 +142,9 @@ impl World {
                     let mut declared = ShardOptions::default();
                     self.scenario.declare(&mut declared);
                     let levels = if declared == ShardOptions::default() { 3 } else { 2 };
-                    tokio::spawn(async move {
-                        store.log()?.set_partitions(count.into(), Some(levels)).await.ok()
-                    });
+                    tokio::spawn(
+                        async move { store.log().set_partitions(count.into(), Some(levels)).await.ok() },
+                    );
                 }
             }
             Fault::EndTenant { .. } => self.joint().script.request(),

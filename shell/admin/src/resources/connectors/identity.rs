@@ -42,7 +42,7 @@ fn of_single_node(config: &Config) -> ConnectorNaming {
 }
 
 fn inherited(control: &Control) -> Option<ConnectorNaming> {
-    serde_json::from_str(control.shared_store()?.log()?.connector_naming()?).ok()
+    serde_json::from_str(control.shared_store()?.log().connector_naming()?).ok()
 }
 
 /// The naming of a single node, which a cluster inherits with its data. `None` in a cluster that has inherited none.

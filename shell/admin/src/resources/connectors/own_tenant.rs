@@ -111,7 +111,7 @@ impl OwnTenant for TenantAccess {
             }
             match self.admin.control.store() {
                 StoreHandle::Own(store) => Ok(store.log_end()),
-                StoreHandle::Shared(store) => Ok(store.log().ok_or_else(unreadable_log)?.announced_end()),
+                StoreHandle::Shared(store) => Ok(store.log().announced_end()),
             }
         })
     }
@@ -141,9 +141,7 @@ impl OwnTenant for TenantAccess {
                     let peek = move || store.peek_log(&read);
                     tokio::task::spawn_blocking(peek).await.map_err(io::Error::other)?
                 }
-                StoreHandle::Shared(store) => {
-                    store.log().ok_or_else(unreadable_log)?.peek(&read, after).await
-                }
+                StoreHandle::Shared(store) => store.log().peek(&read, after).await,
             };
             page.ok_or_else(unreadable_log)
         })

@@ -167,10 +167,6 @@ fn text(status: &Value) -> String {
         out += &format!("format level: {level}{hint}\n");
     }
     let mut streams = list(&status["streams"]);
-    // An edge of format 1 reports only its one stream.
-    if streams.is_empty() && !stream.is_null() {
-        streams.push(stream.clone());
-    }
     for stream in &mut streams {
         let describe = |replica: &Value| {
             let state = if replica["offline"] == true {

@@ -141,9 +141,7 @@ impl Log {
 
 impl NatsClient {
     pub(in crate::log) fn run<T>(&self, work: impl AsyncFnOnce(&Log) -> io::Result<T>) -> io::Result<T> {
-        let log =
-            self.log().ok_or_else(|| io::Error::other("this store has no partitioned log to back up"))?;
-        self.runtime.block_on(work(log))
+        self.runtime.block_on(work(self.log()))
     }
 }
 

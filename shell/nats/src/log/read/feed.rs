@@ -201,7 +201,7 @@ impl Log {
         }
     }
 
-    pub(in crate::log) fn set_interest(&self, shard: ShardIx, tenant: TenantId, shapes: Shapes) {
+    pub(crate) fn set_interest(&self, shard: ShardIx, tenant: TenantId, shapes: Shapes) {
         let token = self.token(tenant).ok();
         let progress = &mut *lock(&self.feeds.progress);
         if progress.interest.set(shard, tenant, token.as_deref(), shapes, &progress.announced) {

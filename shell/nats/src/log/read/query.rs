@@ -65,13 +65,7 @@ impl Log {
         Box::pin(async move { Some(sessions::lookup(self, tenant, client).await.ok()?.1) })
     }
 
-    pub(in crate::log) async fn read(
-        self: Arc<Log>,
-        shard: ShardIx,
-        op: OpId,
-        read: Read,
-        scope: BacklogScope,
-    ) {
+    pub(crate) async fn read(self: Arc<Log>, shard: ShardIx, op: OpId, read: Read, scope: BacklogScope) {
         let reader = bulk_reader(&read);
         // Each wrapper would otherwise reserve room for further copies of this large future.
         let response = Box::pin(self.respond(shard, read, scope));

@@ -11,7 +11,7 @@ use crate::log::streams::lookups::Lookup;
 use crate::log::streams::scan::Scan;
 use crate::log::write::outbox;
 use crate::plan::LONG_TOMBSTONE;
-use crate::subjects::{Named, Subjects};
+use crate::subjects::Subjects;
 use crate::wire::Stored;
 use mast_core::cluster::records::{ALL_DORMANT, OwnedSession, is_dormant};
 use mast_core::conn::handshake::shard_of;
@@ -83,10 +83,7 @@ fn owner_keys(reads: &Streams, node: NodeId, after: u64) -> Scan {
 
 /// The key of a message, even if it is a tombstone.
 pub(in crate::log) fn key_of(subjects: &Subjects, stored: &Stored) -> Option<Key> {
-    match subjects.read(&stored.subject)? {
-        Named::Key(key) => Some(key),
-        Named::Message { .. } => None,
-    }
+    subjects.read(&stored.subject)
 }
 
 /// Responds to [`Query::Owned`].

@@ -19,7 +19,7 @@ use crate::log::streams::batch::{Fenced, Put};
 use crate::log::streams::scan::{Scan, last_of};
 use crate::log::trim::queues::{Queues, Transfer};
 use crate::log::trim::subscribers;
-use crate::subjects::{Kind, Named, Subjects};
+use crate::single_stream::{Named, Subjects};
 use crate::wire::{Stored, append_of};
 use mast_core::cluster::node_key;
 use mast_core::cluster::records::owner;
@@ -62,7 +62,7 @@ impl<'a> OldStream<'a> {
     pub fn new(streams: &'a Streams, options: &'a NatsOptions) -> OldStream<'a> {
         OldStream {
             api: streams.state.for_stream(options.stream()),
-            subjects: Subjects::new(&options.root, 0, options.max_subject),
+            subjects: Subjects::new(&options.root, options.max_subject),
             streams,
             options,
         }
@@ -143,7 +143,7 @@ impl<'a> OldStream<'a> {
     }
 
     fn message(&self, stored: &Stored) -> Option<(String, CommittedEntry)> {
-        let Named::Message { tenant, topic, .. } = self.subjects.read(&stored.subject)? else { return None };
+        let Named::Message { tenant, topic } = self.subjects.read(&stored.subject)? else { return None };
         Some((
             tenant,
             CommittedEntry {
@@ -168,7 +168,11 @@ impl<'a> OldStream<'a> {
             *copied.retained.entry(tenant).or_default() += 1;
             return Ok((Vec::new(), Some(Put::retained(subject, seq, &append, (self.options.clock)()))));
         }
-        let key = crate::log::read::sessions::key_of(&self.subjects, stored).filter(|key| {
+        let key = match self.subjects.read(&stored.subject) {
+            Some(Named::Key(key)) => Some(key),
+            Some(Named::Message { .. }) | None => None,
+        };
+        let key = key.filter(|key| {
             !stored.is_removal() && !matches!(key.space(), Some(Space::Watermark | Space::Node))
         });
         if let Some((Space::Session, tenant, client)) = key.as_ref().and_then(Key::split)
@@ -266,9 +270,7 @@ impl<'a> OldStream<'a> {
                 let subjects: Vec<_> = transfer
                     .shapes()
                     .into_iter()
-                    .filter_map(|(shape, start)| {
-                        Some((self.subjects.filter(Kind::Log, token, &shape)?, start.0))
-                    })
+                    .filter_map(|(shape, start)| Some((self.subjects.logged(token, &shape)?, start.0)))
                     .collect();
                 queues
                     .copy(&transfer, Scan::new(&self.api, subjects, end), |page| {

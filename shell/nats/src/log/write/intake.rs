@@ -227,7 +227,7 @@ impl Log {
     }
 
     /// Accepts a commit with at most one message.
-    pub(in crate::log) fn commit(&self, origin: CommitOrigin, writes: Vec<Write>) -> Result<(), Refusal> {
+    pub(crate) fn commit(&self, origin: CommitOrigin, writes: Vec<Write>) -> Result<(), Refusal> {
         let held = &mut *lock(&self.commits.intake.held);
         if *self.state.closed.borrow() {
             return Err(Refusal::Unavailable);

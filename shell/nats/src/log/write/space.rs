@@ -147,7 +147,7 @@ impl Log {
         self.catalog.layout.borrow().newest().count
     }
 
-    pub(in crate::log) fn set_limits(&self, registry: &Registry, limits: &Limits) {
+    pub(crate) fn set_limits(&self, registry: &Registry, limits: &Limits) {
         self.quotas.space.set_limits(registry, limits);
         self.upkeep.duty.refresh();
     }
@@ -209,7 +209,7 @@ impl Log {
     }
 
     /// A tenant's bytes and messages.
-    pub(in crate::log) fn amount_of(&self, tenant: TenantId) -> (u64, u64) {
+    pub(crate) fn amount_of(&self, tenant: TenantId) -> (u64, u64) {
         let Ok(token) = self.token(tenant) else { return (0, 0) };
         let mut amount = self.readers.written_of(self.node(), &token);
         amount.add(self.catalog.trim.borrow().queued.get(&*token).copied().unwrap_or_default());
@@ -227,7 +227,7 @@ impl Log {
         self.token(tenant).map(|token| self.with_hits(&token, self.amount_of(tenant).0)).unwrap_or_default()
     }
 
-    pub(in crate::log) fn usage(&self) -> BTreeMap<String, LogUse> {
+    pub(crate) fn usage(&self) -> BTreeMap<String, LogUse> {
         let mut usage: BTreeMap<String, LogUse> =
             lock(&self.quotas.space.limits).keys().map(|name| (name.clone(), LogUse::default())).collect();
         for (token, amount) in self.amounts() {
