@@ -103,12 +103,10 @@ pub(super) fn node_alarms(admin: &Admin) -> Vec<Alarm> {
     if let Some(cause) = admin.erasures.failure() {
         raise("erasure", true, format!("erased data is still on the disk: {cause}"));
     }
-    if let Some((critical, message)) = admin.backups.alarm(config.settings().backup.interval, admin.now()) {
+    if let Some((critical, message)) = admin.backups.alarm(config.backup.interval, admin.now()) {
         raise("backup", critical, message);
     }
-    if let Some(tenant) =
-        config.settings().alarms.tenant.as_ref().filter(|name| admin.control.tenant(name).is_none())
-    {
+    if let Some(tenant) = config.alarms.tenant.as_ref().filter(|name| admin.control.tenant(name).is_none()) {
         raise(
             "connector",
             false,

@@ -103,7 +103,7 @@ fn view(
             let of_file = of_tenants
                 || of_listeners
                 || config.auth.password_file.is_some()
-                || config.settings().postgres_auth.url.is_some();
+                || config.postgres_auth.url.is_some();
             (admin.control.auth.has_passwords(), of_file)
         }
     };

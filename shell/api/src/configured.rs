@@ -173,7 +173,7 @@ async fn read_configured_rules(
             file: shown_path(&caller, path),
             text: Limit::mebibytes(1).read_text(path).ok(),
         });
-        let rules = config.settings().rule_keys.get(&tenant).into_iter().flatten().filter_map(spec_of);
+        let rules = config.rule_keys.get(&tenant).into_iter().flatten().filter_map(spec_of);
         Ok(answer(
             200,
             &ConfiguredRules {

@@ -112,7 +112,7 @@ pub(super) fn routes() -> Routes {
 }
 
 pub(super) fn is_of_file(admin: &Admin, name: &str) -> bool {
-    admin.control.config().settings().services.contains_key(name)
+    admin.control.config().services.contains_key(name)
 }
 
 pub(super) fn check_not_of_file(admin: &Admin, name: &str) -> Result<(), Problem> {
@@ -154,7 +154,7 @@ fn view(admin: &Admin, stored: Stored<ServiceObject>) -> ServiceView {
     let is_of_file = is_of_file(admin, &service.name);
     let config = admin.control.config();
     let mut warnings = Vec::new();
-    if !config.listeners.iter().any(|listener| config.settings().accepts_services(&listener.name)) {
+    if !config.listeners.iter().any(|listener| listener.accepts_services) {
         warnings.push(
             "no listener in this node's configuration file has services = true, so the service cannot log in"
                 .to_owned(),

@@ -104,7 +104,7 @@ pub fn examine(sources: &Sources) -> Vec<Finding> {
 
 /// A running broker raises an alarm instead, because a network file system can hang.
 pub(crate) fn backup_problem(config: &Config) -> Option<String> {
-    let directory = config.settings().backup.dir.as_ref()?;
+    let directory = config.backup.dir.as_ref()?;
     match mast_admin::jobs::s3::Location::of(directory) {
         Ok(None) => {}
         Ok(Some(location)) => {

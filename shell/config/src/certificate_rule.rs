@@ -1,7 +1,6 @@
 //! Validates a `[[certificate]]` rule, which maps client certificates to a user. `mast-net` applies it.
 
 use super::CertificateKeys;
-use super::{kind::Kind, table::section};
 use mast_core::identity::ClientType;
 
 /// The subject attributes that a rule may name, with their object identifiers.
@@ -20,16 +19,6 @@ pub const SUBJECT_ATTRIBUTES: [(&str, &str); 10] = [
 
 /// The SHA-256 digest of a CA's certificate.
 pub type Fingerprint = [u8; 32];
-
-section! {
-    /// Restricts a rule to one CA.
-    CertificateIssuer {
-        /// SHA-256 fingerprint of a CA in `client_ca`, as `openssl x509 -noout -fingerprint -sha256` prints it. The rule
-        /// then matches only that CA's certificates, and they are refused unless such a rule matches. Empty: any CA that no
-        /// rule names.
-        issuer: Option<String> = "", Kind::Text;
-    }
-}
 
 fn fingerprint(text: &str) -> Option<Fingerprint> {
     let digits = text.rsplit('=').next()?.chars().filter(|c| *c != ':').map(|c| c.to_digit(16));
@@ -52,17 +41,12 @@ pub struct CertificateRule {
 
 /// Validates the keys of a rule. An error holds the invalid key and a message.
 pub fn rule(keys: &CertificateKeys) -> Result<CertificateRule, (&'static str, String)> {
-    rule_for_issuer(keys, None)
-}
-
-/// Like [`rule`], with the value of the key `issuer`.
-pub(super) fn rule_for_issuer(
-    keys: &CertificateKeys,
-    issuer: Option<&str>,
-) -> Result<CertificateRule, (&'static str, String)> {
     let problem = "expected the output of `openssl x509 -in ca.pem -noout -fingerprint -sha256`";
-    let issuer =
-        issuer.map(|text| fingerprint(text).ok_or_else(|| ("issuer", problem.to_owned()))).transpose()?;
+    let issuer = keys
+        .issuer
+        .as_deref()
+        .map(|text| fingerprint(text).ok_or_else(|| ("issuer", problem.to_owned())))
+        .transpose()?;
     let mut subject = Vec::new();
     for text in &keys.subject {
         let part = text.split_once('=').and_then(|(word, pattern)| {

@@ -1,6 +1,5 @@
 //! Settings that determine a client's identity: tenants, authenticator chains, client certificate rules and JWTs.
 
-use crate::settings::Settings;
 use std::{collections::BTreeMap, path::PathBuf, time::Duration};
 
 use jsonwebtoken::Algorithm;
@@ -62,6 +61,10 @@ section! {
         client_id: Option<String> = "", Kind::Text;
         /// `device` or `application`. Empty: `offline.application_clients` decides.
         client_type: Option<String> = "", Kind::Text;
+        /// SHA-256 fingerprint of a CA in `client_ca`, as `openssl x509 -noout -fingerprint -sha256` prints it. The rule
+        /// then matches only that CA's certificates, and they are refused unless such a rule matches. Empty: any CA that no
+        /// rule names.
+        issuer: Option<String> = "", Kind::Text;
     }
 }
 
@@ -107,6 +110,12 @@ section! {
         audience: Vec<String> = "", Kind::List;
         /// Allowed clock skew.
         leeway: Duration = "0s", Kind::Time { min_ms: 0, max_ms: 600_000 };
+        /// Claim that must equal the client ID, such as `sub`; a token without it is refused. Empty: a token works with any client ID.
+        client_id_claim: Option<String> = "", Kind::Text;
+        /// Refuse a token in the password unless the CONNECT user name equals its `user_claim`.
+        match_user_name: bool = "false", Kind::Bool;
+        /// Accept tokens without `exp`. They stay valid until their key is removed.
+        allow_no_expiry: bool = "false", Kind::Bool;
     }
 }
 
@@ -184,7 +193,7 @@ fn name_problem(name: &str, error: NameError) -> String {
 }
 
 /// Builds the client certificate rules, in evaluation order.
-pub(super) fn certificate_rules(layers: &mut Layers, settings: &Settings) -> Vec<CertificateRule> {
+pub(super) fn certificate_rules(layers: &mut Layers) -> Vec<CertificateRule> {
     let mut numbers = Vec::new();
     for name in layers.names("certificate") {
         match name.parse::<u32>() {
@@ -201,7 +210,6 @@ pub(super) fn certificate_rules(layers: &mut Layers, settings: &Settings) -> Vec
     for (_, name) in numbers {
         let at = |key| ["certificate", name.as_str(), key];
         let values = layers.section(&["certificate", &name], CertificateKeys::KEYS);
-        let issuer = &settings.certificate_issuers[&name].issuer;
         let keys = match CertificateKeys::build(&values) {
             Ok(keys) => keys,
             Err(key) => {
@@ -212,7 +220,8 @@ pub(super) fn certificate_rules(layers: &mut Layers, settings: &Settings) -> Vec
         if let Some(Err(what)) = keys.tenant.as_deref().map(check_reference) {
             invalid(layers, &at("tenant"), what);
         }
-        if let Some(before) = rules.iter().position(CertificateRule::matches_all).filter(|_| issuer.is_none())
+        if let Some(before) =
+            rules.iter().position(CertificateRule::matches_all).filter(|_| keys.issuer.is_none())
         {
             let what = format!(
                 "the earlier rule {} matches every certificate, so this one is never tried",
@@ -220,7 +229,7 @@ pub(super) fn certificate_rules(layers: &mut Layers, settings: &Settings) -> Vec
             );
             invalid(layers, &["certificate", &name], what);
         }
-        match certificate_rule::rule_for_issuer(&keys, issuer.as_deref()) {
+        match certificate_rule::rule(&keys) {
             Ok(rule) => rules.push(rule),
             Err((key, problem)) => invalid(layers, &at(key), problem),
         }

@@ -16,10 +16,10 @@ use super::{
     limits::Limits,
     listener_clients::ListenerClients,
     messages::Messages,
+    postgres_auth::PostgresAuth,
     rules::{DefaultAccess, RuleKeys},
     service::ServiceKeys,
-    settings,
-    table::{Key, SectionDef, choice, section},
+    table::{SectionDef, choice, section},
     tenant_limits,
     usage::Usage,
 };
@@ -117,6 +117,8 @@ section! {
         /// Authenticator chain, in evaluation order: `certificate`, `jwt`, `password`, `http`. Each accepts the
         /// client, refuses it, or defers to the next. Empty: all configured authenticators, in the order shown. `none`: every client is anonymous.
         authenticators: Vec<String> = "", Kind::List;
+        /// Accept the logins of services, which reach many tenants. This counts as configured authentication.
+        services: bool = "false", Kind::Bool;
     }
 }
 
@@ -186,6 +188,10 @@ section! {
         /// Maximum queued password hashes of one tenant. All tenants together may queue a third more. A tenant that has its
         /// fair share gets CONNACK 0x97 (quota exceeded), or status 429 from the admin API.
         hash_queue: usize = "10000", Kind::Int { min: 0, max: 65_536 };
+        /// Networks of the HTTP proxies in front of WebSocket listeners, such as "10.0.0.0/8". Their X-Forwarded-For or Forwarded header gives the client's address. Empty: none.
+        trusted_proxies: Vec<String> = "", Kind::List;
+        /// Replace a stored user's weak password hash with Argon2id after a login. Checking the password then takes about 50 ms of CPU.
+        replace_weak_hashes: bool = "false", Kind::Bool;
     }
 }
 
@@ -236,6 +242,8 @@ section! {
         assign_client_id: bool = "true", Kind::Bool;
         /// Time between updates of `$SYS` topics; 0 turns them off.
         sys_interval: Duration = "10s", Kind::Time { min_ms: 0, max_ms: DAY };
+        /// For clients that were written for EMQX: treat `$queue/FILTER` as `$share/$queue/FILTER`, delay a publish to `$delayed/SECONDS/TOPIC`, and refuse `$exclusive/`.
+        emqx_prefixes: bool = "false", Kind::Bool;
     }
 }
 
@@ -267,6 +275,11 @@ section! {
     }
 }
 
+choice! {
+    /// The response to a damaged store at startup.
+    OnDamage { Exit = "exit", Salvage = "salvage" }
+}
+
 section! {
     /// The embedded store.
     Store {
@@ -292,6 +305,9 @@ section! {
         min_age: Duration = "10m", Kind::Time { min_ms: 0, max_ms: 3_650 * DAY };
         /// Timeout for a store operation, after which its outcome is treated as unknown.
         deadline: Duration = "15s", Kind::Time { min_ms: 100, max_ms: HOUR };
+        /// What happens if the store is damaged at startup. `exit` waits for an operator. `salvage` starts on a copy of the
+        /// intact data, keeps the original, and raises an alarm that lists the losses. Single node only.
+        on_damage: OnDamage = "exit", Kind::Choice(OnDamage::WORDS);
     }
 }
 
@@ -344,58 +360,46 @@ section! {
 const TENANT_RULES_DOC: &str = "Rules of a tenant (`[[tenant.<name>.rule]]`); they are evaluated after those of \
  the node (`[[rule]]`) and before its access control list.";
 
-/// Defines a table. It has the keys that `settings.rs` lists for its path, and any that are given here.
-macro_rules! table {
-    ($path:expr, $doc:expr) => {
-        table!($path, $doc, &[])
-    };
-    ($path:expr, $doc:expr, $keys:expr) => {{
-        const GIVEN: &[Key] = $keys;
-        const ALL: [Key; settings::key_count(&$path) + GIVEN.len()] = settings::all_keys(&$path, GIVEN);
-        SectionDef { path: &$path, doc: $doc, keys: &ALL }
-    }};
-}
-
 /// All sections, in the order of the reference.
 pub const SECTIONS: &[SectionDef] = &[
-    table!(["node"], Node::DOC, Node::KEYS),
-    table!(["listener", "*"], ListenerKeys::DOC, ListenerKeys::KEYS),
-    table!(["listener", "*", "tls"], Tls::DOC, Tls::KEYS),
-    table!(["listener", "*", "proxy"], Proxy::DOC, Proxy::KEYS),
-    table!(["listener", "*", "clients"], ListenerClients::DOC),
-    table!(["tls"], Tls::DOC, Tls::KEYS),
-    table!(["auth"], Auth::DOC, Auth::KEYS),
-    table!(["mqtt"], Mqtt::DOC, Mqtt::KEYS),
-    table!(["limits"], Limits::DOC, Limits::KEYS),
-    table!(["offline"], Offline::DOC, Offline::KEYS),
-    table!(["store"], Store::DOC, Store::KEYS),
-    table!(["admin"], Admin::DOC, Admin::KEYS),
-    table!(["oidc"], Oidc::DOC, Oidc::KEYS),
-    table!(["record"], Record::DOC, Record::KEYS),
-    table!(["messages"], Messages::DOC),
-    table!(["usage"], Usage::DOC),
-    table!(["backup"], Backup::DOC),
-    table!(["alarms"], Alarms::DOC),
-    table!(["tenants"], Tenants::DOC, Tenants::KEYS),
-    table!(["tenant_limits"], tenant_limits::DOC_ALL, &tenant_limits::DEFAULT_KEYS),
-    table!(["tenant", "*"], Tenant::DOC, Tenant::KEYS),
-    table!(["tenant", "*", "limits"], tenant_limits::DOC_OWN, &tenant_limits::OWN_KEYS),
-    table!(["tenant", "*", "rule", "*"], TENANT_RULES_DOC, RuleKeys::KEYS),
-    table!(["tenant", "*", "connector", "*"], ConnectorKeys::DOC, ConnectorKeys::KEYS),
-    table!(["tenant", "*", "group", "*"], GroupKeys::DOC, GroupKeys::KEYS),
-    table!(["tenant", "*", "stream", "*"], StreamKeys::DOC, StreamKeys::KEYS),
-    table!(["tenant", "*", "presence"], PresenceKeys::DOC, PresenceKeys::KEYS),
-    table!(["connector", "*"], crate::connector::shared::DOC, ConnectorKeys::KEYS),
-    table!(["connectors"], Connectors::DOC),
-    table!(["service", "*"], ServiceKeys::DOC, ServiceKeys::KEYS),
-    table!(["rule", "*"], RuleKeys::DOC, RuleKeys::KEYS),
-    table!(["certificate", "*"], CertificateKeys::DOC, CertificateKeys::KEYS),
-    table!(["jwt"], Jwt::DOC, Jwt::KEYS),
-    table!(["http_auth"], HttpAuth::DOC, HttpAuth::KEYS),
-    table!(["postgres_auth"], crate::postgres_auth::PostgresAuth::DOC),
-    table!(["ban", "*"], BanKeys::DOC, BanKeys::KEYS),
-    table!(["flapping"], Flapping::DOC, Flapping::KEYS),
-    table!(["cluster"], Cluster::DOC, Cluster::KEYS),
+    SectionDef::new(&["node"], Node::DOC, Node::KEYS),
+    SectionDef::new(&["listener", "*"], ListenerKeys::DOC, ListenerKeys::KEYS),
+    SectionDef::new(&["listener", "*", "tls"], Tls::DOC, Tls::KEYS),
+    SectionDef::new(&["listener", "*", "proxy"], Proxy::DOC, Proxy::KEYS),
+    SectionDef::new(&["listener", "*", "clients"], ListenerClients::DOC, ListenerClients::KEYS),
+    SectionDef::new(&["tls"], Tls::DOC, Tls::KEYS),
+    SectionDef::new(&["auth"], Auth::DOC, Auth::KEYS),
+    SectionDef::new(&["mqtt"], Mqtt::DOC, Mqtt::KEYS),
+    SectionDef::new(&["limits"], Limits::DOC, Limits::KEYS),
+    SectionDef::new(&["offline"], Offline::DOC, Offline::KEYS),
+    SectionDef::new(&["store"], Store::DOC, Store::KEYS),
+    SectionDef::new(&["admin"], Admin::DOC, Admin::KEYS),
+    SectionDef::new(&["oidc"], Oidc::DOC, Oidc::KEYS),
+    SectionDef::new(&["record"], Record::DOC, Record::KEYS),
+    SectionDef::new(&["messages"], Messages::DOC, Messages::KEYS),
+    SectionDef::new(&["usage"], Usage::DOC, Usage::KEYS),
+    SectionDef::new(&["backup"], Backup::DOC, Backup::KEYS),
+    SectionDef::new(&["alarms"], Alarms::DOC, Alarms::KEYS),
+    SectionDef::new(&["tenants"], Tenants::DOC, Tenants::KEYS),
+    SectionDef::new(&["tenant_limits"], tenant_limits::DOC_ALL, &tenant_limits::DEFAULT_KEYS),
+    SectionDef::new(&["tenant", "*"], Tenant::DOC, Tenant::KEYS),
+    SectionDef::new(&["tenant", "*", "limits"], tenant_limits::DOC_OWN, &tenant_limits::OWN_KEYS),
+    SectionDef::new(&["tenant", "*", "rule", "*"], TENANT_RULES_DOC, RuleKeys::KEYS),
+    SectionDef::new(&["tenant", "*", "connector", "*"], ConnectorKeys::DOC, ConnectorKeys::KEYS),
+    SectionDef::new(&["tenant", "*", "group", "*"], GroupKeys::DOC, GroupKeys::KEYS),
+    SectionDef::new(&["tenant", "*", "stream", "*"], StreamKeys::DOC, StreamKeys::KEYS),
+    SectionDef::new(&["tenant", "*", "presence"], PresenceKeys::DOC, PresenceKeys::KEYS),
+    SectionDef::new(&["connector", "*"], crate::connector::shared::DOC, ConnectorKeys::KEYS).with_selector(),
+    SectionDef::new(&["connectors"], Connectors::DOC, Connectors::KEYS),
+    SectionDef::new(&["service", "*"], ServiceKeys::DOC, ServiceKeys::KEYS).with_selector(),
+    SectionDef::new(&["rule", "*"], RuleKeys::DOC, RuleKeys::KEYS),
+    SectionDef::new(&["certificate", "*"], CertificateKeys::DOC, CertificateKeys::KEYS),
+    SectionDef::new(&["jwt"], Jwt::DOC, Jwt::KEYS),
+    SectionDef::new(&["http_auth"], HttpAuth::DOC, HttpAuth::KEYS),
+    SectionDef::new(&["postgres_auth"], PostgresAuth::DOC, PostgresAuth::KEYS),
+    SectionDef::new(&["ban", "*"], BanKeys::DOC, BanKeys::KEYS),
+    SectionDef::new(&["flapping"], Flapping::DOC, Flapping::KEYS),
+    SectionDef::new(&["cluster"], Cluster::DOC, Cluster::KEYS),
 ];
 
 #[cfg(test)]
@@ -405,10 +409,18 @@ mod tests {
     #[test]
     fn every_key_has_a_valid_default_and_a_description() {
         for section in SECTIONS {
-            for key in section.keys {
+            for key in section.keys() {
                 assert!(key.default_value().is_some(), "{:?}.{}", section.path, key.name);
                 assert!(key.doc.trim().ends_with('.'), "{:?}.{}", section.path, key.name);
             }
+        }
+    }
+
+    #[test]
+    fn no_section_lists_a_key_twice() {
+        for section in SECTIONS {
+            let names = std::collections::BTreeSet::from_iter(section.keys().map(|key| key.name));
+            assert_eq!(names.len(), section.keys().count(), "{:?}", section.path);
         }
     }
 }

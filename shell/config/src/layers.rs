@@ -271,6 +271,20 @@ impl Layers {
         }
         values
     }
+
+    /// Builds the struct of the section at `path`. If that fails, adds an error and returns `None`.
+    pub(crate) fn read<T>(
+        &mut self,
+        path: &[&str],
+        keys: &'static [Key],
+        build: fn(&SectionValues) -> Result<T, &'static str>,
+    ) -> Option<T> {
+        build(&self.section(path, keys))
+            .map_err(|key| {
+                crate::invalid(self, &[path, &[key]].concat(), "invalid value for this key".into())
+            })
+            .ok()
+    }
 }
 
 fn raw(value: &Spanned<DeValue<'_>>) -> Raw {
@@ -307,9 +321,8 @@ pub(super) fn misspelled_variable(name: &str) -> Option<String> {
     let lower = name.to_ascii_lowercase();
     let flat = lower.strip_prefix("mast_").filter(|_| !name.starts_with("MAST__"))?.trim_start_matches('_');
     let joined = flat.replace("__", "_");
-    let mut keys = SECTIONS
-        .iter()
-        .flat_map(|section| section.keys.iter().map(|key| [section.path, &[key.name]].concat()));
+    let mut keys =
+        SECTIONS.iter().flat_map(|section| section.keys().map(|key| [section.path, &[key.name]].concat()));
     let intended = match keys.find(|path| path.join("_") == joined) {
         Some(path) => path.join("__"),
         None if flat.contains("__") => flat.to_owned(),
@@ -348,11 +361,11 @@ fn unknown_key_error(path: &[String], origin: Origin) -> ConfigError {
         siblings.extend(SECTIONS.iter().map(|s| s.path[0]));
     }
     if let Some(section) = section_of(parent) {
-        siblings.extend(section.keys.iter().map(|k| k.name));
+        siblings.extend(section.keys().map(|k| k.name));
     }
     let mut suggestion = nearest(name, siblings).map(with_parent);
     if suggestion.is_none() {
-        let elsewhere = SECTIONS.iter().flat_map(|s| s.keys.iter().map(move |k| (s, k)));
+        let elsewhere = SECTIONS.iter().flat_map(|s| s.keys().map(move |k| (s, k)));
         suggestion = elsewhere
             .filter(|(_, k)| k.name == name)
             .min_by_key(|(s, _)| s.path.contains(&"*"))

@@ -27,7 +27,6 @@ pub mod limit_table;
 pub mod limits;
 mod listener_clients;
 pub mod listeners;
-pub mod login_settings;
 pub mod mapping;
 pub(crate) mod messages;
 pub mod nearest;
@@ -35,13 +34,11 @@ pub(crate) mod operations;
 pub mod place;
 pub mod postgres_auth;
 pub mod reference;
-mod released;
 pub mod rule_forms;
 pub mod rules;
 pub mod secret;
 pub mod selector;
 pub mod service;
-pub mod settings;
 pub mod table;
 pub mod tenant_identity;
 pub mod tenant_limits;
@@ -49,6 +46,7 @@ pub mod tenant_references;
 #[cfg(test)]
 mod tests;
 pub mod transport;
+mod trusted_proxies;
 pub mod unfilled;
 pub(crate) mod usage;
 
@@ -64,19 +62,30 @@ pub use error::{ConfigError, ConfigErrors, Origin};
 pub use http_auth::{HttpAuth, HttpWire};
 pub use identity::{Authenticator, CertificateKeys, Jwt, Tenant};
 pub use keys::{
-    Admin, Auth, Durability, LogFormat, LogLevel, Mqtt, Node, Offline, Record, Store, UsernameFrom, WhenFull,
+    Admin, Auth, Durability, LogFormat, LogLevel, Mqtt, Node, Offline, OnDamage, Record, Store, UsernameFrom,
+    WhenFull,
 };
 pub use layers::{Layers, Setting};
 pub use limits::Limits;
+pub use listener_clients::ListenerClients;
 pub use listeners::{Endpoint, Listener, TlsFiles, WsSettings};
+pub use messages::Messages;
+pub use operations::{Alarms, Backup};
 pub use place::Place;
 pub use rules::{DefaultAccess, RuleLists};
+pub use usage::Usage;
 
 use bans::Ban;
 use certificate_rule::CertificateRule;
+use connector::{Connector, Connectors, SharedConnector};
+use declared::Declarations;
 use keys::{Tenants, Tls};
 use kind::Switch;
+use limit_table::LimitValues;
 use mast_core::tenant::limits::{Limit, Row, TenantLimits};
+use postgres_auth::PostgresAuth;
+use rules::RuleKeys;
+use service::Service;
 
 /// The exit code for a configuration that cannot be used (`EX_CONFIG`).
 pub const EXIT_CONFIG: u8 = 78;
@@ -98,6 +107,10 @@ pub struct Config {
     pub admin: Admin,
     pub oidc: console::Oidc,
     pub record: Record,
+    pub messages: Messages,
+    pub usage: Usage,
+    pub backup: Backup,
+    pub alarms: Alarms,
     /// Addresses of `admin.bind`.
     pub admin_addresses: Vec<std::net::SocketAddr>,
     pub tenants: Vec<String>,
@@ -107,17 +120,29 @@ pub struct Config {
     pub tenant_limits: TenantLimits,
     /// Per-tenant limits, which override the defaults.
     pub own_limits: BTreeMap<String, TenantLimits>,
+    default_limits: LimitValues,
+    limits_by_tenant: BTreeMap<String, LimitValues>,
     pub certificate_rules: Vec<CertificateRule>,
     /// Rules of the node and of tenants.
     pub rules: RuleLists,
+    /// The rule lists as they were written, by tenant. The node's is under `None`.
+    pub rule_keys: BTreeMap<Option<String>, Vec<RuleKeys>>,
     pub jwt: Jwt,
     pub http_auth: HttpAuth,
+    pub postgres_auth: PostgresAuth,
     /// Client bans.
     pub bans: Vec<Ban>,
     pub flapping: Flapping,
     pub cluster: Cluster,
-    pub connector_limits: released::ConnectorLimits,
-    pub connectors: Vec<connector::Connector>,
+    /// The `[connectors]` section.
+    pub connector_limits: Connectors,
+    /// The connectors of all tenants.
+    pub connectors: Vec<Connector>,
+    /// By name, without its mark.
+    pub shared_connectors: BTreeMap<String, SharedConnector>,
+    pub services: BTreeMap<String, Service>,
+    /// The groups, streams and presence switches of all tenants.
+    pub declared: Declarations,
     pub default_tenant: Option<String>,
     /// The file it was read from, for a reload.
     pub file: Option<PathBuf>,
@@ -146,6 +171,15 @@ pub struct Sources {
 }
 
 impl Config {
+    /// The configured listener with this name. A stored listener is not among them.
+    pub fn listener(&self, name: &str) -> Option<&Listener> {
+        self.listeners.iter().find(|listener| listener.name == name)
+    }
+
+    pub fn accepts_services(&self, listener: &str) -> bool {
+        self.listener(listener).is_some_and(|listener| listener.accepts_services)
+    }
+
     /// All tenants in the order of their ids, each with whether it is spread over all shards.
     pub fn placed_tenants(&self) -> Vec<(&str, bool)> {
         self.tenants.iter().map(|name| (name.as_str(), self.spreads(name))).collect()
@@ -208,7 +242,7 @@ impl Sources {
     fn build(&self, layers: &mut Layers) -> Option<Config> {
         macro_rules! section {
             ($ty:ty, $name:literal) => {
-                settings::read_table(layers, &[$name], <$ty>::KEYS, <$ty>::build)?
+                layers.read(&[$name], <$ty>::KEYS, <$ty>::build)?
             };
         }
         let node = section!(Node, "node");
@@ -222,11 +256,16 @@ impl Sources {
         let oidc = section!(console::Oidc, "oidc");
         console::check(layers, &admin, &oidc);
         let record = section!(Record, "record");
-        let mut settings = settings::Settings::read(layers)?;
-        messages::check(layers, &settings.messages);
+        let messages = section!(Messages, "messages");
+        messages::check(layers, &messages);
+        let usage = section!(Usage, "usage");
+        let backup = section!(Backup, "backup");
+        let alarms = section!(Alarms, "alarms");
+        let connector_limits = section!(Connectors, "connectors");
         let tenants = section!(Tenants, "tenants");
         let jwt = section!(Jwt, "jwt");
         let http_auth = section!(HttpAuth, "http_auth");
+        let mut postgres_auth = section!(PostgresAuth, "postgres_auth");
         let flapping = section!(Flapping, "flapping");
         let mut cluster = section!(Cluster, "cluster");
         if cluster_token::add_defaults(layers, &cluster) {
@@ -234,18 +273,18 @@ impl Sources {
         }
         let joins_local_core = cluster::join_local_core(layers, &mut cluster, &mut admin);
         let (names, tenant_sections) = identity::tenants(layers, &tenants);
-        settings.default_limits =
+        let mut default_limits =
             tenant_limits::build(layers, &["tenant_limits"], &tenant_limits::DEFAULT_KEYS);
-        let mut tenant_limits = settings.default_limits.take_rows();
+        let mut tenant_limits = default_limits.take_rows();
         if limits.max_connections_per_tenant > 0 {
             // `limits.max_connections_per_tenant` is the older name of `tenant_limits.connections`.
             let limit = Limit::enforced(limits.max_connections_per_tenant as u64);
             tenant_limits.rows[Row::Connections as usize].get_or_insert(limit);
         }
-        settings.http_proxies.check(layers);
-        listener_clients::check(layers, &settings.listener_clients);
-        settings.rule_keys = rules::as_written(layers, &names);
-        settings.declared = declared::all(layers, &names);
+        trusted_proxies::check(layers, &auth);
+        let rule_keys = rules::as_written(layers, &names);
+        let declared = declared::all(layers, &names);
+        let mut limits_by_tenant = BTreeMap::new();
         let mut own_limits = BTreeMap::new();
         for name in tenant_sections.keys() {
             let mut own = tenant_limits::build(layers, &["tenant", name, "limits"], &tenant_limits::OWN_KEYS);
@@ -254,18 +293,18 @@ impl Sources {
                 own_limits.insert(name.clone(), rows);
             }
             if !own.is_empty() {
-                settings.limits_by_tenant.insert(name.clone(), own);
+                limits_by_tenant.insert(name.clone(), own);
             }
         }
-        let certificate_rules = identity::certificate_rules(layers, &settings);
+        let certificate_rules = identity::certificate_rules(layers);
         let rules = rules::rules(layers, &names);
         identity::check_jwt(layers, &jwt);
         http_auth::check(layers, &http_auth);
-        settings.postgres_auth.check(layers);
+        postgres_auth.check(layers);
         let bans = bans::bans(layers);
-        let connectors = connector::all(layers, &names, &settings.connectors);
-        settings.shared_connectors = connector::shared::all(layers);
-        settings.services = service::all(layers);
+        let connectors = connector::all(layers, &names, &connector_limits);
+        let shared_connectors = connector::shared::all(layers);
+        let services = service::all(layers);
         check_memory(layers, &limits);
         check_store(layers, &store);
         if !mqtt.accept_v3 && !mqtt.accept_v5 {
@@ -282,7 +321,8 @@ impl Sources {
             jwt: &jwt,
             http: &http_auth,
             sections: &tenant_sections,
-            settings: &settings,
+            postgres: &postgres_auth,
+            has_services: !services.is_empty(),
         };
         let mut remarks: Vec<String> =
             self.place.variables.keys().filter_map(|name| layers::misspelled_variable(name)).collect();
@@ -295,7 +335,7 @@ impl Sources {
             true => listeners::build(layers, &shared, self.port, &mut remarks),
             false => Vec::new(),
         };
-        service::check_listeners(layers, &settings, &listeners);
+        service::check_listeners(layers, &listeners);
         let data_dir = node.data_dir.clone().or_else(|| {
             self.place.data_dir().map(|dir| if joins_local_core { dir.join("edge") } else { dir })
         });
@@ -316,20 +356,31 @@ impl Sources {
             admin,
             oidc,
             record,
+            messages,
+            usage,
+            backup,
+            alarms,
             admin_addresses,
             tenants: names,
             tenant_sections,
             tenant_limits,
             own_limits,
+            default_limits,
+            limits_by_tenant,
             certificate_rules,
             rules,
+            rule_keys,
             jwt,
             http_auth,
+            postgres_auth,
             bans,
             flapping,
             cluster,
-            connector_limits: released::ConnectorLimits(settings),
+            connector_limits,
             connectors,
+            shared_connectors,
+            services,
+            declared,
             default_tenant: tenants.default,
             file: self.file.clone(),
             remarks,

@@ -145,7 +145,7 @@ impl Config {
     pub fn own_limit(&self, tenant: &str, id: LimitId) -> Option<Limit> {
         match id {
             LimitId::Row(row) => self.own_limits.get(tenant)?.rows[row as usize],
-            _ => self.settings().limits_by_tenant.get(tenant)?.get(id),
+            _ => self.limits_by_tenant.get(tenant)?.get(id),
         }
     }
 
@@ -153,7 +153,7 @@ impl Config {
     pub fn default_limit(&self, id: LimitId) -> Option<Limit> {
         match id {
             LimitId::Row(row) => self.tenant_limits.get(row),
-            _ => self.settings().default_limits.get(id).filter(|limit| limit.value != Limit::NONE),
+            _ => self.default_limits.get(id).filter(|limit| limit.value != Limit::NONE),
         }
     }
 }

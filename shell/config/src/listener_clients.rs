@@ -3,7 +3,6 @@
 use super::kind::Kind;
 use super::layers::Layers;
 use super::table::section;
-use std::collections::BTreeMap;
 
 section! {
     /// Applies to every client of the listener, from its next connection on.
@@ -15,24 +14,27 @@ section! {
     }
 }
 
-/// Adds the errors in the sections, by listener, to `layers`.
-pub(super) fn check(layers: &mut Layers, sections: &BTreeMap<String, ListenerClients>) {
-    for (name, keys) in sections {
-        let is_prefix = |prefix: &String| {
-            prefix.len() <= 1024 && !prefix.contains(['+', '#']) && !prefix.contains(char::is_control)
-        };
-        if !keys.mount_point.as_ref().is_none_or(is_prefix) {
-            let problem = "must be at most 1024 bytes without wildcards or control characters";
-            super::invalid(layers, &["listener", name, "clients", "mount_point"], problem.into());
-        }
-        let is_attribute =
-            |text: &String| !text.contains(char::is_control) && text.find('=').is_some_and(|at| at > 0);
-        if !keys.attributes.iter().all(is_attribute) {
-            super::invalid(
-                layers,
-                &["listener", name, "clients", "attributes"],
-                "each must have the form \"name=value\"".into(),
-            );
-        }
+impl ListenerClients {
+    /// No mount point and no attributes.
+    pub const NONE: ListenerClients = ListenerClients { mount_point: None, attributes: Vec::new() };
+}
+
+/// Adds the errors in the section of the listener `name` to `layers`.
+pub(super) fn check(layers: &mut Layers, name: &str, keys: &ListenerClients) {
+    let is_prefix = |prefix: &String| {
+        prefix.len() <= 1024 && !prefix.contains(['+', '#']) && !prefix.contains(char::is_control)
+    };
+    if !keys.mount_point.as_ref().is_none_or(is_prefix) {
+        let problem = "must be at most 1024 bytes without wildcards or control characters";
+        super::invalid(layers, &["listener", name, "clients", "mount_point"], problem.into());
+    }
+    let is_attribute =
+        |text: &String| !text.contains(char::is_control) && text.find('=').is_some_and(|at| at > 0);
+    if !keys.attributes.iter().all(is_attribute) {
+        super::invalid(
+            layers,
+            &["listener", name, "clients", "attributes"],
+            "each must have the form \"name=value\"".into(),
+        );
     }
 }

@@ -14,6 +14,8 @@ use super::{
     keys::{Auth, ListenerKeys, ListenerKind, Proxy, ProxyMode, Tls, UsernameFrom},
     kind::Switch,
     layers::Layers,
+    listener_clients::{self, ListenerClients},
+    postgres_auth::PostgresAuth,
     transport::{PemPair, ProxyPolicy},
 };
 use mast_core::authz::Network;
@@ -98,6 +100,8 @@ pub struct Listener {
     pub password_file: Option<PathBuf>,
     /// Replaces the tenant's access control list for this listener's clients.
     pub acl_file: Option<PathBuf>,
+    pub accepts_services: bool,
+    pub clients: ListenerClients,
 }
 
 impl Listener {
@@ -136,7 +140,8 @@ pub(super) struct Shared<'a> {
     pub jwt: &'a Jwt,
     pub http: &'a HttpAuth,
     pub sections: &'a BTreeMap<String, Tenant>,
-    pub settings: &'a crate::settings::Settings,
+    pub postgres: &'a PostgresAuth,
+    pub has_services: bool,
 }
 
 /// Builds all listeners. Errors are added to `layers`, and warnings about settings without effect to `remarks`.
@@ -148,16 +153,7 @@ pub(super) fn build(
 ) -> Vec<Listener> {
     let mut raw = Vec::new();
     for name in layers.names("listener") {
-        let at = ["listener", name.as_str()];
-        let keys = ListenerKeys::build(&layers.section(&at, ListenerKeys::KEYS));
-        let tls = Tls::build(&layers.section(&["listener", &name, "tls"], Tls::KEYS));
-        let proxy = Proxy::build(&layers.section(&["listener", &name, "proxy"], Proxy::KEYS));
-        match (keys, tls, proxy) {
-            (Ok(keys), Ok(tls), Ok(proxy)) => raw.push(RawListener { name, keys, tls, proxy }),
-            (Err(key), _, _) | (_, Err(key), _) | (_, _, Err(key)) => {
-                invalid(layers, &[&at[..], &[key]].concat(), "invalid value for this key".into());
-            }
-        }
+        raw.extend(RawListener::read(layers, &name));
     }
     if raw.is_empty() {
         raw = default_listeners(shared.tls.cert.is_some(), port_flag.is_some());
@@ -185,8 +181,8 @@ pub(super) fn build(
     let authenticated = identity::has_passwords(shared.auth, shared.sections, None)
         || shared.jwt.is_configured()
         || shared.http.url.is_some()
-        || shared.settings.postgres_auth.url.is_some()
-        || !shared.settings.services.is_empty()
+        || shared.postgres.url.is_some()
+        || shared.has_services
         || raw.iter().any(|l| l.proxy.client_identity || l.client_ca().is_some());
     let mut listeners: Vec<Listener> = Vec::new();
     for listener in raw {
@@ -209,9 +205,27 @@ struct RawListener {
     keys: ListenerKeys,
     tls: Tls,
     proxy: Proxy,
+    clients: ListenerClients,
 }
 
 impl RawListener {
+    /// Reads the sections of the listener `name`. Errors are added to `layers`.
+    fn read(layers: &mut Layers, name: &str) -> Option<RawListener> {
+        let listener = RawListener {
+            name: name.to_owned(),
+            keys: layers.read(&["listener", name], ListenerKeys::KEYS, ListenerKeys::build)?,
+            tls: layers.read(&["listener", name, "tls"], Tls::KEYS, Tls::build)?,
+            proxy: layers.read(&["listener", name, "proxy"], Proxy::KEYS, Proxy::build)?,
+            clients: layers.read(
+                &["listener", name, "clients"],
+                ListenerClients::KEYS,
+                ListenerClients::build,
+            )?,
+        };
+        listener_clients::check(layers, name, &listener.clients);
+        Some(listener)
+    }
+
     fn has_own_tls(&self) -> bool {
         self.tls.cert.is_some() || self.tls.key.is_some()
     }
@@ -255,13 +269,7 @@ fn default_listeners(certificate: bool, port_flag: bool) -> Vec<RawListener> {
         let mut layers = Layers::default();
         layers.add_flag("", &["listener", name, "kind"], kind);
         layers.add_flag("", &["listener", name, "secure"], if secure { "true" } else { "false" });
-        let at = ["listener", name];
-        Some(RawListener {
-            name: name.to_owned(),
-            keys: ListenerKeys::build(&layers.section(&at, ListenerKeys::KEYS)).ok()?,
-            tls: Tls::build(&layers.section(&[], Tls::KEYS)).ok()?,
-            proxy: Proxy::build(&layers.section(&[], Proxy::KEYS)).ok()?,
-        })
+        RawListener::read(&mut layers, name)
     };
     let plain = listener("mqtt", "mqtt", false);
     // `--port` is typically used to run a second broker, which must not collide with the first on the other ports.
@@ -287,8 +295,7 @@ fn build_listener(
     let at = ["listener", name.as_str()];
     let before = layers.errors.len();
     let secure = raw.is_secure();
-    let authenticated =
-        authenticated || raw.keys.password_file.is_some() || shared.settings.accepts_services(&name);
+    let authenticated = authenticated || raw.keys.password_file.is_some() || raw.keys.services;
     let tls = if secure { tls_files(layers, &at, &raw, shared.tls) } else { None };
     let proxy = proxy_policy(layers, &name, &raw.proxy);
     let anonymous_setting = match raw.keys.allow_anonymous {
@@ -325,6 +332,8 @@ fn build_listener(
         automatic: raw.keys.authenticators.is_empty(),
         password_file: raw.keys.password_file,
         acl_file: raw.keys.acl_file,
+        accepts_services: raw.keys.services,
+        clients: raw.clients,
     };
     listener.allow_anonymous = match anonymous_setting {
         Switch::On => true,

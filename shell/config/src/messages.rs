@@ -15,14 +15,6 @@ section! {
     }
 }
 
-section! {
-    /// Topic prefixes that are not part of MQTT.
-    TopicPrefixes {
-        /// For clients that were written for EMQX: treat `$queue/FILTER` as `$share/$queue/FILTER`, delay a publish to `$delayed/SECONDS/TOPIC`, and refuse `$exclusive/`.
-        emqx_prefixes: bool = "false", Kind::Bool;
-    }
-}
-
 /// Adds the section's errors to `layers`.
 pub(super) fn check(layers: &mut Layers, messages: &Messages) {
     for filter in &messages.keep_qos0_topics {

@@ -1,7 +1,7 @@
-//! Settings for scheduled backups, alarm events and recovery without an operator.
+//! Settings for scheduled backups and alarm events.
 
 use super::kind::Kind;
-use super::table::{choice, section};
+use super::table::section;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -22,25 +22,5 @@ section! {
     Alarms {
         /// The operator's tenant, which receives the alarms of the nodes and of all tenants. Any other receives only its own. Empty: the only tenant, if there is just one.
         tenant: Option<String> = "", Kind::Text;
-    }
-}
-
-choice! {
-    /// The response to a damaged store at startup.
-    OnDamage { Exit = "exit", Salvage = "salvage" }
-}
-
-section! {
-    /// Recovery without an operator.
-    StoreDamage {
-        /// What happens if the store is damaged at startup. `exit` waits for an operator. `salvage` starts on a copy of the
-        /// intact data, keeps the original, and raises an alarm that lists the losses. Single node only.
-        on_damage: OnDamage = "exit", Kind::Choice(OnDamage::WORDS);
-    }
-}
-
-impl StoreDamage {
-    pub const fn salvages(&self) -> bool {
-        matches!(self.on_damage, OnDamage::Salvage)
     }
 }

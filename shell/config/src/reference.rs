@@ -69,8 +69,12 @@ pub fn reference() -> String {
     for section in SECTIONS {
         let name = section.path.join(".").replace("rule.*", "rule.<number>").replace('*', "<name>");
         // The keys that a shared connector has in common with a tenant's are listed once.
-        let keys = if section.path == ["connector", "*"] { Selector::KEYS } else { section.keys };
-        let (tuning, common): (Vec<&Key>, Vec<&Key>) = keys.iter().partition(|key| is_tuning(section, key));
+        let keys = match section.path {
+            ["connector", "*"] => Vec::from_iter(Selector::KEYS),
+            _ => Vec::from_iter(section.keys()),
+        };
+        let (tuning, common): (Vec<&Key>, Vec<&Key>) =
+            keys.into_iter().partition(|key| is_tuning(section, key));
         push(&mut out, format_args!("\n## [{name}]\n\n{}\n\n", section.doc.trim()));
         write_table(&mut out, &common);
         if !tuning.is_empty() {
@@ -122,7 +126,7 @@ fn show_section(out: &mut String, layers: &Layers, section: &SectionDef, path: &
         path.iter().map(|name| if bare(name) { name.clone() } else { quoted(name) }).collect();
     push(out, format_args!("{}[{}]\n", if out.is_empty() { "" } else { "\n" }, names.join(".")));
     let mut full = path.to_vec();
-    for key in section.keys {
+    for key in section.keys() {
         full.push(key.name.to_owned());
         let setting = layers.get(&full);
         let value = setting.map_or_else(|| shown_default(key), |s| s.value.to_string());

@@ -5,7 +5,7 @@ use crate::given::{self, Settings};
 use crate::kind::Kind;
 use crate::selector::Selector;
 use crate::table::section;
-use crate::{ConfigErrors, Layers, Listener, invalid, settings};
+use crate::{ConfigErrors, Layers, Listener, invalid};
 use mast_core::connector::relay::Grants;
 use mast_core::declared::OrderKey;
 use mast_core::topic;
@@ -38,14 +38,6 @@ section! {
         secret: Option<String> = "", Kind::Secret;
         /// The SHA-256 digest of the secret in hexadecimal digits, instead of the secret.
         digest: Option<String> = "", Kind::Text;
-    }
-}
-
-section! {
-    /// Whether a listener accepts services.
-    ListenerServices {
-        /// Accept the logins of services, which reach many tenants. This counts as configured authentication.
-        services: bool = "false", Kind::Bool;
     }
 }
 
@@ -109,8 +101,8 @@ fn check(name: &str, Service { selector, keys }: &Service) -> Result<(), (&'stat
 
 fn build(layers: &mut Layers, name: &str) -> Option<Service> {
     let path = ["service", name];
-    let selector = settings::read_table(layers, &path, Selector::KEYS, Selector::build)?;
-    let keys = settings::read_table(layers, &path, ServiceKeys::KEYS, ServiceKeys::build)?;
+    let selector = layers.read(&path, Selector::KEYS, Selector::build)?;
+    let keys = layers.read(&path, ServiceKeys::KEYS, ServiceKeys::build)?;
     let service = Service { selector, keys };
     if let Err((key, problem)) = check(name, &service) {
         invalid(layers, &["service", name, key], problem);
@@ -141,17 +133,10 @@ pub fn parse(name: &str, settings: &Settings) -> Result<Service, ConfigErrors> {
     }
 }
 
-impl settings::Settings {
-    pub fn accepts_services(&self, listener: &str) -> bool {
-        self.listener_services.get(listener).is_some_and(|keys| keys.services)
-    }
-}
-
 /// Refuses `services` on a listener that confines its clients.
-pub(crate) fn check_listeners(layers: &mut Layers, settings: &settings::Settings, listeners: &[Listener]) {
-    for listener in listeners.iter().filter(|listener| settings.accepts_services(&listener.name)) {
-        let clients = settings.listener_clients.get(&listener.name);
-        if listener.tenant.is_some() || clients.is_some_and(|clients| clients.mount_point.is_some()) {
+pub(crate) fn check_listeners(layers: &mut Layers, listeners: &[Listener]) {
+    for listener in listeners.iter().filter(|listener| listener.accepts_services) {
+        if listener.tenant.is_some() || listener.clients.mount_point.is_some() {
             let problem =
                 "a service reaches many tenants, so its listener cannot have a tenant or a mount point";
             invalid(layers, &["listener", &listener.name, "services"], problem.to_owned());

@@ -4,6 +4,7 @@
 use std::{collections::BTreeMap, path::PathBuf, time::Duration};
 
 use super::kind::{Kind, Raw, Switch, Value};
+use super::selector::Selector;
 
 /// One key of one section.
 #[derive(Debug, Clone, Copy)]
@@ -31,10 +32,25 @@ impl Key {
 pub struct SectionDef {
     pub path: &'static [&'static str],
     pub doc: &'static str,
-    pub keys: &'static [Key],
+    /// The keys of its [`Selector`]. Empty if it does not select tenants.
+    selector_keys: &'static [Key],
+    own_keys: &'static [Key],
 }
 
 impl SectionDef {
+    pub(crate) const fn new(path: &'static [&'static str], doc: &'static str, keys: &'static [Key]) -> Self {
+        SectionDef { path, doc, selector_keys: &[], own_keys: keys }
+    }
+
+    /// Adds the keys that select the tenants to which the section applies.
+    pub(crate) const fn with_selector(self) -> Self {
+        SectionDef { selector_keys: Selector::KEYS, ..self }
+    }
+
+    pub fn keys(&self) -> impl Iterator<Item = &'static Key> + use<> {
+        self.selector_keys.iter().chain(self.own_keys)
+    }
+
     /// Whether `path` is this section.
     pub fn is_at(&self, path: &[String]) -> bool {
         self.path.len() == path.len() && self.holds_prefix(path)
@@ -46,7 +62,7 @@ impl SectionDef {
     }
 
     pub fn key(&self, name: &str) -> Option<&'static Key> {
-        self.keys.iter().find(|k| k.name == name)
+        self.keys().find(|k| k.name == name)
     }
 }
 

@@ -10,7 +10,6 @@ use serde_json::Value;
 
 use super::certificate_rule::{self, CertificateRule};
 use super::given::{self, Settings};
-use super::login_settings::TokenBinding;
 use super::{CertificateKeys, ConfigError, ConfigErrors, HttpAuth, Jwt, UsernameFrom, identity};
 
 const KIB: usize = 1024;
@@ -243,6 +242,7 @@ fn rules(value: &Value) -> Result<Vec<CertificateRule>, InvalidSetting> {
             user,
             client_id,
             client_type,
+            issuer: None,
         })
         .map_err(|(key, problem)| {
             InvalidSetting::new("rules", format!("rule {}, {key}: {problem}", index + 1))
@@ -289,7 +289,6 @@ pub fn host_name(name: &str) -> String {
 pub struct JwtSettings<'a> {
     pub issuer: &'a str,
     pub jwt: Jwt,
-    pub binding: TokenBinding,
     pub secret: Option<&'a str>,
     pub public_key: Option<&'a str>,
     pub jwks: Option<&'a str>,
@@ -328,7 +327,7 @@ impl<'a> JwtSettings<'a> {
             return Err(InvalidSetting::new(key, problem));
         }
         let jwt = Jwt { issuer: Some(issuer.to_owned()), tenant_claim: String::new(), ..jwt };
-        Ok(JwtSettings { binding: TokenBinding::of(settings), issuer, jwt, secret, public_key, jwks, ca })
+        Ok(JwtSettings { issuer, jwt, secret, public_key, jwks, ca })
     }
 }
 

@@ -26,12 +26,12 @@ pub fn undefined(config: &Config) -> BTreeMap<&str, String> {
     for ban in &config.bans {
         named.push((ban.tenant.as_deref(), format!("{}.tenant", ban.id)));
     }
-    for (index, rule) in config.settings().rule_keys.get(&None).into_iter().flatten().enumerate() {
+    for (index, rule) in config.rule_keys.get(&None).into_iter().flatten().enumerate() {
         for tenant in rule.tenants.iter().filter(|item| is_literal(item)) {
             named.push((Some(tenant.as_str()), format!("rule.{}.tenants", index + 1)));
         }
     }
-    for (name, shared) in &config.settings().shared_connectors {
+    for (name, shared) in &config.shared_connectors {
         for tenant in shared.selector.tenants.iter().filter(|item| is_literal(item)) {
             named.push((Some(tenant.as_str()), format!("connector.{name}.tenants")));
         }

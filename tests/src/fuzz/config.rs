@@ -44,7 +44,8 @@ fn settings(data: &[u8]) -> String {
     let mut lines = BTreeMap::new();
     for &[section, key, value] in data.as_chunks::<3>().0 {
         let section = &SECTIONS[usize::from(section) % SECTIONS.len()];
-        let key = &section.keys[usize::from(key) % section.keys.len()];
+        let keys = Vec::from_iter(section.keys());
+        let key = keys[usize::from(key) % keys.len()];
         let value = match key.kind {
             Kind::Choice(words) => format!("'{}'", words[usize::from(value) % words.len()]),
             _ => VALUES[usize::from(value) % VALUES.len()].to_owned(),

@@ -16,7 +16,7 @@ const TENANT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The tenant that receives the alarms of the nodes and of all tenants.
 pub fn operator_tenant(admin: &Admin) -> Option<String> {
-    if let Some(configured) = &admin.control.config().settings().alarms.tenant {
+    if let Some(configured) = &admin.control.config().alarms.tenant {
         return Some(configured.clone());
     }
     let registry = admin.control.registry();
@@ -63,7 +63,7 @@ pub(super) fn audience(admin: &Admin) -> Audience {
     Audience {
         tenants: tenants.collect(),
         operator: operator_tenant(admin),
-        is_operator_chosen: admin.control.config().settings().alarms.tenant.is_some(),
+        is_operator_chosen: admin.control.config().alarms.tenant.is_some(),
     }
 }
 

@@ -146,7 +146,7 @@ fn write(admin: &Admin, out: &mut dyn Write) -> io::Result<()> {
 }
 
 async fn check(admin: Arc<Admin>) {
-    let settings = admin.control.config().settings().backup.clone();
+    let settings = admin.control.config().backup.clone();
     let Some(dir) = settings.dir else {
         *lock(&admin.backups.0) = Status::default();
         return;
@@ -176,7 +176,7 @@ async fn check(admin: Arc<Admin>) {
 
 pub(crate) async fn run(admin: Weak<Admin>) {
     while let Some(admin) = admin.upgrade() {
-        let pause = admin.control.config().settings().backup.interval.min(POLL_INTERVAL);
+        let pause = admin.control.config().backup.interval.min(POLL_INTERVAL);
         check(admin).await;
         tokio::time::sleep(until_tick(pause)).await;
     }

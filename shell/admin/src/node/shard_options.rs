@@ -78,14 +78,9 @@ impl Inputs {
 
     fn build(&self, config: &Config, registry: &Registry, state: &State) -> ShardOptions {
         let mut options = ShardOptions::default();
-        options.set_emqx_prefixes(config.settings().topic_prefixes.emqx_prefixes);
-        options.hide_usernames(!config.settings().messages.show_usernames);
-        config
-            .settings()
-            .messages
-            .keep_qos0_topics
-            .iter()
-            .for_each(|filter| options.store_qos0(None, filter));
+        options.set_emqx_prefixes(config.mqtt.emqx_prefixes);
+        options.hide_usernames(!config.messages.show_usernames);
+        config.messages.keep_qos0_topics.iter().for_each(|filter| options.store_qos0(None, filter));
         for (tenant, filter) in &self.connector_filters {
             registry.id(tenant).into_iter().for_each(|tenant| options.store_qos0(Some(tenant), filter));
         }
@@ -112,7 +107,7 @@ impl Inputs {
                 options.declare_group(tenant, &declared.name, declared.policy());
             }
         }
-        let presence = config.settings().declared.presence.iter().chain(state.presence.keys().flatten());
+        let presence = config.declared.presence.iter().chain(state.presence.keys().flatten());
         presence.filter_map(|tenant| registry.id(tenant)).for_each(|tenant| options.show_presence(tenant));
         for plan in state.plans().filter(|plan| plan.presence) {
             for tenant in state.tenants_of_plan(&plan.name).iter().filter_map(|tenant| registry.id(tenant)) {

@@ -10,7 +10,6 @@ use crate::state::Stored;
 use mast_base::model::problem::Problem;
 use mast_base::task;
 use mast_config::given::{self};
-use mast_config::login_settings::TokenBinding;
 use mast_config::{Authenticator, ConfigErrors};
 use mast_net::auth::http::HttpAuthenticator;
 use mast_net::auth::jwt::JwtVerifier;
@@ -37,9 +36,7 @@ impl AuthenticatorObject {
         let bad = |error: &dyn Display| Problem::invalid(error.to_string(), "correct it and send it again");
         if self.name == Authenticator::Jwt.as_str() {
             let settings = given::jwt(&self.settings).map_err(|e: ConfigErrors| bad(&e))?;
-            let verifier = JwtVerifier::new(&settings)
-                .map_err(|e| bad(&e))?
-                .with_binding(&TokenBinding::of(&self.settings));
+            let verifier = JwtVerifier::new(&settings).map_err(|e| bad(&e))?;
             return Ok(Prepared::Jwt(self.enabled.then(|| Box::new(verifier))));
         }
         let settings = given::http(&self.settings).map_err(|e: ConfigErrors| bad(&e))?;

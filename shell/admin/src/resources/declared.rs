@@ -83,7 +83,7 @@ impl Declaration for GroupObject {
     }
 
     fn of_file(config: &Config) -> &[Self] {
-        &config.settings().declared.groups
+        &config.declared.groups
     }
 
     fn of_plan(plan: &PlanObject) -> &BTreeMap<String, Settings> {
@@ -134,7 +134,7 @@ impl Declaration for StreamObject {
     }
 
     fn of_file(config: &Config) -> &[Self] {
-        &config.settings().declared.streams
+        &config.declared.streams
     }
 
     fn of_plan(plan: &PlanObject) -> &BTreeMap<String, Settings> {

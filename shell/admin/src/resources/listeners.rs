@@ -8,7 +8,7 @@ use crate::objects::listeners::{ListenerKind, ListenerObject};
 use mast_base::model::problem::Problem;
 use mast_base::sync::lock;
 use mast_base::task;
-use mast_config::{Authenticator, Endpoint, Listener, TlsFiles, WsSettings};
+use mast_config::{Authenticator, Endpoint, Listener, ListenerClients, TlsFiles, WsSettings};
 use mast_net::listen::OpenListener;
 use mast_net::listen::bind;
 use mast_net::listen::tls::{PreparedTls, TlsError, TlsListener};
@@ -163,6 +163,8 @@ impl ListenerObject {
             automatic: self.authenticators.is_empty(),
             password_file: None,
             acl_file: None,
+            accepts_services: false,
+            clients: ListenerClients::NONE,
         })
     }
 }

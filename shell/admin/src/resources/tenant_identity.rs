@@ -30,7 +30,7 @@ fn resolver(admin: &Arc<Admin>, unrestricted: bool) -> Resolver {
     let admin = Arc::downgrade(admin);
     Arc::new(move |host, port| {
         let config = admin.upgrade().map(|admin| admin.control.config());
-        let entries = config.iter().flat_map(|config| &config.settings().connectors.allow);
+        let entries = config.iter().flat_map(|config| &config.connector_limits.allow);
         let allowed = entries.filter_map(|text| Destination::parse(text));
         let reach = if unrestricted { Reach::Anywhere } else { Reach::Only(allowed.collect()) };
         Box::pin(async move { reach.resolve(&host, port).await.map_err(|failure| failure.to_string()) })

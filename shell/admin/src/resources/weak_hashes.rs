@@ -75,7 +75,7 @@ impl Queue {
 }
 
 fn is_enabled(admin: &Admin) -> bool {
-    admin.control.config().settings().weak_hashes.replace_weak_hashes
+    admin.control.config().auth.replace_weak_hashes
 }
 
 pub(crate) fn start(admin: &Arc<Admin>) {

@@ -12,7 +12,7 @@ impl State {
         &'a self,
         config: &'a Config,
     ) -> impl Iterator<Item = (&'a str, &'a Selector)> {
-        let of_file = &config.settings().shared_connectors;
+        let of_file = &config.shared_connectors;
         let stored = SharedConnectorObject::table(self).values().map(|stored| &stored.value);
         let stored =
             stored.filter(|object| !object.is_deleted() && !of_file.contains_key(object.connector_name()));
@@ -36,7 +36,7 @@ impl State {
             }
         };
         let stored = self.get::<SharedConnectorObject>(&[connector]).map(|stored| &stored.value);
-        let choice = match (config.settings().shared_connectors.get(connector), stored) {
+        let choice = match (config.shared_connectors.get(connector), stored) {
             // The sessions of a deleted connector end even if the file has since defined one of its name.
             (_, Some(stored)) if stored.is_deleted() => Choice::Deleted,
             (Some(of_file), _) => choose(&of_file.selector),

@@ -115,7 +115,7 @@ async fn respond(caller: &Caller, name: &str, warnings: Vec<String>) -> Result<R
 }
 
 pub(crate) fn is_of_file(admin: &Admin, name: &str) -> bool {
-    admin.control.config().settings().shared_connectors.contains_key(name)
+    admin.control.config().shared_connectors.contains_key(name)
 }
 
 fn may_change(caller: &Caller, name: &str) -> Result<(), Problem> {

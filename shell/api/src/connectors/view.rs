@@ -67,7 +67,7 @@ fn json_of(setting: &Setting) -> Value {
 pub(crate) fn is_of_file(admin: &Admin, tenant: &str, name: &str) -> bool {
     let config = admin.control.config();
     match unmarked_name(name) {
-        Some(shared) => config.settings().shared_connectors.contains_key(shared),
+        Some(shared) => config.shared_connectors.contains_key(shared),
         None => {
             config.connectors.iter().any(|connector| connector.tenant == tenant && connector.name == name)
         }

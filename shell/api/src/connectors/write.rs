@@ -71,7 +71,7 @@ pub(crate) async fn check_destinations(caller: &Caller, object: &ConnectorObject
 /// How many more connectors the caller may create. `None` for a global caller, who has no limit.
 pub(crate) fn room(caller: &Caller, tenant: &str) -> Option<usize> {
     caller.tenant.as_ref()?;
-    let max = caller.admin.control.config().settings().connectors.max_per_tenant;
+    let max = caller.admin.control.config().connector_limits.max_per_tenant;
     Some(max.saturating_sub(caller.admin.state().of_tenant::<ConnectorObject>(tenant).count()))
 }
 

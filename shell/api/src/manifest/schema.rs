@@ -98,13 +98,7 @@ fn properties(kind: Kind) -> Properties {
             .collect(),
         Kind::Authenticator => {
             let enabled = flag("enabled", "A disabled authenticator is skipped, but keeps its settings.");
-            Jwt::KEYS
-                .iter()
-                .chain(mast_config::login_settings::TokenBinding::KEYS)
-                .chain(HttpAuth::KEYS)
-                .map(of_key)
-                .chain([enabled])
-                .collect()
+            Jwt::KEYS.iter().chain(HttpAuth::KEYS).map(of_key).chain([enabled]).collect()
         }
         Kind::Identity => {
             let names = Part::ALL.into_iter().flat_map(Part::key_names);

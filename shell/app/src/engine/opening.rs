@@ -5,7 +5,7 @@ use super::damage::Place;
 use mast_admin::node::control::registry_of;
 use mast_admin::state::State;
 use mast_base::clock::Clock;
-use mast_config::Config;
+use mast_config::{Config, OnDamage};
 use mast_core::store::port::Restored;
 use mast_core::tenant::registry::Registry;
 use mast_nats::NatsStore;
@@ -98,7 +98,7 @@ pub(super) fn open_store(
     if let Err(error) = &opened
         && let Some(place) = &place
         && error.kind() == io::ErrorKind::InvalidData
-        && config.settings().store_damage.salvages()
+        && config.store.on_damage == OnDamage::Salvage
     {
         mast_base::warn!(%error, "the store is damaged; copying its intact data, as store.on_damage says");
         let salvaged = platform.entropy().and_then(|entropy| place.salvage(&error.to_string(), entropy));

@@ -4,7 +4,7 @@ use super::lifecycle::{Host, Prepared, log_warnings};
 use super::{Engine, ServeError, TlsByName};
 use mast_admin::process::ADMIN_LISTENER;
 use mast_cluster::credentials::{Credentials, User};
-use mast_config::{Config, Role, limit_ceilings};
+use mast_config::{Config, Role, Store, limit_ceilings};
 use mast_net::auth::{AuthState, Checked};
 use mast_net::listen::member_tls::MemberTls;
 use mast_net::listen::tls::{PreparedTls, TlsListener};
@@ -114,6 +114,8 @@ fn needs_restart(old: &Config, new: &Config) -> Vec<String> {
         && old.listeners.iter().zip(&new.listeners).all(|(old, new)| old.has_same_sockets(new));
     let mut fixed = new.cluster.clone();
     (fixed.telemetry, fixed.trim_interval) = (old.cluster.telemetry.clone(), old.cluster.trim_interval);
+    // `on_damage` matters only at the next start.
+    let store = Store { on_damage: old.store.on_damage, ..new.store };
     let changed = [
         ("listener.*", !keeps_sockets),
         ("node.shards", old.node.shards != new.node.shards),
@@ -124,7 +126,7 @@ fn needs_restart(old: &Config, new: &Config) -> Vec<String> {
             (&old.admin.bind, &old.admin.token, old.admin.scheme())
                 != (&new.admin.bind, &new.admin.token, new.admin.scheme()),
         ),
-        ("store", old.store != new.store),
+        ("store", old.store != store),
         ("the caches sized from limits.memory_budget", old.limits.memory_budget != new.limits.memory_budget),
         (
             "mqtt.max_packet_size (increases, with a memory budget)",

@@ -2,7 +2,7 @@
 
 use super::{Connector, ConnectorType, Format, Problems, Scope};
 use crate::selector::Selector;
-use crate::{Layers, http_request, invalid, settings};
+use crate::{Layers, http_request, invalid};
 use mast_core::identity::SHARED_MARK;
 use std::collections::BTreeMap;
 
@@ -37,7 +37,7 @@ pub(crate) fn all(layers: &mut Layers) -> BTreeMap<String, SharedConnector> {
 
 /// Builds one. If it is invalid, adds the errors to `layers` and returns `None`.
 pub(crate) fn build(layers: &mut Layers, name: &str) -> Option<SharedConnector> {
-    let selector = settings::read_table(layers, &["connector", name], Selector::KEYS, Selector::build)?;
+    let selector = layers.read(&["connector", name], Selector::KEYS, Selector::build)?;
     let connector = super::build(layers, Scope::Shared, name);
     if let Err(error) = selector.check() {
         invalid(layers, &["connector", name, error.key], error.problem);

@@ -187,6 +187,7 @@ mod tests {
             tenant: Some("acme".into()),
             user: user.into(),
             client_id: some(client_id),
+            issuer: None,
         }
     }
 

@@ -25,7 +25,6 @@ use super::{
     jwt_keys::{JwtKeys, JwtKeysError, Key},
 };
 use mast_config::Jwt;
-use mast_config::login_settings::TokenBinding;
 
 /// Maximum length of the user name in a token.
 const MAX_USER_BYTES: usize = 256;
@@ -48,9 +47,6 @@ pub struct JwtVerifier {
     settings: Jwt,
     algorithms: Vec<Algorithm>,
     keys: JwtKeys,
-    client_id_claim: Option<String>,
-    match_user_name: bool,
-    allow_no_expiry: bool,
 }
 
 /// The result of checking a password as a JWT.
@@ -102,50 +98,26 @@ impl JwtVerifier {
     /// Reads the keys.
     pub fn new(settings: &Jwt) -> Result<Self, JwtKeysError> {
         let keys = JwtKeys::read(settings)?;
-        Ok(Self {
-            settings: settings.clone(),
-            algorithms: settings.algorithms(),
-            keys,
-            client_id_claim: None,
-            match_user_name: false,
-            allow_no_expiry: false,
-        })
+        Ok(Self { settings: settings.clone(), algorithms: settings.algorithms(), keys })
     }
 
     /// A verifier with these keys, in place of those that `settings` name.
     pub(super) fn with_keys(settings: &Jwt, keys: Vec<Key>) -> Self {
-        Self {
-            settings: settings.clone(),
-            algorithms: settings.algorithms(),
-            keys: JwtKeys::fixed(keys),
-            client_id_claim: None,
-            match_user_name: false,
-            allow_no_expiry: false,
-        }
-    }
-
-    #[must_use]
-    pub fn with_binding(self, binding: &TokenBinding) -> Self {
-        Self {
-            client_id_claim: binding.client_id_claim.clone(),
-            match_user_name: binding.match_user_name,
-            allow_no_expiry: binding.allow_no_expiry,
-            ..self
-        }
+        Self { settings: settings.clone(), algorithms: settings.algorithms(), keys: JwtKeys::fixed(keys) }
     }
 
     /// Whether the holder of `user`'s token may send this user name in CONNECT.
     pub(super) fn accepts_user_name(&self, user: &User, sent: Option<&str>) -> bool {
-        !self.match_user_name || sent == Some(user.name.as_str())
+        !self.settings.match_user_name || sent == Some(user.name.as_str())
     }
 
     pub(super) const fn binds_client_id(&self) -> bool {
-        self.client_id_claim.is_some()
+        self.settings.client_id_claim.is_some()
     }
 
     /// A warning if a token's holder can choose the client ID that its ACL refers to.
     pub fn binding_warning(&self) -> Option<&'static str> {
-        (self.settings.acl_claim.is_some() && self.client_id_claim.is_none()).then_some(
+        (self.settings.acl_claim.is_some() && self.settings.client_id_claim.is_none()).then_some(
             "client_id_claim is not set, so a token whose ACL has ${clientid} reaches the topics of any client ID",
         )
     }
@@ -307,7 +279,7 @@ impl JwtVerifier {
         let settings = &self.settings;
         let leeway = u64::try_from(settings.leeway.as_millis()).unwrap_or(u64::MAX);
         let expires = match claims.get("exp") {
-            None if self.allow_no_expiry => None,
+            None if self.settings.allow_no_expiry => None,
             exp => Some(exp.and_then(millis).ok_or("it has no expiry")?.saturating_add(leeway)),
         };
         if expires.is_some_and(|at| at <= now.0) {
@@ -336,7 +308,7 @@ impl JwtVerifier {
         let name = text(&settings.user_claim)
             .filter(is_valid)
             .ok_or("its user is missing or malformed; check user_claim")?;
-        let client_id = self.client_id_claim.as_ref().map(|name| {
+        let client_id = self.settings.client_id_claim.as_ref().map(|name| {
             // `*` would make it a pattern.
             let id = text(name).filter(|id| is_valid(id) && !id.contains('*'));
             id.map(str::to_owned).ok_or("its client ID is missing or malformed; check client_id_claim")

@@ -170,11 +170,7 @@ impl Checked {
         }
         let rights = Rights::read(config)?;
         let passwords = (shared.is_some() || !files.is_empty()).then(|| Logins::new(shared, files));
-        let tokens = if config.jwt.is_configured() {
-            Some(JwtVerifier::new(&config.jwt)?.with_binding(&config.settings().token_binding))
-        } else {
-            None
-        };
+        let tokens = if config.jwt.is_configured() { Some(JwtVerifier::new(&config.jwt)?) } else { None };
         let mut configured_logins = ConfiguredLogins::new(config, passwords.as_ref(), &listener_logins);
         if let Ok(registry) = Registry::placed(&config.placed_tenants()) {
             configured_logins.check(config, &registry, &rights.rules(&registry), tokens.as_ref());

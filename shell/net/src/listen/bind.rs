@@ -237,6 +237,8 @@ mod tests {
             automatic: false,
             password_file: None,
             acl_file: None,
+            accepts_services: false,
+            clients: mast_config::ListenerClients::NONE,
         }
     }
 

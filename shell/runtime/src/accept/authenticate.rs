@@ -218,7 +218,7 @@ impl Authenticator {
         };
         if let AuthAnswer::Accept { identity, .. } = &mut answer {
             let own_list = listener.acl_file.is_some().then_some(&*listener.name);
-            let clients = config.settings().listener_clients.get(&listener.name);
+            let clients = config.listener(&listener.name).map(|listener| &listener.clients);
             let mount_point = clients.and_then(|clients| clients.mount_point.as_deref());
             identity.claims =
                 std::mem::take(&mut identity.claims).with_listener(own_list).with_mount_point(mount_point);

@@ -195,7 +195,8 @@ impl Handshaker {
         if pending.listener.ws.is_some() {
             timed("the WebSocket upgrade", step, Box::pin(self.upgrade(&mut pending, &mut early))).await?;
         }
-        let clients = pending.in_force.config.settings().listener_clients.get(&pending.listener.name);
+        let clients =
+            pending.in_force.config.listener(&pending.listener.name).map(|listener| &listener.clients);
         if let Some(prefix) = clients.and_then(|clients| clients.mount_point.as_ref()) {
             pending.transport.set_mount_point(prefix, &mut pending.mqtt)?;
         }

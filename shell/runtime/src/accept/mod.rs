@@ -177,7 +177,7 @@ impl Acceptor {
         // A trusted proxy is exempt from per-source limits. They apply to each client once the proxy has named it.
         let behind_proxy = |ip: &IpAddr| {
             listener.proxy.as_ref().is_some_and(|proxy| proxy.trusts(*ip))
-                || listener.ws.is_some() && in_force.config.settings().http_proxies.trusts(*ip)
+                || listener.ws.is_some() && in_force.config.auth.trusts_proxy(*ip)
         };
         let source = accepted.ip.filter(|ip| !behind_proxy(ip));
         match self.admission.admit(&handshaker.name, listener.max_connections, source, now) {

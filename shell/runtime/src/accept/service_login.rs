@@ -28,7 +28,7 @@ impl Authenticator {
         let now = clock.now();
         let candidate = BanCandidate { tenant: None, client_id, user: Some(user), address: ip };
         let mut trail = LoginDiagnostics::default();
-        let outcome = if !config.settings().accepts_services(listener) {
+        let outcome = if !config.accepts_services(listener) {
             trail.say(STEP, "this listener does not have services = true in the configuration file");
             Err(Denial::NotAuthorized)
         } else if self.state.bans.refuses(&candidate, now.wall).is_some() {

@@ -51,7 +51,7 @@ impl ConnectorObject {
         if self.unifies_numbers {
             connector.unify_numbers();
         }
-        let allowed = config.settings().connectors.allow.iter().filter_map(|text| Destination::parse(text));
+        let allowed = config.connector_limits.allow.iter().filter_map(|text| Destination::parse(text));
         Ok(named_target(
             &config,
             identity::naming(control),

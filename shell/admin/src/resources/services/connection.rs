@@ -76,7 +76,7 @@ impl Basis {
         };
         if !admin.control.auth.services().is_valid(&self.login) {
             Err(revoked("the service was deleted, or its secret was replaced"))
-        } else if !admin.control.config().settings().accepts_services(&self.listener) {
+        } else if !admin.control.config().accepts_services(&self.listener) {
             Err(revoked("the listener no longer accepts services"))
         } else if self.certificate.as_ref().is_some_and(|certificate| certificate.is_revoked()) {
             Err(revoked("the client certificate is revoked"))

@@ -41,7 +41,7 @@ fn apply_logins(admin: &Admin) {
     let config = admin.control.config();
     let state = admin.state();
     let digests = state.services().filter_map(|service| {
-        let digest = match config.settings().services.get(&service.name) {
+        let digest = match config.services.get(&service.name) {
             Some(of_file) => digest_in(&of_file.keys),
             None => service.digest.clone(),
         };
@@ -122,7 +122,7 @@ async fn store_configured(admin: Arc<Admin>, service: ServiceObject) -> Result<(
 pub(crate) async fn apply_configured(admin: &Arc<Admin>) -> Vec<String> {
     let mut warnings = Vec::new();
     let config = admin.control.config();
-    for (name, service) in &config.settings().services {
+    for (name, service) in &config.services {
         let object = ServiceObject::new(name, service.clone(), None);
         let mut outcome = Err(Problem::overtaken());
         for _ in 0..MAX_ATTEMPTS {

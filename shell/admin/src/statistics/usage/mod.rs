@@ -144,7 +144,7 @@ fn running(admin: &Weak<Admin>) -> Option<Arc<Admin>> {
 }
 
 fn save_interval_ms(admin: &Admin) -> u64 {
-    admin.control.config().settings().usage.save_interval.as_millis() as u64
+    admin.control.config().usage.save_interval.as_millis() as u64
 }
 
 /// Samples at whole steps of the wall clock, so that the samples of all edges line up.
@@ -192,8 +192,7 @@ async fn sweep_periodically(handle: Weak<Admin>) {
 
 /// Deletes the oldest hour if it has expired. No record is older than the hour `oldest`, and the result is its new value.
 async fn sweep(admin: &Admin, oldest: u32) -> Result<u32, Problem> {
-    let (now, retention) =
-        (admin.now(), admin.control.config().settings().usage.retention.as_millis() as u64);
+    let (now, retention) = (admin.now(), admin.control.config().usage.retention.as_millis() as u64);
     let kept = (now.saturating_sub(retention) / HOUR_MS) as u32..=(now / HOUR_MS) as u32;
     if kept.contains(&oldest) || admin.is_responsible().await != Ok(true) {
         return Ok(oldest);

@@ -71,7 +71,7 @@ impl Database {
     /// `None` if no database is configured.
     pub(super) fn of_node(config: &mast_config::Config) -> Option<Database> {
         let owner = Owner::Node { default_tenant: config.default_tenant.clone() };
-        Database::new(owner, config.settings().postgres_auth.clone())
+        Database::new(owner, config.postgres_auth.clone())
     }
 
     pub(super) fn of_tenant(settings: PostgresAuth, egress: Egress) -> Result<Database, InvalidSetting> {

@@ -10,7 +10,6 @@ use http_body_util::Full;
 use hyper::{Request, header::ACCEPT};
 use mast_base::user_file::pki::Pem;
 use mast_config::Jwt;
-use mast_config::login_settings::TokenBinding;
 use mast_config::tenant_identity::{InvalidSetting, JwtSettings};
 use mast_core::time::Wall;
 use serde_json::Value;
@@ -72,7 +71,6 @@ struct Keys {
 pub struct Issuer {
     name: String,
     settings: Jwt,
-    binding: TokenBinding,
     /// The keys in the settings.
     fixed: Vec<Key>,
     key_warnings: Vec<String>,
@@ -84,7 +82,7 @@ pub struct Issuer {
 
 impl Issuer {
     pub(super) fn new(settings: JwtSettings<'_>, egress: Egress) -> Result<Issuer, InvalidSetting> {
-        let JwtSettings { issuer, jwt, binding, secret, public_key, jwks, ca } = settings;
+        let JwtSettings { issuer, jwt, secret, public_key, jwks, ca } = settings;
         let (mut fixed, key_warnings) = jwks
             .map_or(Ok(Default::default()), public_key_set)
             .map_err(|e| InvalidSetting::new("jwks", e))?;
@@ -104,7 +102,7 @@ impl Issuer {
             (None, Some(_)) => return Err(InvalidSetting::new("ca", "it has no effect without jwks_url")),
             (None, None) => None,
         };
-        let verifier = JwtVerifier::with_keys(&jwt, fixed.clone()).with_binding(&binding);
+        let verifier = JwtVerifier::with_keys(&jwt, fixed.clone());
         if endpoint.is_none() && !verifier.has_usable_key() {
             return Err(InvalidSetting::new(
                 "algorithms",
@@ -116,7 +114,6 @@ impl Issuer {
         Ok(Issuer {
             name: issuer.to_owned(),
             settings: jwt,
-            binding,
             fixed,
             key_warnings,
             endpoint,
@@ -136,7 +133,7 @@ impl Issuer {
     }
 
     pub const fn binds_client_id(&self) -> bool {
-        self.binding.client_id_claim.is_some()
+        self.settings.client_id_claim.is_some()
     }
 
     pub fn binding_warning(&self) -> Option<&'static str> {
@@ -155,8 +152,7 @@ impl Issuer {
     }
 
     fn install(&self, fetched: Vec<Key>, attempted: Option<KeyFetch>, failure: Option<&'static str>) {
-        let verifier = JwtVerifier::with_keys(&self.settings, [&self.fixed[..], &fetched].concat())
-            .with_binding(&self.binding);
+        let verifier = JwtVerifier::with_keys(&self.settings, [&self.fixed[..], &fetched].concat());
         self.keys.store(Arc::new(Keys { verifier, fetched, attempted, failure }));
     }
 

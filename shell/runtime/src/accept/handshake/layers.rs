@@ -162,7 +162,7 @@ impl Handshaker {
         pending: &mut PendingConnection,
         request: &[u8],
     ) -> Result<(), HandshakeError> {
-        let is_trusted = |ip| pending.in_force.config.settings().http_proxies.trusts(ip);
+        let is_trusted = |ip| pending.in_force.config.auth.trusts_proxy(ip);
         let Some(proxy) = pending.ip.filter(|ip| is_trusted(*ip)) else { return Ok(()) };
         let client = forwarded::client_address(request, &is_trusted)
             .map_err(|cause| HandshakeError::Refused(cause.into()))?;

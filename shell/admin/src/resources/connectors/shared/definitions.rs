@@ -57,7 +57,7 @@ impl Definitions {
         }
         let stored = Vec::from_iter(table.values().filter(|stored| !stored.value.is_deleted()).cloned());
         drop(state);
-        let of_file = &config.settings().shared_connectors;
+        let of_file = &config.shared_connectors;
         let mut parsed =
             Vec::from_iter(of_file.iter().map(|(name, shared)| (name.clone(), shared.clone(), None)));
         for stored in stored.iter().filter(|stored| !of_file.contains_key(stored.value.connector_name())) {
