@@ -1,10 +1,6 @@
 //! Password hashes: Mosquitto's `$6$`, `$7$` and `$argon2id$`, bcrypt, SCRAM verifiers and those of other systems.
 //! Passwords are arbitrary bytes and are never truncated.
 
-mod released;
-
-pub use released::StoredHash;
-
 use std::num::NonZeroU32;
 
 use argon2::{Algorithm, Argon2, Params, Version};
@@ -40,14 +36,21 @@ pub(super) const MAX_TENANT_MEMORY_BYTES: u64 = 64 << 20;
 /// bcrypt ignores password bytes beyond this length.
 const BCRYPT_MAX_PASSWORD: usize = 72;
 
-/// The scheme of a [`StoredHash`], with its parameters.
-pub(super) enum Scheme<'a> {
-    Sha512 { salt: &'a [u8], hash: &'a [u8] },
-    Pbkdf2 { iterations: NonZeroU32, salt: &'a [u8], hash: &'a [u8] },
-    Argon2id { params: &'a Params, version: Version, salt: &'a [u8], hash: &'a [u8] },
-    Bcrypt { text: &'a str, cost: u32 },
-    Scram(&'a ScramKeys),
-    Foreign(&'a ForeignHash),
+/// A stored password hash.
+#[derive(Clone)]
+pub enum StoredHash {
+    /// `$6$salt$hash`: SHA-512 of password and salt, as old mosquitto versions wrote it.
+    Sha512 { salt: Vec<u8>, hash: Vec<u8> },
+    /// `$7$iterations$salt$hash`: PBKDF2 with HMAC-SHA-512.
+    Pbkdf2 { iterations: NonZeroU32, salt: Vec<u8>, hash: Vec<u8> },
+    /// `$argon2id$v=19$m=…,t=…,p=…$salt$hash`.
+    Argon2id { params: Params, version: Version, salt: Vec<u8>, hash: Vec<u8> },
+    /// `$2a$`, `$2b$`, `$2x$` or `$2y$`.
+    Bcrypt { text: String, cost: u32 },
+    /// `SCRAM-SHA-256$…`.
+    Scram(ScramKeys),
+    /// The salted SHA-2 or PBKDF2 hash of another system.
+    Foreign(ForeignHash),
 }
 
 /// Why a string is not a usable hash. Never contains the string, which could be a password.
@@ -109,9 +112,9 @@ impl StoredHash {
         } else if ["$2a$", "$2b$", "$2x$", "$2y$"].iter().any(|p| text.starts_with(p)) {
             parse_bcrypt(text)
         } else if let Some(rest) = text.strip_prefix("SCRAM-SHA-256$") {
-            ScramKeys::parse(rest).map(Self::from_scram)
+            ScramKeys::parse(rest).map(Self::Scram)
         } else {
-            ForeignHash::parse(text).map(Self::from_foreign)
+            ForeignHash::parse(text).map(Self::Foreign)
         }
     }
 
@@ -142,34 +145,34 @@ impl StoredHash {
 
     /// A new SCRAM-SHA-256 verifier with a random salt.
     pub fn create_scram(password: &[u8]) -> Result<Self, HashProblem> {
-        ScramKeys::create(password).map(Self::from_scram)
+        ScramKeys::create(password).map(Self::Scram)
     }
 
     /// Whether `password` is correct. Takes the scheme's full time either way, so do not call it on an I/O thread.
     pub fn verify(&self, password: &[u8]) -> bool {
         #[cfg(test)]
         VERIFIED.with(|count| count.set(count.get() + 1));
-        match self.scheme() {
-            Scheme::Sha512 { salt, hash } => {
+        match self {
+            Self::Sha512 { salt, hash } => {
                 let mut context = digest::Context::new(&digest::SHA512);
                 context.update(password);
                 context.update(salt);
                 context.finish().as_ref().ct_eq(hash).into()
             }
-            Scheme::Pbkdf2 { iterations, salt, hash } => {
+            Self::Pbkdf2 { iterations, salt, hash } => {
                 let mut computed = vec![0; hash.len()];
-                pbkdf2::derive(pbkdf2::PBKDF2_HMAC_SHA512, iterations, salt, password, &mut computed);
+                pbkdf2::derive(pbkdf2::PBKDF2_HMAC_SHA512, *iterations, salt, password, &mut computed);
                 // HMAC pads its key with zeros, so trailing NUL bytes would not change the result.
                 bool::from(computed.ct_eq(hash)) & !password.ends_with(&[0])
             }
-            Scheme::Argon2id { params, version, salt, hash } => {
+            Self::Argon2id { params, version, salt, hash } => {
                 let mut computed = vec![0; hash.len()];
-                let argon = Argon2::new(Algorithm::Argon2id, version, params.clone());
+                let argon = Argon2::new(Algorithm::Argon2id, *version, params.clone());
                 argon.hash_password_into(password, salt, &mut computed).is_ok() && computed.ct_eq(hash).into()
             }
-            Scheme::Scram(keys) => keys.verify(password),
-            Scheme::Foreign(hash) => hash.verify(password),
-            Scheme::Bcrypt { text, .. } => {
+            Self::Scram(keys) => keys.verify(password),
+            Self::Foreign(hash) => hash.verify(password),
+            Self::Bcrypt { text, .. } => {
                 // bcrypt would accept a longer password on its first 72 bytes alone. It also repeats the password with
                 // NUL in between, so `a\0a` would match `a`.
                 let is_representable = password.len() <= BCRYPT_MAX_PASSWORD && !password.contains(&0);
@@ -181,13 +184,13 @@ impl StoredHash {
 
     /// Estimated CPU time of a check, in microseconds. Used to find the most expensive hash in a file.
     pub fn cost_us(&self) -> u64 {
-        match self.scheme() {
-            Scheme::Sha512 { .. } => 1,
-            Scheme::Pbkdf2 { iterations, .. } => u64::from(iterations.get()) * 45 / 100,
-            Scheme::Argon2id { params, .. } => u64::from(params.m_cost()) * u64::from(params.t_cost()),
-            Scheme::Bcrypt { cost, .. } => 57 << cost,
-            Scheme::Scram(keys) => scram_micros(keys.iterations()),
-            Scheme::Foreign(hash) => hash.cost_us(),
+        match self {
+            Self::Sha512 { .. } => 1,
+            Self::Pbkdf2 { iterations, .. } => u64::from(iterations.get()) * 45 / 100,
+            Self::Argon2id { params, .. } => u64::from(params.m_cost()) * u64::from(params.t_cost()),
+            Self::Bcrypt { cost, .. } => 57 << cost,
+            Self::Scram(keys) => scram_micros(keys.iterations()),
+            Self::Foreign(hash) => hash.cost_us(),
         }
     }
 
@@ -197,13 +200,13 @@ impl StoredHash {
     }
 
     fn memory_bytes(&self) -> u64 {
-        match self.scheme() {
-            Scheme::Argon2id { params, .. } => u64::from(params.m_cost()) << 10,
-            Scheme::Sha512 { .. }
-            | Scheme::Pbkdf2 { .. }
-            | Scheme::Bcrypt { .. }
-            | Scheme::Scram(_)
-            | Scheme::Foreign(_) => 0,
+        match self {
+            Self::Argon2id { params, .. } => u64::from(params.m_cost()) << 10,
+            Self::Sha512 { .. }
+            | Self::Pbkdf2 { .. }
+            | Self::Bcrypt { .. }
+            | Self::Scram(_)
+            | Self::Foreign(_) => 0,
         }
     }
 
@@ -229,47 +232,45 @@ impl StoredHash {
 
     /// Whether the scheme is outdated, so that the password should be set again.
     pub fn is_weak(&self) -> bool {
-        match self.scheme() {
-            Scheme::Sha512 { .. } => true,
-            Scheme::Foreign(hash) => hash.is_weak(),
-            Scheme::Pbkdf2 { .. } | Scheme::Argon2id { .. } | Scheme::Bcrypt { .. } | Scheme::Scram(_) => {
-                false
-            }
+        match self {
+            Self::Sha512 { .. } => true,
+            Self::Foreign(hash) => hash.is_weak(),
+            Self::Pbkdf2 { .. } | Self::Argon2id { .. } | Self::Bcrypt { .. } | Self::Scram(_) => false,
         }
     }
 
-    pub fn is_scram(&self) -> bool {
-        matches!(self.scheme(), Scheme::Scram(_))
+    pub const fn is_scram(&self) -> bool {
+        matches!(self, Self::Scram(_))
     }
 
-    pub fn is_foreign(&self) -> bool {
-        matches!(self.scheme(), Scheme::Foreign(_))
+    pub const fn is_foreign(&self) -> bool {
+        matches!(self, Self::Foreign(_))
     }
 }
 
 /// Formats the hash as it appears in a password file.
 impl std::fmt::Display for StoredHash {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        match self.scheme() {
-            Scheme::Sha512 { salt, hash } => {
+        match self {
+            Self::Sha512 { salt, hash } => {
                 write!(f, "$6${}${}", STANDARD.encode(salt), STANDARD.encode(hash))
             }
-            Scheme::Pbkdf2 { iterations, salt, hash } => {
+            Self::Pbkdf2 { iterations, salt, hash } => {
                 write!(f, "$7${iterations}${}${}", STANDARD.encode(salt), STANDARD.encode(hash))
             }
-            Scheme::Argon2id { params, version, salt, hash } => write!(
+            Self::Argon2id { params, version, salt, hash } => write!(
                 f,
                 "$argon2id$v={}$m={},t={},p={}${}${}",
-                u32::from(version),
+                u32::from(*version),
                 params.m_cost(),
                 params.t_cost(),
                 params.p_cost(),
                 STANDARD_NO_PAD.encode(salt),
                 STANDARD_NO_PAD.encode(hash)
             ),
-            Scheme::Bcrypt { text, .. } => f.write_str(text),
-            Scheme::Scram(keys) => keys.fmt(f),
-            Scheme::Foreign(hash) => hash.fmt(f),
+            Self::Bcrypt { text, .. } => f.write_str(text),
+            Self::Scram(keys) => keys.fmt(f),
+            Self::Foreign(hash) => hash.fmt(f),
         }
     }
 }

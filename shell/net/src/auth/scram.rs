@@ -1,6 +1,6 @@
 //! SCRAM-SHA-256 (RFC 7677) as an MQTT 5 authentication method, without channel binding.
 
-use super::hash::{HashProblem, Scheme, StoredHash};
+use super::hash::{HashProblem, StoredHash};
 use super::logins::Logins;
 use aws_lc_rs::{digest, hmac, pbkdf2, rand};
 use base64::Engine;
@@ -167,8 +167,8 @@ impl Exchange {
         let (tenant, user) = logins.resolve(tenant, &login);
         let credential = logins.find(tenant, user);
         let hash = credential.hash.filter(|hash| credential.known && hash.is_scram());
-        let keys = match hash.as_deref().map(StoredHash::scheme) {
-            Some(Scheme::Scram(keys)) => keys.clone(),
+        let keys = match hash.as_deref() {
+            Some(StoredHash::Scram(keys)) => keys.clone(),
             _ => ScramKeys::decoy(&login),
         };
         let config = SASLConfig::builder()
