@@ -56,6 +56,8 @@ pub struct Credentials<'a> {
 #[derive(Debug, Clone, Copy)]
 pub struct ConnectionDetails<'a> {
     pub client_id: &'a str,
+    /// The source port, or 0 if it is unknown.
+    pub port: u16,
     pub version: Version,
     pub clean_start: bool,
     /// Name of the listener.
@@ -375,13 +377,14 @@ impl LoginGate {
             trail.say(HTTP, "it is not configured");
             return None;
         };
-        let ConnectionDetails { client_id, version, clean_start, listener, certificate_cn } =
+        let ConnectionDetails { client_id, port, version, clean_start, listener, certificate_cn } =
             credentials.circumstances;
         let client = AuthRequest {
             client_id,
             user: credentials.user,
             password: credentials.password,
             address: credentials.source,
+            port,
             version,
             clean_start,
             listener,
@@ -553,6 +556,7 @@ mod tests {
             allow_anonymous,
             circumstances: ConnectionDetails {
                 client_id: "c",
+                port: 0,
                 version: Version::V5,
                 clean_start: true,
                 listener: "main",

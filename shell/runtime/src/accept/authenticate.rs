@@ -43,7 +43,6 @@ pub struct ClientCertificate {
 }
 
 /// What a connection keeps from the steps of its authentication.
-#[derive(Default)]
 pub(crate) struct LoginState {
     /// The SCRAM exchange in progress.
     exchange: Option<Box<Exchange>>,
@@ -51,6 +50,14 @@ pub(crate) struct LoginState {
     pub file_login: Option<FileLogin>,
     /// The peer is in `auth.trusted_proxies`.
     pub is_from_http_proxy: bool,
+    /// The client's source port, or 0 if it is unknown.
+    pub port: u16,
+}
+
+impl LoginState {
+    pub const fn new(port: u16) -> LoginState {
+        LoginState { exchange: None, file_login: None, is_from_http_proxy: false, port }
+    }
 }
 
 /// Authenticates clients and assigns their tenant.
@@ -137,21 +144,8 @@ impl Authenticator {
         self.held.load().iter().cloned().collect()
     }
 
-    /// Authenticates a client. `ip` is `None` for Unix sockets.
-    pub async fn answer(
-        &self,
-        question: AuthQuestion,
-        config: &Config,
-        listener: &Listener,
-        certificate: Option<&ClientCertificate>,
-        ip: Option<IpAddr>,
-        now: Now,
-    ) -> AuthAnswer {
-        let mut state = LoginState::default();
-        self.answer_step((question, &mut state), config, listener, (certificate, None), ip, now).await
-    }
-
-    /// Like [`Authenticator::answer`]. `state` is the same for all steps of a connection.
+    /// Runs one step of a client's authentication. `state` is the same for all steps of a connection. `ip` is `None` for
+    /// Unix sockets.
     pub(crate) async fn answer_step(
         &self,
         (question, state): (AuthQuestion, &mut LoginState),
@@ -161,7 +155,7 @@ impl Authenticator {
         ip: Option<IpAddr>,
         now: Now,
     ) -> AuthAnswer {
-        let LoginState { exchange, file_login, is_from_http_proxy } = state;
+        let LoginState { exchange, file_login, is_from_http_proxy, port } = state;
         let origin = Origin { listener, tls, is_from_http_proxy: *is_from_http_proxy };
         let (mut trail, chain) = (LoginDiagnostics::default(), self.state.chain(listener));
         let (client_id, user, mut answer) = match question {
@@ -199,6 +193,7 @@ impl Authenticator {
                     allow_anonymous: listener.allow_anonymous,
                     circumstances: ConnectionDetails {
                         client_id: &client_id,
+                        port: *port,
                         version,
                         clean_start,
                         listener: &listener.name,

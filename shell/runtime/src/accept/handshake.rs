@@ -16,7 +16,6 @@ use mast_core::conn::handshake::{Admission, AuthAnswer, AuthQuestion, Handshake,
 use mast_core::rng::Rng;
 use mast_core::tenant::memory::OVER_SHARE;
 use mast_mailbox::{Arrival, FinalCheck, Permit};
-use mast_net::auth::http::peer_port;
 use mast_net::auth::login_basis::LoginBasis;
 use mast_net::auth::services::{ServiceConnection, ServiceLogin};
 use mast_net::auth::tenant_identity::TlsPeer;
@@ -163,7 +162,7 @@ impl Handshaker {
         listener: Arc<Listener>,
         in_force: Arc<ActiveConfig>,
     ) -> Result<(), HandshakeError> {
-        let Accepted { socket, ip, peer } = accepted;
+        let Accepted { socket, ip, port, peer } = accepted;
         let mut pending = PendingConnection {
             socket: NewSocket::Unregistered(socket),
             transport: Transport::default(),
@@ -173,7 +172,7 @@ impl Handshaker {
             certificate: None,
             presented: None,
             tls_peer: None,
-            login: LoginState::default(),
+            login: LoginState::new(port),
             service: None,
             known_tenants: self.acceptor.authenticator.tenants().numbers(),
             admitted,
@@ -254,17 +253,15 @@ impl Handshaker {
                             let now = acceptor.clock.now();
                             let certificate = (pending.certificate.as_deref(), pending.tls_peer.as_deref());
                             // Boxed, so that sockets that never send a CONNECT do not pay for this future.
-                            let asked = Box::pin(acceptor.authenticator.answer_step(
+                            let answer = Box::pin(acceptor.authenticator.answer_step(
                                 (question, &mut pending.login),
                                 &pending.in_force.config,
                                 &pending.listener,
                                 certificate,
                                 pending.ip,
                                 now,
-                            ));
-                            let port =
-                                pending.peer.parse::<std::net::SocketAddr>().map_or(0, |peer| peer.port());
-                            let answer = peer_port::scope(port, asked).await;
+                            ))
+                            .await;
                             progress = match self.exceeded_limit(&answer, pending, &client_id) {
                                 Some((reason, limit)) => machine.refuse_because(reason, limit, &mut out),
                                 None => machine.authenticated(answer, &mut out),

@@ -71,6 +71,8 @@ pub struct Accepted {
     pub socket: Socket,
     /// The peer's address; `None` for Unix sockets.
     pub ip: Option<IpAddr>,
+    /// The peer's port; 0 for Unix sockets.
+    pub port: u16,
     /// The peer's address as text, for log lines.
     pub peer: String,
 }
@@ -126,8 +128,10 @@ impl Acceptor {
                 let (acceptor, handshaker) = (Arc::clone(self), Arc::clone(&handshaker));
                 loops.push(task::spawn(async move {
                     while let Some((stream, address)) = accepted.recv().await {
-                        let (ip, peer) = (Some(canonical(address.ip())), address.to_string());
-                        acceptor.admit(&handshaker, Accepted { socket: Socket::Other(stream), ip, peer });
+                        let (ip, port, peer) =
+                            (Some(canonical(address.ip())), address.port(), address.to_string());
+                        acceptor
+                            .admit(&handshaker, Accepted { socket: Socket::Other(stream), ip, port, peer });
                     }
                 }));
             }
@@ -139,8 +143,9 @@ impl Acceptor {
         loop {
             match socket.accept().await {
                 Ok((stream, address)) => {
-                    let (ip, peer) = (Some(canonical(address.ip())), address.to_string());
-                    self.admit(&handshaker, Accepted { socket: Socket::Tcp(stream), ip, peer });
+                    let (ip, port, peer) =
+                        (Some(canonical(address.ip())), address.port(), address.to_string());
+                    self.admit(&handshaker, Accepted { socket: Socket::Tcp(stream), ip, port, peer });
                 }
                 Err(error) => self.accept_failed(&handshaker.name, &error).await,
             }
@@ -153,7 +158,10 @@ impl Acceptor {
                 Ok((stream, _)) => match stream.into_std() {
                     Ok(stream) => {
                         let peer = unix_peer(&handshaker.opened);
-                        self.admit(&handshaker, Accepted { socket: Socket::Unix(stream), ip: None, peer });
+                        self.admit(
+                            &handshaker,
+                            Accepted { socket: Socket::Unix(stream), ip: None, port: 0, peer },
+                        );
                     }
                     Err(error) => mast_base::debug!(%error, "connection closed before the handshake"),
                 },

@@ -4,7 +4,6 @@
 pub mod authorization;
 pub mod client;
 pub(super) mod emqx;
-pub mod peer_port;
 pub(crate) mod template;
 pub mod tenant;
 pub(super) mod tls_advice;
@@ -237,10 +236,19 @@ impl HttpAuthenticator {
     }
 }
 
-/// The cache key, which covers every field of the request.
+/// The cache key, which covers every field of the request except the port. With it, no reconnect would hit the cache.
 fn digest(cache: &SuccessCache<User>, client: &AuthRequest<'_>) -> Digest {
-    let AuthRequest { client_id, user, password, address, version, clean_start, listener, certificate_cn } =
-        *client;
+    let AuthRequest {
+        client_id,
+        user,
+        password,
+        address,
+        port: _,
+        version,
+        clean_start,
+        listener,
+        certificate_cn,
+    } = *client;
     let flag = |present: bool| u8::from(present);
     let flags = [
         version as u8,

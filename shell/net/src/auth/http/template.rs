@@ -23,7 +23,7 @@ fn value<'a>(name: &str, client: &AuthRequest<'a>) -> Option<Cow<'a, str>> {
         Placeholder::Username => client.user.unwrap_or_default().into(),
         Placeholder::Password => std::str::from_utf8(client.password.unwrap_or_default()).ok()?.into(),
         Placeholder::PeerHost => client.address.map(|address| address.to_string()).unwrap_or_default().into(),
-        Placeholder::PeerPort => super::peer_port::current().to_string().into(),
+        Placeholder::PeerPort => client.port.to_string().into(),
         Placeholder::Listener => client.listener.into(),
         Placeholder::CommonName => client.certificate_cn.unwrap_or_default().into(),
         Placeholder::ProtocolVersion => (client.version as u8).to_string().into(),

@@ -1,6 +1,6 @@
 //! Encodes authentication requests and parses responses, in mast's format, EMQX 5's, or by status code alone.
 
-use super::{emqx, peer_port};
+use super::emqx;
 use crate::auth::credential_acl;
 use mast_core::identity::ClientType;
 use std::collections::BTreeMap;
@@ -30,6 +30,8 @@ pub struct AuthRequest<'a> {
     pub user: Option<&'a str>,
     pub password: Option<&'a [u8]>,
     pub address: Option<std::net::IpAddr>,
+    /// The source port, or 0 if it is unknown.
+    pub port: u16,
     pub version: Version,
     pub clean_start: bool,
     /// Name of the listener.
@@ -56,7 +58,7 @@ pub fn request(wire: HttpWire, client: &AuthRequest<'_>) -> Option<Vec<u8>> {
             "client_id": client.client_id,
             "username": client.user,
             "password": text.and_then(Result::ok),
-            "remote_addr": client.address.map(|ip| SocketAddr::new(ip, peer_port::current()).to_string()),
+            "remote_addr": client.address.map(|ip| SocketAddr::new(ip, client.port).to_string()),
             "protocol_version": client.version.name(),
             "clean_start": client.clean_start,
             "listener": client.listener,
@@ -311,6 +313,7 @@ mod tests {
             user: Some("u"),
             password: Some(b"p"),
             address: Some([192, 0, 2, 1].into()),
+            port: 50_000,
             version: Version::V5,
             clean_start: true,
             listener: "main",
@@ -340,7 +343,7 @@ mod tests {
         assert_eq!(
             mast,
             json!({
-                "client_id": "c1", "username": "u", "password": "p", "remote_addr": "192.0.2.1:0",
+                "client_id": "c1", "username": "u", "password": "p", "remote_addr": "192.0.2.1:50000",
                 "protocol_version": "5", "clean_start": true, "listener": "main", "certificate_cn": null,
             })
         );

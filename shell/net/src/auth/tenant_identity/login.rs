@@ -73,12 +73,14 @@ impl LoginGate {
         trail: &mut LoginDiagnostics,
     ) -> Option<Result<User, Denial>> {
         let Credentials { user, password, source, circumstances, .. } = credentials;
-        let ConnectionDetails { client_id, version, clean_start, listener, certificate_cn } = circumstances;
+        let ConnectionDetails { client_id, port, version, clean_start, listener, certificate_cn } =
+            circumstances;
         let client = AuthRequest {
             client_id,
             user,
             password,
             address: source,
+            port,
             version,
             clean_start,
             listener,

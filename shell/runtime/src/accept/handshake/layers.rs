@@ -37,6 +37,7 @@ impl Handshaker {
                         let now = Duration::from_micros(self.acceptor.clock.mono().0);
                         pending.admitted.comes_from(source.ip(), now).map_err(HandshakeError::Limit)?;
                         pending.ip = Some(source.ip());
+                        pending.login.port = source.port();
                         pending.peer = source.to_string();
                         if listener.proxy_identity {
                             pending.certificate = proxied_certificate(&received[..length])?;
@@ -169,6 +170,7 @@ impl Handshaker {
         pending.login.is_from_http_proxy = true;
         if let Some(client) = client {
             pending.ip = Some(client);
+            pending.login.port = 0;
             pending.peer = SocketAddr::new(client, 0).to_string();
         }
         let now = Duration::from_micros(self.acceptor.clock.mono().0);
