@@ -18,6 +18,7 @@ use mast_core::settings::Settings;
 use mast_core::shard::peer::PeerMsg;
 use mast_core::store::notice::Notices;
 use mast_core::tenant::Tenancy;
+use mast_net::auth::login_basis::LoginBasis;
 use mast_net::listen::socket::Socket;
 use mast_net::listen::transport::Transport;
 use mast_recording::packet_trace::Trace;
@@ -42,6 +43,8 @@ pub struct Arrival {
     pub transport: Transport,
     /// The authenticated client and its CONNECT.
     pub admission: Box<Admission>,
+    /// The configuration that the login rests on, if a reload can withdraw it.
+    pub login_basis: Option<Arc<LoginBasis>>,
     /// Bytes that must be written first, such as the WebSocket response or TLS records.
     pub unwritten: Vec<u8>,
     /// The client's address and ID, for log lines.

@@ -1,13 +1,11 @@
 //! The layers between the socket and MQTT: any of TLS, WebSocket and a mount point. They perform no I/O and only transform bytes,
 //! so a connection can change threads between any two calls.
 
-use crate::auth::login_basis::LoginBasis;
 use crate::listen::mount_point::MountPoint;
 use crate::listen::revocation::TrackedCertificate;
 use crate::listen::ws_codec::{CloseCode, WsCodec, WsState, wrap, write_close};
 use rustls::ServerConnection;
 use std::io::{self, Read, Write};
-use std::sync::Arc;
 
 /// The layers of a connection.
 #[derive(Debug, Default)]
@@ -19,8 +17,6 @@ pub struct Transport {
     ws_end: CloseCode,
     /// Travels with the TLS session from the acceptor to the shard.
     certificate: Option<Box<TrackedCertificate>>,
-    /// Travels the same way, because the released `Arrival` cannot grow.
-    login_basis: Option<Arc<LoginBasis>>,
 }
 
 /// The state of the connection after some input.
@@ -36,7 +32,7 @@ impl Transport {
     /// A transport with these layers.
     #[must_use]
     pub fn new(tls: Option<Box<ServerConnection>>, ws: Option<Box<WsCodec>>) -> Transport {
-        Transport { tls, ws, mount: None, ws_end: CloseCode::Normal, certificate: None, login_basis: None }
+        Transport { tls, ws, mount: None, ws_end: CloseCode::Normal, certificate: None }
     }
 
     pub fn with_certificate(self, certificate: Option<TrackedCertificate>) -> Transport {
@@ -45,14 +41,6 @@ impl Transport {
 
     pub fn take_certificate(&mut self) -> Option<Box<TrackedCertificate>> {
         self.certificate.take()
-    }
-
-    pub fn with_login_basis(self, login_basis: Option<Arc<LoginBasis>>) -> Transport {
-        Transport { login_basis, ..self }
-    }
-
-    pub fn take_login_basis(&mut self) -> Option<Arc<LoginBasis>> {
-        self.login_basis.take()
     }
 
     /// True if socket bytes are MQTT bytes.

@@ -408,8 +408,9 @@ impl Handshaker {
         let acceptor = Arc::clone(&self.acceptor);
         let arrival = Arrival {
             socket: socket.into_unregistered()?,
-            transport: transport.with_login_basis(login_basis),
+            transport,
             admission,
+            login_basis,
             unwritten: Vec::new(),
             peer: peer.into_boxed_str(),
             permit: Some(permit),

@@ -69,6 +69,7 @@ pub fn attach(
         socket: Socket::Other(Box::new(other)),
         transport: Transport::default(),
         admission,
+        login_basis: None,
         unwritten: Vec::new(),
         peer: format!("{source} ({client_id})").into(),
         permit: Some(Permit(permit)),

@@ -94,14 +94,13 @@ impl Driver {
     /// Gives an authenticated connection to the shard. If it returns an ID, the caller must spawn the connection's task.
     pub(super) fn admit(&mut self, mut arrival: Arrival) -> Option<ConnId> {
         let certificate = arrival.transport.take_certificate();
-        let login_basis = arrival.transport.take_login_basis();
         let revoked = certificate.as_deref().is_some_and(TrackedCertificate::is_revoked)
-            || login_basis.as_deref().is_some_and(|basis| self.is_withdrawn(basis, &arrival.peer));
+            || arrival.login_basis.as_deref().is_some_and(|basis| self.is_withdrawn(basis, &arrival.peer));
         if revoked || !(arrival.last_look.0)(&arrival.admission) {
             refuse(arrival, if revoked { Reason::NOT_AUTHORIZED } else { Reason::BANNED });
             return None;
         }
-        let Arrival { socket, transport, admission, unwritten, peer, permit, .. } = arrival;
+        let Arrival { socket, transport, admission, login_basis, unwritten, peer, permit, .. } = arrival;
         let socket = match socket.register() {
             Ok(socket) => socket,
             Err(error) => {
