@@ -2,7 +2,7 @@
 
 use super::mosquitto::Acl;
 use super::ordered::RuleList;
-use super::principal::{Decider, Layer, Principal, Verdict};
+use super::principal::{Layer, Principal, Verdict};
 use crate::identity::Claims;
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -93,13 +93,12 @@ impl Policy<'_> {
     /// Describes what decided a verdict, for the client.
     #[must_use]
     pub fn reason(&self, verdict: Verdict) -> String {
-        let Decider::Broker(layer) = verdict.decider() else { return "the authorization service".into() };
         let mut out = String::new();
         let name = |list: Option<&RuleList>| {
             let rule = verdict.rule.and_then(|n| list?.rules().get(n as usize));
             rule.map_or_else(|| String::from("a deleted rule"), |r| alloc::format!("rule {}", r.name))
         };
-        match layer {
+        match verdict.layer {
             Layer::Open => out.push_str("there are no rules"),
             Layer::Reserved => out.push_str("the topic is the broker's own"),
             Layer::Node => {
@@ -118,6 +117,7 @@ impl Policy<'_> {
             }
             Layer::Credential => out.push_str("the ACL of the credential"),
             Layer::Listener => out.push_str("the listener's access control list"),
+            Layer::Service => out.push_str("the authorization service"),
             Layer::Superuser => out.push_str("superuser"),
             Layer::NoRule => out.push_str("no rule matches"),
         }

@@ -89,6 +89,8 @@ pub enum Layer {
     Credential,
     /// The listener's own list in Mosquitto's format.
     Listener,
+    /// The authorization service.
+    Service,
 }
 
 /// An authorization decision and its source.
@@ -123,23 +125,9 @@ impl Verdict {
     pub const OPEN: Verdict = Verdict { allowed: true, layer: Layer::Open, rule: None };
     /// The verdict for a topic that no client may publish to, regardless of the rules.
     pub const RESERVED: Verdict = Verdict { allowed: false, layer: Layer::Reserved, rule: None };
-}
-
-/// Who has made a decision. The released [`Layer`] has no variant for the service, so a [`Verdict`] encodes it as
-/// [`Layer::Credential`] without a rule.
-pub(super) enum Decider {
-    Broker(Layer),
-    Service,
-}
-
-impl Verdict {
-    /// The authorization service has not allowed it.
+    /// The verdict when the authorization service has not allowed the request.
     pub(crate) const NOT_GRANTED_BY_SERVICE: Verdict =
-        Verdict { allowed: false, layer: Layer::Credential, rule: None };
-
-    pub(super) fn decider(self) -> Decider {
-        if self == Verdict::NOT_GRANTED_BY_SERVICE { Decider::Service } else { Decider::Broker(self.layer) }
-    }
+        Verdict { allowed: false, layer: Layer::Service, rule: None };
 }
 
 /// The rules of one client.

@@ -104,7 +104,7 @@ variants! {
         7 Disconnect(reason), 8 TooManyDelayed
     }
     Access { 0 Publish, 1 Receive, 2 Subscribe }
-    Layer { 0 Open, 1 Reserved, 2 Node, 3 Tenant, 4 List, 5 Superuser, 6 NoRule, 7 Credential, 8 Listener }
+    Layer { 0 Open, 1 Reserved, 2 Node, 3 Tenant, 4 List, 5 Superuser, 6 NoRule, 7 Credential, 8 Listener, 9 Service }
     Role { 0 Receiver, 1 Publisher, 2 Group }
     Refused { 0 MatchBudget, 1 OfflineFull, 2 RetainedLimit }
     Drop {

@@ -173,6 +173,7 @@ impl Rights {
             Layer::Tenant => rule(policy.tenant),
             Layer::Credential => "the ACL of its credential".into(),
             Layer::Listener => "the listener's access control list".into(),
+            Layer::Service => "the authorization service".into(),
             Layer::Superuser => "a superuser, and no rule of the node matches".into(),
             Layer::List => {
                 let file = self.acl_of_tenant(tenant);
