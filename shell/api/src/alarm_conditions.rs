@@ -8,7 +8,6 @@ use mast_admin::jobs::unloaded_tenants;
 use mast_admin::objects::alarms::Alarm;
 use mast_config::connector::Connector;
 use mast_config::connector::shared::unmarked_name;
-use mast_config::limit_table::LimitId;
 use mast_core::identity::ALARM_TOPIC;
 use mast_core::tenant::limits::Row;
 use mast_core::time::Wall;
@@ -237,7 +236,7 @@ pub(super) async fn limit_alarms(caller: &Caller, mut tenants: Vec<String>) -> V
         for limit in limits.unwrap_or_default() {
             if let LimitView { name, used: Some(used @ 1..), value: Some(value), observe, .. } = limit
                 && used as f64 >= NEARLY_FULL * value as f64
-                && !LimitId::named(&name).is_some_and(LimitId::is_share)
+                && !Row::named(&name).is_some_and(Row::is_share)
             {
                 let message = format!("tenant {tenant} uses {used} of its {name} limit of {value}");
                 let critical = used >= value && !observe;

@@ -13,7 +13,6 @@ use mast_admin::node::limit_layers::{LimitSource, ResolvedLimit};
 use mast_base::model::problem::Problem;
 use mast_base::model::records::LimitObject;
 use mast_config::limit_ceilings;
-use mast_config::limit_table::LimitId;
 use mast_config::tenant_limits::node_default;
 use mast_core::ask::{Answer, Ask};
 use mast_core::ids::TenantId;
@@ -133,19 +132,16 @@ async fn shard_usage(admin: &Admin, id: TenantId) -> Result<TenantUsage, Problem
 /// All limits of a tenant, in the order of the table.
 async fn all(admin: &Admin, tenant: &str, id: TenantId) -> Result<Vec<LimitView>, Problem> {
     let usage = shard_usage(admin, id).await?;
-    Ok(LimitId::ALL.into_iter().map(|key| view(admin, &usage, tenant, id, key)).collect())
+    Ok(Row::all().map(|key| view(admin, &usage, tenant, id, key)).collect())
 }
 
 /// One limit of a tenant.
-async fn one(admin: &Admin, tenant: &str, id: TenantId, key: LimitId) -> Result<LimitView, Problem> {
-    let usage = match key {
-        LimitId::Row(_) => shard_usage(admin, id).await?,
-        _ => TenantUsage::default(),
-    };
+async fn one(admin: &Admin, tenant: &str, id: TenantId, key: Row) -> Result<LimitView, Problem> {
+    let usage = if key.is_share() { TenantUsage::default() } else { shard_usage(admin, id).await? };
     Ok(view(admin, &usage, tenant, id, key))
 }
 
-fn view(admin: &Admin, usage: &TenantUsage, tenant: &str, id: TenantId, key: LimitId) -> LimitView {
+fn view(admin: &Admin, usage: &TenantUsage, tenant: &str, id: TenantId, key: Row) -> LimitView {
     let revision = admin.state().get::<LimitObject>(&[tenant, key.name()]).map(|stored| stored.revision);
     let resolved = admin.limit_layers(tenant, key).resolve();
     let limit = resolved.and_then(ResolvedLimit::active);
@@ -177,51 +173,45 @@ fn view(admin: &Admin, usage: &TenantUsage, tenant: &str, id: TenantId, key: Lim
     }
 }
 
-fn usage_and_hits(admin: &Admin, shards: &TenantUsage, id: TenantId, key: LimitId) -> (Option<u64>, Hits) {
+fn usage_and_hits(admin: &Admin, shards: &TenantUsage, id: TenantId, key: Row) -> (Option<u64>, Hits) {
     let no_hits = Hits { enforced: 0, observed: 0 };
     match key {
         // The store, not the shards, accounts for the log.
-        LimitId::Row(Row::LogBytes) => {
+        Row::LogBytes => {
             let log = admin.control.store().log_use_of(id);
             (Some(log.bytes), Hits { enforced: log.enforced, observed: log.observed })
         }
-        LimitId::Row(row) => {
+        Row::ReservedMemory => {
+            let bytes = admin.control.memory().tenants().footprints().get(&id).map_or(0, Footprint::total);
+            (Some(bytes), no_hits)
+        }
+        row => {
             let enforced = shards.hits.enforced[row as usize];
             let observed = shards.hits.observed[row as usize];
             (shards.usage.of(row), Hits { enforced, observed })
         }
-        LimitId::ReservedMemory => {
-            let bytes = admin.control.memory().tenants().footprints().get(&id).map_or(0, Footprint::total);
-            (Some(bytes), no_hits)
-        }
-        _ => (None, no_hits),
     }
 }
 
-fn named(name: &str) -> Result<LimitId, Problem> {
-    LimitId::named(name).ok_or_else(|| Problem::missing("limit"))
+fn named(name: &str) -> Result<Row, Problem> {
+    Row::named(name).ok_or_else(|| Problem::missing("limit"))
 }
 
 /// Checks that the API may set a tenant's limit, and to this value.
-fn check(
-    admin: &Admin,
-    tenant: &str,
-    key: LimitId,
-    value: Option<u64>,
-    observe: bool,
-) -> Result<(), Problem> {
+fn check(admin: &Admin, tenant: &str, key: Row, value: Option<u64>, observe: bool) -> Result<(), Problem> {
     admin.control.check_limit_owner(tenant, key)?;
     check_value(key, value, observe)
 }
 
-pub(super) fn check_value(key: LimitId, value: Option<u64>, observe: bool) -> Result<(), Problem> {
+pub(super) fn check_value(key: Row, value: Option<u64>, observe: bool) -> Result<(), Problem> {
     if observe && key.is_share() {
         let what = format!("{} cannot be observed", key.name());
         return Err(Problem::invalid(what, "set it without observe").at("observe"));
     }
     let Some(value) = value else { return Ok(()) };
-    key.check(value)
-        .map_err(|what| Problem::invalid(what, "send a value in this range, or delete the limit").at("value"))
+    key.check(value).map_err(|what| {
+        Problem::invalid(what.0, "send a value in this range, or delete the limit").at("value")
+    })
 }
 
 /// Checks a limit as setting it would.
@@ -232,7 +222,7 @@ pub(super) fn check_stored(admin: &Admin, limit: &LimitObject) -> Result<(), Pro
 /// Names the node's setting that keeps a stored limit from taking effect.
 pub(super) fn ceiling_warning(admin: &Admin, tenant: &str, name: &str) -> Option<String> {
     let value = admin.state().get::<LimitObject>(&[tenant, name])?.value.value;
-    limit_ceilings::warning(&admin.control.config(), LimitId::named(name)?, value)
+    limit_ceilings::warning(&admin.control.config(), Row::named(name)?, value)
 }
 
 pub(super) fn routes(handle: &AdminHandle) -> Routes {

@@ -10,7 +10,7 @@ use mast_admin::resources::rules::check_replacement;
 use mast_base::model::declared::{GroupObject, StreamObject};
 use mast_base::model::problem::Problem;
 use mast_config::given::Settings;
-use mast_config::limit_table::LimitId;
+use mast_core::tenant::limits::Row;
 use mast_core::tenant::registry;
 use mast_core::topic;
 use serde::Deserialize;
@@ -68,7 +68,7 @@ pub(super) fn check_name(name: &str) -> Result<(), Problem> {
 fn change_limit(plan: &mut PlanObject, name: String, change: Option<PlanLimitChange>) -> Result<(), Problem> {
     let unknown =
         || Problem::invalid(format!("there is no limit {name:.64?}"), "docs/limits.md lists the names");
-    let id = LimitId::named(&name).ok_or_else(unknown)?;
+    let id = Row::named(&name).ok_or_else(unknown)?;
     let former = plan.limits.remove(&name);
     let Some(change) = change else { return Ok(()) };
     let Some(value) = change.value.or(former.map(|former| former.value)) else {

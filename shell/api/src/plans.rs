@@ -17,7 +17,7 @@ use mast_base::model::problem::Problem;
 use mast_base::model::records::TenantObject;
 use mast_config::kind::show_time;
 use mast_config::limit_ceilings;
-use mast_config::limit_table::LimitId;
+use mast_core::tenant::limits::Row;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use std::collections::BTreeMap;
@@ -229,8 +229,7 @@ pub(super) async fn write(
     }
     for (name, limit) in plan.limits.iter().filter(|(name, limit)| former.limits.get(*name) != Some(limit)) {
         let config = admin.control.config();
-        warnings
-            .extend(LimitId::named(name).and_then(|id| limit_ceilings::warning(&config, id, limit.value)));
+        warnings.extend(Row::named(name).and_then(|id| limit_ceilings::warning(&config, id, limit.value)));
     }
     if former.rules.is_none() && plan.rules.is_some() {
         let warning = "the plan now has rules, so auth.default_access decides its tenants' requests that match no rule, and denies them by default";

@@ -23,7 +23,6 @@ pub mod keys;
 pub mod kind;
 mod layers;
 pub mod limit_ceilings;
-pub mod limit_table;
 pub mod limits;
 mod listener_clients;
 pub mod listeners;
@@ -81,7 +80,6 @@ use connector::{Connector, Connectors, SharedConnector};
 use declared::Declarations;
 use keys::{Tenants, Tls};
 use kind::Switch;
-use limit_table::LimitValues;
 use mast_core::tenant::limits::{Limit, Row, TenantLimits};
 use postgres_auth::PostgresAuth;
 use rules::RuleKeys;
@@ -120,8 +118,6 @@ pub struct Config {
     pub tenant_limits: TenantLimits,
     /// Per-tenant limits, which override the defaults.
     pub own_limits: BTreeMap<String, TenantLimits>,
-    default_limits: LimitValues,
-    limits_by_tenant: BTreeMap<String, LimitValues>,
     pub certificate_rules: Vec<CertificateRule>,
     /// Rules of the node and of tenants.
     pub rules: RuleLists,
@@ -178,6 +174,11 @@ impl Config {
 
     pub fn accepts_services(&self, listener: &str) -> bool {
         self.listener(listener).is_some_and(|listener| listener.accepts_services)
+    }
+
+    /// The value in `[tenant.<name>.limits]`, which may be [`Limit::NONE`].
+    pub fn own_limit(&self, tenant: &str, row: Row) -> Option<Limit> {
+        self.own_limits.get(tenant)?.value(row)
     }
 
     /// All tenants in the order of their ids, each with whether it is spread over all shards.
@@ -273,9 +274,8 @@ impl Sources {
         }
         let joins_local_core = cluster::join_local_core(layers, &mut cluster, &mut admin);
         let (names, tenant_sections) = identity::tenants(layers, &tenants);
-        let mut default_limits =
+        let mut tenant_limits =
             tenant_limits::build(layers, &["tenant_limits"], &tenant_limits::DEFAULT_KEYS);
-        let mut tenant_limits = default_limits.take_rows();
         if limits.max_connections_per_tenant > 0 {
             // `limits.max_connections_per_tenant` is the older name of `tenant_limits.connections`.
             let limit = Limit::enforced(limits.max_connections_per_tenant as u64);
@@ -284,16 +284,11 @@ impl Sources {
         trusted_proxies::check(layers, &auth);
         let rule_keys = rules::as_written(layers, &names);
         let declared = declared::all(layers, &names);
-        let mut limits_by_tenant = BTreeMap::new();
         let mut own_limits = BTreeMap::new();
         for name in tenant_sections.keys() {
-            let mut own = tenant_limits::build(layers, &["tenant", name, "limits"], &tenant_limits::OWN_KEYS);
-            let rows = own.take_rows();
-            if rows != TenantLimits::default() {
-                own_limits.insert(name.clone(), rows);
-            }
-            if !own.is_empty() {
-                limits_by_tenant.insert(name.clone(), own);
+            let own = tenant_limits::build(layers, &["tenant", name, "limits"], &tenant_limits::OWN_KEYS);
+            if own != TenantLimits::default() {
+                own_limits.insert(name.clone(), own);
             }
         }
         let certificate_rules = identity::certificate_rules(layers);
@@ -365,8 +360,6 @@ impl Sources {
             tenant_sections,
             tenant_limits,
             own_limits,
-            default_limits,
-            limits_by_tenant,
             certificate_rules,
             rules,
             rule_keys,

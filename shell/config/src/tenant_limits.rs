@@ -1,13 +1,12 @@
-//! The sections `[tenant_limits]` and `[tenant.<name>.limits]`. They have one key for each [`LimitId`],
+//! The sections `[tenant_limits]` and `[tenant.<name>.limits]`. They have one key for each [`Row`],
 //! plus `observe`, which lists the limits that are counted but not enforced.
 
-use mast_core::tenant::limits::{LIMITS, Limit, Row};
+use mast_core::tenant::limits::{ABSOLUTE_LIMITS, LIMITS, Limit, LimitKind, Row, TenantLimits};
 
 use super::{
     invalid,
     kind::{Kind, Raw, Value},
     layers::Layers,
-    limit_table::{LimitId, LimitValues},
     nearest::nearest,
     table::Key,
 };
@@ -25,64 +24,45 @@ pub const DOC_OWN: &str = "Limits of one tenant; unset keys are inherited from `
 const OBSERVE_DOC: &str = "Limits to observe without enforcing: nothing is refused or throttled, and \
      `mast_tenant_limit_hits_total{mode=\"observed\"}` counts the violations.";
 
-/// The keys of the released limits, and `observe`.
-pub const KEYS: [Key; LIMITS.len() + 1] = keys(false);
-
 /// The keys of the section for all tenants. A share that all tenants have would mean nothing.
-pub(super) const DEFAULT_KEYS: [Key; OWN_KEYS.len() - share_count()] = keys(false);
+pub(super) const DEFAULT_KEYS: [Key; ABSOLUTE_LIMITS + 1] = keys();
 
 /// The keys of a tenant's own section.
-pub(super) const OWN_KEYS: [Key; LimitId::ALL.len() + 1] = keys(true);
-
-const fn share_count() -> usize {
-    let mut count = 0;
-    let mut ids: &[LimitId] = &LimitId::ALL;
-    while let [id, later @ ..] = ids {
-        if id.is_share() {
-            count += 1;
-        }
-        ids = later;
-    }
-    count
-}
+pub const OWN_KEYS: [Key; LIMITS.len() + 1] = keys();
 
 /// The keys of the first limits, followed by `observe`.
-const fn keys<const COUNT: usize>(with_shares: bool) -> [Key; COUNT] {
+const fn keys<const COUNT: usize>() -> [Key; COUNT] {
     let mut keys = [Key { name: "observe", kind: Kind::List, default: "", doc: OBSERVE_DOC }; COUNT];
-    let mut filled = 0;
-    let mut next = 0;
-    while filled < COUNT - 1 {
-        let limit = LimitId::ALL[next].definition();
-        if with_shares || !limit.is_share {
-            keys[filled] =
-                Key { name: limit.name, kind: Kind::Limit(limit.unit), default: "", doc: limit.meaning };
-            filled += 1;
-        }
-        next += 1;
+    let mut index = 0;
+    while index < COUNT - 1 {
+        let limit = &LIMITS[index];
+        keys[index] =
+            Key { name: limit.name, kind: Kind::Limit(limit.unit), default: "", doc: limit.meaning };
+        index += 1;
     }
     keys
 }
 
 /// The limits that a section with these keys sets.
-pub(super) fn build(layers: &mut Layers, path: &[&str], keys: &'static [Key]) -> LimitValues {
+pub(super) fn build(layers: &mut Layers, path: &[&str], keys: &'static [Key]) -> TenantLimits {
     let values = layers.section(path, keys);
     let observed = match values.get("observe") {
         Some(Value::List(names)) => names.as_slice(),
         Some(_) | None => &[],
     };
-    let mut limits = LimitValues::default();
-    for id in LimitId::ALL {
-        let Some(Value::Limit(_, Some(value))) = values.get(id.name()) else { continue };
-        let observe = observed.iter().any(|name| name == id.name());
-        if let Err(problem) = limits.set(id, Limit { value: *value, observe }) {
-            invalid(layers, &[path, &[id.name()]].concat(), problem);
+    let mut limits = TenantLimits::default();
+    for row in Row::all() {
+        let Some(Value::Limit(_, Some(value))) = values.get(row.name()) else { continue };
+        let observe = observed.iter().any(|name| name == row.name());
+        if let Err(problem) = limits.set(row.name(), Some(Limit { value: *value, observe })) {
+            invalid(layers, &[path, &[row.name()]].concat(), problem.0);
         }
     }
     for name in observed {
         let problem = match named(name) {
             Err(problem) => problem,
-            Ok(id) if id.is_share() => format!("{name} cannot be observed"),
-            Ok(id) if limits.get(id).is_none() => {
+            Ok(row) if row.is_share() => format!("{name} cannot be observed"),
+            Ok(row) if limits.value(row).is_none() => {
                 format!("{name} is listed in observe, but this section sets no value for it")
             }
             Ok(_) => continue,
@@ -94,9 +74,9 @@ pub(super) fn build(layers: &mut Layers, path: &[&str], keys: &'static [Key]) ->
 
 /// # Errors
 /// No limit has this name. The message suggests one.
-pub fn named(name: &str) -> Result<LimitId, String> {
-    LimitId::named(name).ok_or_else(|| {
-        let suggestion = match nearest(name, LimitId::ALL.into_iter().map(LimitId::name)) {
+pub fn named(name: &str) -> Result<Row, String> {
+    Row::named(name).ok_or_else(|| {
+        let suggestion = match nearest(name, Row::all().map(Row::name)) {
             Some(near) => format!("did you mean \"{near}\"?"),
             None => "`mast limits reference` lists them".to_owned(),
         };
@@ -150,31 +130,21 @@ pub fn reference() -> String {
     out.push_str("\n| limit | default | unit | meaning | an MQTT 5 client sees | a 3.1 or 3.1.1 client sees | metric |\n");
     out.push_str("| --- | --- | --- | --- | --- | --- | --- |\n");
     for def in &LIMITS {
-        let default = if def.default == "none" { "none".to_owned() } else { format!("`{}`", def.default) };
-        let usage = if def.usage { ", `mast_tenant_usage`" } else { "" };
+        let LimitKind::Absolute { v5, v3, usage, .. } = def.kind else { continue };
+        let default = def.row.default_key().map_or_else(|| "none".to_owned(), |key| format!("`{key}`"));
+        let usage = if usage { ", `mast_tenant_usage`" } else { "" };
         out.push_str(&format!(
-            "| `{0}` | {default} | {1} | {2} | {3} | {4} | `mast_tenant_limit_hits_total{{limit=\"{0}\"}}`{usage} |\n",
+            "| `{0}` | {default} | {1} | {2} | {v5} | {v3} | `mast_tenant_limit_hits_total{{limit=\"{0}\"}}`{usage} |\n",
             def.name,
             def.unit.name(),
             def.meaning,
-            def.v5,
-            def.v3,
-        ));
-    }
-    for id in LimitId::ALL.into_iter().skip(LIMITS.len()).filter(|id| !id.is_share()) {
-        let limit = id.definition();
-        out.push_str(&format!(
-            "| `{}` | none | {} | {} | | | |\n",
-            limit.name,
-            limit.unit.name(),
-            limit.meaning
         ));
     }
     out.push_str(
         "\nThese set one tenant's [fair share](tenants.md#fair-shares), and cannot be observed:\n\n",
     );
-    for id in LimitId::ALL.into_iter().filter(|id| id.is_share()) {
-        out.push_str(&format!("- `{}`: {}\n", id.name(), id.definition().meaning));
+    for row in Row::all().filter(|row| row.is_share()) {
+        out.push_str(&format!("- `{}`: {}\n", row.name(), row.definition().meaning));
     }
     out
 }
@@ -182,7 +152,7 @@ pub fn reference() -> String {
 /// The value of the node setting that the table names as a limit's default.
 pub fn node_default(config: &super::Config, row: Row) -> Option<u64> {
     let settings = super::core_settings::settings_of(config);
-    let value = match LIMITS[row as usize].default {
+    let value = match row.default_key()? {
         "limits.max_subscriptions_per_session" => settings.max_filters_per_session.into(),
         "limits.max_group_members" => settings.max_group_members.into(),
         "limits.max_offline_bytes_per_tenant" => config.limits.max_offline_bytes_per_tenant,

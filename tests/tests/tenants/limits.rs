@@ -3,7 +3,7 @@
 
 use mast_core::{
     codec::{AckKind, PacketType, SubOptions},
-    tenant::limits::{LIMITS, Row},
+    tenant::limits::{ABSOLUTE_LIMITS, LIMITS, Row},
 };
 use mast_tests::{
     Broker, Client, Connect, Property, Version,
@@ -111,6 +111,9 @@ fn setting(row: Row) -> (&'static str, &'static str) {
         Row::KeepAliveMin => ("\"1m\"", ""),
         Row::KeepAliveMax => ("\"1s\"", ""),
         Row::Wildcards | Row::SharedSubscriptions | Row::Retain => ("false", ""),
+        Row::Weight | Row::ReservedMemory | Row::ReservedStorage => {
+            unreachable!("a share cannot be exceeded")
+        }
     }
 }
 
@@ -342,6 +345,9 @@ fn exceed(row: Row, case: &Case) {
             let out = Out { topic: "t", payload: b"x", qos: 1, retain: true, ..Out::default() };
             case.check_publish(&mut client, &out, 0x9A);
         }
+        Row::Weight | Row::ReservedMemory | Row::ReservedStorage => {
+            unreachable!("a share cannot be exceeded")
+        }
     }
 }
 
@@ -355,7 +361,7 @@ fn hits(broker: &Broker, row: Row, mode: &str) -> f64 {
 /// Exceeds every limit in one protocol version and mode, and checks the hit counters.
 fn exceed_all(version: Version, observed: bool) {
     runs_once("it sets one tenant's limits and reads broker-wide metrics");
-    for def in &LIMITS {
+    for def in &LIMITS[..ABSOLUTE_LIMITS] {
         let (value, more) = setting(def.row);
         let name = def.name;
         let observe = if observed { format!("observe = [\"{name}\"]\n") } else { String::new() };

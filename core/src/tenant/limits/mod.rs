@@ -9,7 +9,7 @@ use crate::ids::TenantId;
 use alloc::collections::BTreeSet;
 use alloc::string::{String, ToString};
 use alloc::sync::Arc;
-pub use table::{LIMITS, Row, Unit};
+pub use table::{ABSOLUTE_LIMITS, LIMITS, LimitDef, LimitKind, MAX_WEIGHT, Row, Unit};
 
 /// A limit of one tenant.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -50,6 +50,17 @@ pub struct TenantLimits {
 pub struct BadLimit(pub String);
 
 impl TenantLimits {
+    /// Creates the limits from each row's value.
+    pub fn from_fn(mut limit_of: impl FnMut(Row) -> Option<Limit>) -> TenantLimits {
+        TenantLimits { rows: LIMITS.map(|def| limit_of(def.row)) }
+    }
+
+    /// The value of a row, even if it is the exemption [`Limit::NONE`].
+    #[must_use]
+    pub const fn value(&self, row: Row) -> Option<Limit> {
+        self.rows[row as usize]
+    }
+
     /// The limit of a row, if one is set.
     #[must_use]
     pub fn get(&self, row: Row) -> Option<Limit> {
@@ -109,13 +120,34 @@ impl Row {
         LIMITS[self as usize].name
     }
 
+    /// The row's definition.
+    #[must_use]
+    pub const fn definition(self) -> &'static LimitDef {
+        &LIMITS[self as usize]
+    }
+
+    /// Whether it is a [`LimitKind::Share`].
+    #[must_use]
+    pub const fn is_share(self) -> bool {
+        matches!(self.definition().kind, LimitKind::Share)
+    }
+
+    /// The key of the node setting that applies if the limit is not set.
+    #[must_use]
+    pub fn default_key(self) -> Option<&'static str> {
+        match self.definition().kind {
+            LimitKind::Absolute { default: "none", .. } | LimitKind::Share => None,
+            LimitKind::Absolute { default, .. } => Some(default),
+        }
+    }
+
     /// Checks a value for this row. [`Limit::NONE`] is always valid.
     ///
     /// # Errors
     /// The value is out of range. The message states the range.
     pub fn check(self, value: u64) -> Result<(), BadLimit> {
-        let def = &LIMITS[self as usize];
-        let (min, max) = def.unit.range();
+        let def = self.definition();
+        let (min, max) = def.range;
         if value == Limit::NONE || (min..=max).contains(&value) {
             return Ok(());
         }
@@ -130,7 +162,7 @@ impl Row {
     }
 }
 
-/// The limits of all tenants of a node.
+/// The absolute limits of all tenants of a node.
 #[derive(Clone, Debug, Default)]
 pub struct Limits {
     all: Arc<TenantLimits>,
@@ -146,9 +178,10 @@ impl Limits {
         Limits { all: Arc::new(all), own: TenantMap::default() }
     }
 
-    /// Sets a tenant's own limits. Unset rows use the default for all tenants.
-    pub fn give(&mut self, tenant: TenantId, limits: TenantLimits) {
-        self.own.set(tenant, Some(Arc::new(limits)));
+    /// Sets a tenant's own limits, except for its shares. Unset rows use the default for all tenants.
+    pub fn give(&mut self, tenant: TenantId, mut limits: TenantLimits) {
+        limits.rows[ABSOLUTE_LIMITS..].fill(None);
+        self.own.set(tenant, (limits != TenantLimits::default()).then(|| Arc::new(limits)));
     }
 
     /// Removes a tenant's own limits.
@@ -184,8 +217,10 @@ mod tests {
         for (index, def) in LIMITS.iter().enumerate() {
             assert_eq!(def.row as usize, index, "{}", def.name);
             assert_eq!(Row::named(def.name), Some(def.row));
-            for text in [def.meaning, def.v5, def.v3] {
-                assert!(text.ends_with('.'), "{}: {text}", def.name);
+            assert_eq!(def.row.is_share(), index >= ABSOLUTE_LIMITS, "{}", def.name);
+            assert!(def.meaning.ends_with('.'), "{}", def.name);
+            if let LimitKind::Absolute { v5, v3, .. } = def.kind {
+                assert!(v5.ends_with('.') && v3.ends_with('.'), "{}", def.name);
             }
         }
     }
@@ -202,6 +237,17 @@ mod tests {
         assert_eq!(limits.of(TenantId(0)).get(Row::Connections), Some(Limit::enforced(5)));
         assert_eq!(limits.of(TenantId(1)).get(Row::Connections), None);
         assert_eq!(limits.of(TenantId(1)).get(Row::Subscriptions), Some(Limit::enforced(9)));
+    }
+
+    #[test]
+    fn shares_do_not_reach_the_shards() {
+        let mut own = TenantLimits::default();
+        own.set("weight", Some(Limit::enforced(5))).expect("good");
+        assert!(own.set("weight", Some(Limit::enforced(0))).is_err());
+        assert!(!own.is_empty());
+        let mut limits = Limits::default();
+        limits.give(TenantId(1), own);
+        assert!(limits.of(TenantId(1)).is_empty());
     }
 
     #[test]

@@ -67,6 +67,9 @@ impl Unit {
     }
 }
 
+/// The highest value of [`Row::Weight`].
+pub const MAX_WEIGHT: u64 = 1000;
+
 /// The definition of one limit: a row of the table.
 #[derive(Clone, Copy, Debug)]
 pub struct LimitDef {
@@ -74,33 +77,61 @@ pub struct LimitDef {
     pub row: Row,
     /// Its name in configuration, metrics and the admin API.
     pub name: &'static str,
-    /// The setting that applies if the limit is not set, or `none`.
-    pub default: &'static str,
     /// The unit of its value.
     pub unit: Unit,
+    /// The minimum and maximum value, inclusive.
+    pub range: (u64, u64),
     /// A description of what it limits.
     pub meaning: &'static str,
-    /// What an MQTT 5 client sees at the limit.
-    pub v5: &'static str,
-    /// What a 3.1 or 3.1.1 client sees at the limit.
-    pub v3: &'static str,
-    /// Usage is counted, and shown by `mast_tenant_usage`.
-    pub usage: bool,
+    /// Whether it is an absolute bound or a fair share.
+    pub kind: LimitKind,
+}
+
+/// How a limit constrains a tenant.
+#[derive(Clone, Copy, Debug)]
+pub enum LimitKind {
+    /// A bound that the shards or the store enforce.
+    Absolute {
+        /// The setting that applies if the limit is not set, or `none`.
+        default: &'static str,
+        /// What an MQTT 5 client sees at the limit.
+        v5: &'static str,
+        /// What a 3.1 or 3.1.1 client sees at the limit.
+        v3: &'static str,
+        /// Usage is counted, and shown by `mast_tenant_usage`.
+        usage: bool,
+    },
+    /// A share relative to other tenants. It has no default for all tenants, cannot be observed, raises no alarm and
+    /// does not reach the shards.
+    Share,
 }
 
 macro_rules! limits {
-    ($($row:ident $name:literal $unit:ident $default:literal $usage:literal $meaning:literal v5 $v5:literal v3 $v3:literal;)+) => {
+    (
+        $($row:ident $name:literal $unit:ident $default:literal $usage:literal $meaning:literal v5 $v5:literal v3 $v3:literal;)+
+        @shares
+        $($share:ident $share_name:literal $share_unit:ident ($range:expr) $share_meaning:literal;)+
+    ) => {
         /// Identifies a limit.
         #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
         #[repr(u8)]
         #[expect(missing_docs, reason = "each is described in its row of the table")]
-        pub enum Row { $($row),+ }
+        pub enum Row { $($row,)+ $($share,)+ }
+
+        /// The number of absolute limits. They come first in [`LIMITS`].
+        pub const ABSOLUTE_LIMITS: usize = [$(Row::$row),+].len();
 
         /// The definitions of all limits, indexed by row.
-        pub const LIMITS: [LimitDef; [$(Row::$row),+].len()] = [$(LimitDef {
-            row: Row::$row, name: $name, default: $default, unit: Unit::$unit, meaning: $meaning,
-            v5: $v5, v3: $v3, usage: $usage,
-        }),+];
+        pub const LIMITS: [LimitDef; ABSOLUTE_LIMITS + [$(Row::$share),+].len()] = [
+            $(LimitDef {
+                row: Row::$row, name: $name, unit: Unit::$unit, range: Unit::$unit.range(), meaning: $meaning,
+                kind: LimitKind::Absolute { default: $default, v5: $v5, v3: $v3, usage: $usage },
+            },)+
+            $(LimitDef {
+                row: Row::$share, name: $share_name, unit: Unit::$share_unit, range: $range, meaning: $share_meaning,
+                kind: LimitKind::Share,
+            },)+
+        ];
     };
 }
 
@@ -192,4 +223,12 @@ limits! {
     ApplicationBytes "application_bytes" Bytes "offline.application_max_bytes" false
         "Bytes stored for one offline application session. `offline_messages` and `offline_bytes` apply only to devices."
         v5 "As for `offline_bytes`." v3 "As for `offline_bytes`.";
+
+    @shares
+    Weight "weight" Count ((1, MAX_WEIGHT))
+        "The tenant's share of a contended resource, relative to other tenants: 1 (the default) to 1000.";
+    ReservedMemory "reserved_memory" Bytes (Unit::Bytes.range())
+        "Bytes of each node's memory budget that other tenants must leave to this one.";
+    ReservedStorage "reserved_storage" Bytes (Unit::Bytes.range())
+        "Bytes of the store that other tenants must leave to this one.";
 }

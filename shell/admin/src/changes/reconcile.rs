@@ -8,8 +8,8 @@ use crate::state::Kind;
 use futures_util::future::BoxFuture;
 use mast_base::model::problem::Problem;
 use mast_base::model::records::{Object, kind_of, parts_of};
-use mast_config::limit_table::LimitId;
 use mast_core::store::key::Key;
+use mast_core::tenant::limits::Row;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
@@ -107,9 +107,8 @@ read_on_demand!(BrandingObject, AlarmsObject);
 
 impl Resource for LimitObject {
     async fn reconcile(admin: &Arc<Admin>, cause: Cause<'_>) -> Result<(), Problem> {
-        let is_share = |name: &Vec<String>| {
-            name.last().and_then(|name| LimitId::named(name)).is_some_and(LimitId::is_share)
-        };
+        let is_share =
+            |name: &Vec<String>| name.last().and_then(|name| Row::named(name)).is_some_and(Row::is_share);
         if cause.keys().is_none() || cause.changed::<Self>().iter().any(is_share) {
             admin.apply_share_limits();
         }

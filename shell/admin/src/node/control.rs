@@ -9,7 +9,6 @@ use arc_swap::ArcSwap;
 use mast_base::model::problem::Problem;
 use mast_base::model::records::{LimitObject, UserObject};
 use mast_base::sync::lock;
-use mast_config::limit_table::LimitId;
 use mast_config::{Config, Listener};
 use mast_core::authz::Principal;
 use mast_core::authz::{Request, RuleList, Verdict, Who};
@@ -19,7 +18,7 @@ use mast_core::options::ShardOptions;
 use mast_core::store::key::Key;
 use mast_core::store::port::CommitResult;
 use mast_core::tenant::Tenancy;
-use mast_core::tenant::limits::TenantLimits;
+use mast_core::tenant::limits::{Row, TenantLimits};
 use mast_core::tenant::registry::{NameError, Registry};
 use mast_mailbox::{Mailbox, ShardMessage};
 use mast_nats::NatsClient;
@@ -335,7 +334,7 @@ impl Control {
     ///
     /// # Errors
     /// The configuration sets the limit for this tenant. The error names the file and the key.
-    pub fn check_limit_owner(&self, tenant: &str, id: LimitId) -> Result<(), Problem> {
+    pub fn check_limit_owner(&self, tenant: &str, id: Row) -> Result<(), Problem> {
         let config = self.config.load();
         if config.own_limit(tenant, id).is_some() {
             let key = format!("tenant.{tenant}.limits.{}", id.name());

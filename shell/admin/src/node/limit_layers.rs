@@ -2,8 +2,7 @@
 //! values from [`LimitLayers::resolve`].
 
 use mast_config::Config;
-use mast_config::limit_table::LimitId;
-use mast_core::tenant::limits::Limit;
+use mast_core::tenant::limits::{Limit, Row};
 
 /// The layer that a limit's value comes from.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -46,7 +45,7 @@ impl LimitLayers {
     pub(crate) fn new(
         config: &Config,
         tenant: &str,
-        id: LimitId,
+        id: Row,
         stored: Option<Limit>,
         plan: Option<Limit>,
     ) -> LimitLayers {
@@ -54,7 +53,7 @@ impl LimitLayers {
             configured: config.own_limit(tenant, id),
             stored,
             plan,
-            all_tenants: config.default_limit(id),
+            all_tenants: config.tenant_limits.get(id),
         }
     }
 

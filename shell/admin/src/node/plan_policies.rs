@@ -3,9 +3,8 @@
 use crate::objects::plans::PlanObject;
 use crate::objects::rules::compile;
 use crate::state::{State, Stored};
-use mast_config::limit_table::LimitId;
 use mast_core::authz::RuleList;
-use mast_core::tenant::limits::{LIMITS, TenantLimits};
+use mast_core::tenant::limits::TenantLimits;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -66,7 +65,7 @@ impl PlanPolicies {
         let rules = compile_rules(plan);
         let compiled = Arc::new(CompiledPlan {
             revision: stored.revision,
-            limits: TenantLimits { rows: LIMITS.map(|definition| plan.limit(LimitId::Row(definition.row))) },
+            limits: TenantLimits::from_fn(|row| plan.limit(row)),
             rules: if rules == former_rules { former_rules } else { rules },
         });
         self.by_name.insert(plan.name.clone(), Arc::clone(&compiled));

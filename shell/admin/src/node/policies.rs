@@ -6,12 +6,10 @@ use crate::objects::rules::NODE;
 use crate::state::State;
 use mast_base::model::records::LimitObject;
 use mast_config::Config;
-use mast_config::limit_table::{LimitId, LimitValues};
-use mast_config::tenant_limits;
 use mast_core::authz::RuleList;
 use mast_core::ids::TenantId;
 use mast_core::tenant::Tenancy;
-use mast_core::tenant::limits::{LIMITS, Limit, Limits, TenantLimits};
+use mast_core::tenant::limits::{BadLimit, Limit, Limits, TenantLimits};
 use mast_core::tenant::registry::Registry;
 use mast_net::auth::permissions::Rights;
 use std::collections::{BTreeMap, BTreeSet};
@@ -31,14 +29,14 @@ pub(crate) struct Policies {
 
 /// Collects the stored limits of one tenant.
 pub(crate) fn limits_from<'a>(stored: impl Iterator<Item = &'a LimitObject>) -> TenantLimits {
-    let mut limits = LimitValues::default();
+    let mut limits = TenantLimits::default();
     for LimitObject { tenant, name, value, observe } in stored {
         let limit = Limit { value: *value, observe: *observe };
-        if let Err(problem) = tenant_limits::named(name).and_then(|id| limits.set(id, limit)) {
+        if let Err(BadLimit(problem)) = limits.set(name, Some(limit)) {
             mast_base::error!(tenant, limit = name, "failed to apply limit: {problem}");
         }
     }
-    limits.take_rows()
+    limits
 }
 
 /// The limits in which a tenant departs from the default for all tenants. The shards share one copy of that default.
@@ -48,14 +46,11 @@ fn overrides(
     stored: Option<&TenantLimits>,
     plan: Option<&TenantLimits>,
 ) -> TenantLimits {
-    let rows = LIMITS.map(|definition| {
-        let stored = stored.and_then(|limits| limits.rows[definition.row as usize]);
-        let plan = plan.and_then(|limits| limits.rows[definition.row as usize]);
-        let resolved =
-            LimitLayers::new(config, tenant, LimitId::Row(definition.row), stored, plan).resolve()?;
+    TenantLimits::from_fn(|row| {
+        let [stored, plan] = [stored, plan].map(|limits| limits?.value(row));
+        let resolved = LimitLayers::new(config, tenant, row, stored, plan).resolve()?;
         (resolved.source != LimitSource::AllTenants).then_some(resolved.limit)
-    });
-    TenantLimits { rows }
+    })
 }
 
 impl Policies {
@@ -130,9 +125,7 @@ impl Policies {
             self.active.rules.give_ordered(id, list);
         }
         let own = overrides(config, name, self.limits.get(name), self.plans.limits_of(name));
-        if own != TenantLimits::default() {
-            self.active.limits.give(id, own);
-        }
+        self.active.limits.give(id, own);
     }
 }
 

@@ -3,8 +3,7 @@
 use super::rules::RuleSpec;
 use mast_base::model::records::Object;
 use mast_config::given::Settings;
-use mast_config::limit_table::LimitId;
-use mast_core::tenant::limits::Limit;
+use mast_core::tenant::limits::{Limit, Row};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
@@ -33,12 +32,12 @@ pub struct PlanObject {
 }
 
 impl PlanObject {
-    pub fn limit(&self, id: LimitId) -> Option<Limit> {
+    pub fn limit(&self, id: Row) -> Option<Limit> {
         self.limits.get(id.name()).map(|limit| Limit { value: limit.value, observe: limit.observe })
     }
 
     pub fn has_share_limits(&self) -> bool {
-        self.limits.keys().any(|name| LimitId::named(name).is_some_and(LimitId::is_share))
+        self.limits.keys().any(|name| Row::named(name).is_some_and(Row::is_share))
     }
 
     /// Whether it has streams or groups, of which each tenant stores a copy.

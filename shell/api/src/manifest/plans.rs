@@ -17,7 +17,7 @@ use mast_admin::resources::plans::{require_format_level, unknown_plan};
 use mast_base::model::declared::{GroupObject, StreamObject};
 use mast_base::model::problem::Problem;
 use mast_base::model::records::LimitObject;
-use mast_config::limit_table::LimitId;
+use mast_core::tenant::limits::Row;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use std::sync::Arc;
@@ -39,7 +39,7 @@ fn add_table(plan: &mut PlanObject, kind: Kind, name: &str, value: &Value) -> Re
         Kind::Limit => {
             let LimitObject { name, value, observe, .. } =
                 parse_limit(String::new(), name.to_owned(), &spec)?;
-            let id = LimitId::named(&name).ok_or_else(|| Problem::missing("limit"))?;
+            let id = Row::named(&name).ok_or_else(|| Problem::missing("limit"))?;
             limits::check_value(id, Some(value), observe)?;
             plan.limits.insert(name, PlanLimit { value, observe });
         }

@@ -19,7 +19,7 @@ use mast_config::nearest::nearest;
 use mast_config::selector::Selector;
 use mast_config::table::Key;
 use mast_config::tenant_identity::Part;
-use mast_config::tenant_limits::own_keys;
+use mast_config::tenant_limits::OWN_KEYS;
 use mast_config::{HttpAuth, Jwt};
 use serde_json::{Map, Value, json};
 use std::collections::BTreeMap;
@@ -184,9 +184,7 @@ pub fn document() -> String {
             Layout::Root | Layout::File => continue,
             Layout::Table => one,
             Layout::Named => json!({ "type": "object", "additionalProperties": one }),
-            Layout::Limit => {
-                table(own_keys().chain(mast_config::tenant_limits::KEYS.last()).map(of_key).collect())
-            }
+            Layout::Limit => table(OWN_KEYS.iter().map(of_key).collect()),
             Layout::Rules | Layout::Ban => json!({ "type": "array", "items": one }),
         };
         schema["description"] = json!(match (kind.exists_in(true), kind.exists_in(false)) {
