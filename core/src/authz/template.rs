@@ -320,7 +320,7 @@ impl Part {
             Part::Client => Some(who.client_id),
             Part::User => who.user,
             Part::Tenant => Some(who.tenant),
-            // An attribute of the same name comes first, because released rules can refer to one.
+            // An attribute of the same name comes first, because stored rules can refer to one.
             Part::Attribute(name) => who.claims.attribute(name).or_else(|| match &**name {
                 "clientid" => Some(who.client_id),
                 "username" => who.user,

@@ -515,12 +515,7 @@ impl Engine for AllInOne {
         let pressure = Arc::clone(&self.context.pressure);
         self.loops
             .push(task::spawn(accounting::exchange(Arc::clone(&self.context.admin), Arc::clone(&pressure))));
-        self.loops.push(task::spawn(memory::watch_process(
-            pressure,
-            limits,
-            shed_load,
-            self.context.owns_process,
-        )));
+        self.loops.push(task::spawn(memory::watch(pressure, limits, shed_load, self.context.owns_process)));
         Ok(())
     }
 

@@ -1,5 +1,5 @@
-//! Finds placeholders that never get the value that their author expects. Released versions accepted them, so stored settings
-//! keep them and the configuration file draws a warning. Only the API refuses new ones.
+//! Finds placeholders that never get the value that their author expects. Stored settings may have them, and
+//! the configuration file draws a warning. Only the API refuses new ones.
 
 use crate::given::{self, Settings};
 use crate::http_auth::{HttpAuth, HttpWire, PLACEHOLDERS};

@@ -162,13 +162,9 @@ impl Pressure {
 }
 
 /// Measures memory until the future is dropped. `limits` returns the current limits. `relieve` makes the shards release
-/// memory and, if its argument is true, disconnect consumers.
-pub async fn watch(pressure: Arc<Pressure>, limits: impl Fn() -> Limits, relieve: impl Fn(bool)) {
-    watch_process(pressure, limits, relieve, true).await;
-}
-
-/// Like [`watch`], but unmaps the program's code only if the broker owns the process.
-pub async fn watch_process(
+/// memory and, if its argument is true, disconnect consumers. The program's code is unmapped only if the broker
+/// owns the process.
+pub async fn watch(
     pressure: Arc<Pressure>,
     limits: impl Fn() -> Limits,
     relieve: impl Fn(bool),

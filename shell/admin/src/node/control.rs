@@ -7,7 +7,7 @@ use crate::objects::rules::{NODE, RulesObject, compile};
 use crate::state::{Kind, State, Table};
 use arc_swap::ArcSwap;
 use mast_base::model::problem::Problem;
-use mast_base::model::records::{LimitObject, UserObject};
+use mast_base::model::records::LimitObject;
 use mast_base::sync::lock;
 use mast_config::{Config, Listener};
 use mast_core::authz::Principal;
@@ -532,17 +532,6 @@ impl Control {
     /// A tenant's bytes and messages in the log.
     pub fn log_of(&self, tenant: TenantId) -> (u64, u64) {
         self.store.log_of(tenant)
-    }
-
-    /// Replaces the stored users in authentication. It can block briefly if there are many.
-    pub fn set_users(&self, users: &[UserObject]) -> Result<(), mast_net::auth::AuthError> {
-        let mut users: Vec<&UserObject> = users.iter().collect();
-        users.sort_by_key(|user| user.created);
-        // A disabled user keeps its name, or enabling it would lock out the next holder.
-        let holders =
-            users.iter().rev().map(|user| (user.name.clone(), user.tenant.as_str().into())).collect();
-        let list = users.into_iter().filter_map(crate::objects::users::login_of).collect();
-        self.auth.set_stored_with_holders(list, holders)
     }
 
     /// Whether the configuration defines a tenant with this name.

@@ -161,19 +161,8 @@ impl LoginGate {
     }
 
     /// Tries the listener's authenticators in order until one accepts or refuses the client. Records in `trail` why
-    /// each of them did not accept it.
+    /// each of them did not accept it. Sets `file_login` if a password file has accepted the client.
     pub async fn decide(
-        &self,
-        auth: &AuthState,
-        credentials: Credentials<'_>,
-        now: Now,
-        trail: &mut LoginDiagnostics,
-    ) -> Result<Identity, Denial> {
-        self.decide_with_basis(auth, credentials, now, trail, &mut None).await
-    }
-
-    /// Like [`LoginGate::decide`]. Sets `file_login` if a password file has accepted the client.
-    pub async fn decide_with_basis(
         &self,
         auth: &AuthState,
         credentials: Credentials<'_>,
@@ -393,7 +382,7 @@ impl LoginGate {
         let share = (auth.shares(), self.claimed_tenant(&credentials));
         let user = match server.remembers(&client, now.wall) {
             Some(user) => user,
-            None => match server.ask_for(share, &client, now.wall, || permit.take()).await {
+            None => match server.ask(share, &client, now.wall, || permit.take()).await {
                 HttpLogin::Accepted(user) => user,
                 HttpLogin::Refused => {
                     trail.say(HTTP, "denied by the server");
@@ -572,7 +561,9 @@ mod tests {
     #[tokio::test]
     async fn a_user_name_is_trusted_only_if_its_password_is_correct() {
         let (auth, gate) = setup(Some(&passwords()));
-        let decide = async |g| gate.decide(&auth, g, Now::default(), &mut LoginDiagnostics::default()).await;
+        let decide = async |g| {
+            gate.decide(&auth, g, Now::default(), &mut LoginDiagnostics::default(), &mut None).await
+        };
         let ann = Ok(Identity::User(User { name: "ann".into(), ..User::default() }));
         assert_eq!(decide(credentials(Some("ann"), Some(b"secret"), false)).await, ann);
         let bad = Err(Denial::BadUserNameOrPassword);
@@ -589,7 +580,7 @@ mod tests {
         let decide = async |mut g: Credentials<'static>| {
             // No password authenticator is in the chain.
             g.chain = &[Authenticator::Certificate];
-            gate.decide(&auth, g, Now::default(), &mut LoginDiagnostics::default()).await
+            gate.decide(&auth, g, Now::default(), &mut LoginDiagnostics::default(), &mut None).await
         };
         assert_eq!(decide(credentials(Some("admin"), Some(b"x"), true)).await, Ok(Identity::Anonymous));
         assert_eq!(decide(credentials(Some("admin"), Some(b"x"), false)).await, Err(Denial::NotAuthorized));
@@ -608,6 +599,7 @@ mod tests {
                     Credentials { chain, ..credentials },
                     Now::default(),
                     &mut LoginDiagnostics::default(),
+                    &mut None,
                 )
                 .await;
             answer.map(|who| match who {
@@ -633,8 +625,9 @@ mod tests {
             let mut refused = 0;
             for _ in 0..12 {
                 let credentials = credentials(Some(user), Some(password), false);
-                let answer =
-                    gate.decide(&auth, credentials, Now::default(), &mut LoginDiagnostics::default()).await;
+                let answer = gate
+                    .decide(&auth, credentials, Now::default(), &mut LoginDiagnostics::default(), &mut None)
+                    .await;
                 refused += u32::from(answer == Err(Denial::TooManyAttempts));
             }
             refused

@@ -129,8 +129,7 @@ impl PasswordLogin<'_> {
         let previous =
             auth.rotations().previous(&current, user, now).filter(|previous| !logins.has_file_of(previous));
         let Some(previous) = previous else {
-            let result =
-                verifier.verify_against(current.clone(), tenant, user, password, || permit.take()).await;
+            let result = verifier.verify(current.clone(), tenant, user, password, || permit.take()).await;
             if let Login::Accepted(Some(tenant)) = &result
                 && let Some(hash) = &current.hash
                 && hash.is_weak()
@@ -146,7 +145,7 @@ impl PasswordLogin<'_> {
         for (credential, used_previous) in
             [(current, false), (previous, true)].into_iter().skip(is_known.into())
         {
-            result = verifier.verify_against(credential, tenant, user, password, || permit.take()).await;
+            result = verifier.verify(credential, tenant, user, password, || permit.take()).await;
             if let Login::Accepted(Some(owner)) = &result {
                 auth.rotations().record(
                     owner,

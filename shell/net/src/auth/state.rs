@@ -6,7 +6,7 @@ use mast_base::sync::lock;
 use mast_base::ticks::until_tick;
 use mast_obs::activity::ActivityLog;
 use std::{
-    collections::{BTreeMap, BTreeSet, HashMap},
+    collections::{BTreeMap, BTreeSet},
     sync::atomic::{AtomicU64, Ordering},
     sync::{Arc, Mutex, MutexGuard, OnceLock},
 };
@@ -315,24 +315,6 @@ impl AuthState {
     pub fn set_stored_user(&self, tenant: &str, name: &str, user: Option<StoredUser>, holder: Option<&str>) {
         self.stored.set(tenant, name, user, holder);
         self.offer_passwords(&lock(&self.has_files));
-    }
-
-    /// Replaces the stored users. If several tenants have a user with the same name, the first in `users` may log in
-    /// without the `tenant:` prefix.
-    pub fn set_stored(&self, users: Vec<StoredUser>) -> Result<(), AuthError> {
-        let holders = users.iter().rev().map(|user| (user.name.clone(), Arc::clone(&user.tenant))).collect();
-        self.set_stored_with_holders(users, holders)
-    }
-
-    /// Like [`AuthState::set_stored`]. `holders` maps each bare user name to its tenant.
-    pub fn set_stored_with_holders(
-        &self,
-        users: Vec<StoredUser>,
-        holders: HashMap<String, Arc<str>>,
-    ) -> Result<(), AuthError> {
-        self.stored.replace(users, |name| holders.get(name).map(|tenant| &**tenant));
-        self.offer_passwords(&lock(&self.has_files));
-        Ok(())
     }
 
     /// The profile of a stored user. `None` if there is no such user, or it has no client id pattern and no claims.

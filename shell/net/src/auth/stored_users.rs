@@ -116,17 +116,6 @@ impl StoredUsers {
         self.0.write().unwrap_or_else(PoisonError::into_inner).set(tenant, name, entry, holder);
     }
 
-    /// Replaces all users. `holder` returns the tenant that a bare name refers to.
-    pub fn replace<'a>(&self, users: Vec<StoredUser>, holder: impl Fn(&str) -> Option<&'a str>) {
-        let mut all = Users::default();
-        for user in users {
-            let (tenant, name) = (Arc::clone(&user.tenant), user.name.clone());
-            all.set(&tenant, &name, Some(Entry::of(user)), holder(&name));
-        }
-        // The former users are freed after the lock is released.
-        std::mem::swap(&mut *self.0.write().unwrap_or_else(PoisonError::into_inner), &mut all);
-    }
-
     pub fn is_empty(&self) -> bool {
         self.read().tenants.is_empty()
     }

@@ -216,21 +216,10 @@ impl PasswordVerifier {
         self.logins.store(Arc::new(logins));
     }
 
-    /// Checks a login on a listener of `tenant`; see [`Logins::find`]. It can be awaited on any runtime, and computes all
+    /// Checks a login on a listener of `tenant` against `credential`. It can be awaited on any runtime, and computes all
     /// but the cheapest hashes on a blocking thread. `permitted` checks the rate limit. It is not called if the result is
     /// cached, an identical check is in progress, or the password was correct before.
-    pub async fn verify(
-        self: &Arc<Self>,
-        tenant: Option<&str>,
-        user: &str,
-        password: &[u8],
-        permitted: impl FnOnce() -> bool,
-    ) -> Login {
-        self.verify_against(self.logins().find(tenant, user), tenant, user, password, permitted).await
-    }
-
-    /// Like [`PasswordVerifier::verify`], for a credential that has been looked up.
-    pub(crate) async fn verify_against(
+    pub(crate) async fn verify(
         self: &Arc<Self>,
         credential: Credential,
         tenant: Option<&str>,
@@ -331,8 +320,18 @@ mod tests {
         v.checks().in_progress.len()
     }
 
+    async fn check(
+        v: &Arc<PasswordVerifier>,
+        tenant: Option<&str>,
+        user: &str,
+        password: &[u8],
+        permitted: impl FnOnce() -> bool,
+    ) -> Login {
+        v.verify(v.logins().find(tenant, user), tenant, user, password, permitted).await
+    }
+
     async fn login(v: &Arc<PasswordVerifier>, user: &str, password: &[u8]) -> Login {
-        v.verify(None, user, password, || true).await
+        check(v, None, user, password, || true).await
     }
 
     #[tokio::test]
@@ -383,7 +382,7 @@ mod tests {
         let weak = StoredHash::Sha512 { salt: vec![1], hash: vec![2; 64] };
         let acme = PasswordFile::of([("ann".to_owned(), weak)]);
         v.replace(v.logins.load().with(&BTreeMap::from([(Arc::from("acme"), Arc::new(acme))])));
-        let verify = async |listener_tenant| v.verify(listener_tenant, "ann", b"secret", || true).await;
+        let verify = async |listener_tenant| check(&v, listener_tenant, "ann", b"secret", || true).await;
         assert_eq!(verify(Some("initech")).await, Login::Accepted(None));
         assert_eq!(verify(None).await, Login::Unknown);
         assert_eq!(verify(Some("acme")).await, Login::Refused(Some(Arc::from("acme"))));
@@ -435,7 +434,7 @@ mod tests {
                 .map(|_| {
                     let (v, permits) = (Arc::clone(&v), Arc::clone(&permits));
                     let permit = move || permits.fetch_add(1, Ordering::Relaxed) == 0;
-                    tokio::spawn(async move { v.verify(None, "ann", password, permit).await })
+                    tokio::spawn(async move { check(&v, None, "ann", password, permit).await })
                 })
                 .collect();
             while v.checks().in_progress.values().map(watch::Sender::receiver_count).sum::<usize>() < 399 {
@@ -452,7 +451,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_previously_correct_password_bypasses_the_rate_limit() {
         let v = verifier(1, 8, 10);
-        let verify = async |password: &'static [u8]| v.verify(None, "ann", password, || false).await;
+        let verify = async |password: &'static [u8]| check(&v, None, "ann", password, || false).await;
         assert_eq!(verify(b"secret").await, Login::NotPermitted);
         assert_eq!(login(&v, "ann", b"secret").await, Login::Accepted(None));
         assert_eq!(verify(b"wrong").await, Login::NotPermitted);

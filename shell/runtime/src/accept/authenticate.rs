@@ -377,12 +377,8 @@ impl Authenticator {
         }
     }
 
-    /// Re-authenticates a connected client. The shard checks that its identity has not changed.
-    pub async fn answer_again(&self, question: AuthQuestion, now: Now) -> AuthAnswer {
-        self.reauthenticate(None, question, now).await
-    }
-
-    /// Like [`Authenticator::answer_again`]. A token without a tenant claim stays in the connection's `tenant`.
+    /// Re-authenticates a connected client. The shard checks that its identity has not changed. A token without a
+    /// tenant claim stays in the connection's `tenant`.
     pub async fn reauthenticate(
         &self,
         tenant: Option<TenantId>,

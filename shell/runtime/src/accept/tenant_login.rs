@@ -97,7 +97,7 @@ impl Authenticator {
         }
         let qualified = self.qualified_user(given, origin);
         let given = Credentials { user: qualified.as_deref().or(given.user), ..given };
-        self.gate.decide_with_basis(&self.state, given, now, trail, file_login).await
+        self.gate.decide(&self.state, given, now, trail, file_login).await
     }
 
     /// Whether the login's password should have been a token of a tenant's issuer. Such a client is not anonymous.

@@ -135,7 +135,7 @@ impl LoginGate {
             }
         };
         let checked =
-            auth.verifier().verify_against(credential, login.tenant, name, password, || permit.take()).await;
+            auth.verifier().verify(credential, login.tenant, name, password, || permit.take()).await;
         let (why, denial) = match checked {
             Login::Accepted(_) => return user.map(Ok),
             Login::Refused(owner) => {

@@ -168,18 +168,8 @@ impl HttpAuthenticator {
     }
 
     /// Sends the request to the server. `permitted` checks the rate limit once a request slot is free; it is skipped if
-    /// an identical request was accepted before.
-    pub async fn ask(
-        &self,
-        client: &AuthRequest<'_>,
-        now: Wall,
-        permitted: impl FnOnce() -> bool,
-    ) -> HttpLogin {
-        self.ask_for((&Arc::default(), None), client, now, permitted).await
-    }
-
-    /// Like [`HttpAuthenticator::ask`]. The time of the request is charged to `tenant`.
-    pub(crate) async fn ask_for(
+    /// an identical request was accepted before. The time of the request is charged to `tenant`.
+    pub(crate) async fn ask(
         &self,
         (shares, tenant): (&Arc<Shares>, Option<&str>),
         client: &AuthRequest<'_>,
