@@ -8,7 +8,7 @@ use mast_config::tenant_identity::Part;
 use mast_core::authz::{Access, Who};
 use mast_core::conn::identity::Claims;
 use mast_core::message::QoS;
-use mast_net::auth::permissions::question;
+use mast_net::auth::permissions::checked_request;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -94,7 +94,7 @@ fn evaluate(caller: &Caller, tenant: &str, query: Question) -> Result<Response, 
     };
     let qos = QoS::from_bits(query.qos).filter(|_| query.qos < 3);
     let qos = qos.ok_or_else(|| Problem::invalid("qos must be 0, 1 or 2", "send one of them").at("qos"))?;
-    let request = question(access, &query.topic, qos, query.retain)
+    let request = checked_request(access, &query.topic, qos, query.retain)
         .map_err(|what| Problem::invalid(what, "send a valid MQTT topic").at("topic"))?;
     let address = |text: &String| {
         let bad = |_| Problem::invalid("source is not an IP address", "send it without a port").at("source");

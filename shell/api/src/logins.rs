@@ -47,9 +47,9 @@ fn view(attempts: Attempts, node: Option<String>) -> RefusedLogin {
         address: attempt.address.map(|address| address.to_string()),
         node,
         reasons: attempt
-            .said
+            .reasons
             .iter()
-            .map(|said| Reason { by: said.by.to_owned(), why: said.why.to_owned() })
+            .map(|reason| Reason { by: reason.by.to_owned(), why: reason.why.to_owned() })
             .collect(),
         count: attempts.count,
         first: attempts.first.0,

@@ -42,7 +42,7 @@ pub struct BanCandidate<'a> {
 impl Ban {
     /// Whether this ban is active at `now` and matches the client.
     pub fn holds(&self, client: &BanCandidate<'_>, now: Wall) -> bool {
-        self.in_force(now)
+        self.is_active(now)
             && self.tenant.as_deref().is_none_or(|t| client.tenant == Some(t))
             && match &self.who {
                 Banned::Client(id) => client.client_id == id,
@@ -53,7 +53,7 @@ impl Ban {
     }
 
     /// Whether the ban has not expired.
-    pub fn in_force(&self, now: Wall) -> bool {
+    pub fn is_active(&self, now: Wall) -> bool {
         self.until.is_none_or(|until| now < until)
     }
 

@@ -34,7 +34,7 @@ pub enum TokenError {
     #[error("this is not a cluster token, which starts with `{PREFIX}`; `mast cluster token` prints it")]
     NotAToken,
     #[error("the cluster token is cut short; copy the whole line that `mast cluster token` prints")]
-    Cut,
+    Truncated,
     #[error("the cluster token is mistyped: its checksum does not match; copy it again")]
     Mistyped,
     #[error("the cluster token comes from a newer version of mast; upgrade this node")]
@@ -185,10 +185,10 @@ impl Token {
     pub fn parse(text: &str) -> Result<Token, TokenError> {
         if !is_token(text) {
             let is_start = !text.trim().is_empty() && format!("{PREFIX}{VERSION}").starts_with(text.trim());
-            return Err(if is_start { TokenError::Cut } else { TokenError::NotAToken });
+            return Err(if is_start { TokenError::Truncated } else { TokenError::NotAToken });
         }
         let text_without_space = String::from_iter(text.split_whitespace());
-        let (body, sum) = text_without_space.rsplit_once('/').ok_or(TokenError::Cut)?;
+        let (body, sum) = text_without_space.rsplit_once('/').ok_or(TokenError::Truncated)?;
         let fields = Vec::from_iter(body.split('/'));
         if sum != checksum(body) {
             let is_whole = fields.len() + 1 >= FIELDS
@@ -200,7 +200,7 @@ impl Token {
             } else if is_whole {
                 TokenError::Mistyped
             } else {
-                TokenError::Cut
+                TokenError::Truncated
             });
         }
         if fields[0].strip_prefix(PREFIX) != Some(VERSION) {

@@ -118,8 +118,8 @@ impl Control {
         }
         acceptor.authenticator.set_tenants(tenants.open());
         let mut policies = Policies::default();
-        policies.reset(config, &auth.rights());
-        policies.update(tenants.served(), config, &auth.rights());
+        policies.reset(config, &auth.permissions());
+        policies.update(tenants.served(), config, &auth.permissions());
         let of_file = ArcSwap::from_pointee(config.tenants.iter().cloned().collect());
         Control {
             config: ArcSwap::new(Arc::clone(config)),
@@ -192,7 +192,7 @@ impl Control {
     /// Sends the current settings, tenants, rules and limits to all shards, and updates the store's log limits.
     pub fn reconfigure_shards(&self) {
         let mut policies = lock(&self.policies);
-        policies.reset(&self.config.load(), &self.auth.rights());
+        policies.reset(&self.config.load(), &self.auth.permissions());
         self.send_policies(policies);
     }
 
@@ -204,7 +204,7 @@ impl Control {
     /// The lock is held to the end, so that all shards get the same updates in the same order.
     fn send_policies(&self, mut policies: MutexGuard<'_, Policies>) {
         let (config, served) = (self.config.load(), lock(&self.tenants).served());
-        policies.update(served, &config, &self.auth.rights());
+        policies.update(served, &config, &self.auth.permissions());
         let Tenancy { registry, rules, limits } = policies.active();
         self.store.set_log_limits(registry, limits);
         if let Some(log) = self.shared_store().map(NatsClient::log) {
@@ -262,7 +262,7 @@ impl Control {
     /// Evaluates a request, and returns the verdict with its explanation. `None` if the client's tenant is not served.
     pub fn judge(&self, who: &Who<'_>, request: &Request<'_>, reader: Reader) -> Option<(Verdict, String)> {
         let Tenancy { registry, rules, .. } = lock(&self.policies).active().clone();
-        self.auth.rights().judge_by(&rules, &registry, who, request, reader)
+        self.auth.permissions().judge_by(&rules, &registry, who, request, reader)
     }
 
     /// The permissions that a session would get. `None` if its tenant is not served.

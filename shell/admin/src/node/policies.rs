@@ -11,7 +11,7 @@ use mast_core::ids::TenantId;
 use mast_core::tenant::Tenancy;
 use mast_core::tenant::limits::{BadLimit, Limit, Limits, TenantLimits};
 use mast_core::tenant::registry::Registry;
-use mast_net::auth::permissions::Rights;
+use mast_net::auth::permissions::Permissions;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
@@ -93,24 +93,24 @@ impl Policies {
     }
 
     /// Starts again from a configuration that may have changed. [`Policies::update`] must follow.
-    pub fn reset(&mut self, config: &Config, rights: &Rights) {
+    pub fn reset(&mut self, config: &Config, permissions: &Permissions) {
         let (registry, limits) = (Registry::default(), Limits::shared(config.tenant_limits.clone()));
-        self.active = Tenancy { rules: rights.rules(&registry), registry, limits };
+        self.active = Tenancy { rules: permissions.rules(&registry), registry, limits };
         self.changed.insert(NODE.to_owned());
     }
 
     /// Activates the changes since the last call, and those of the served tenants. Returns the number of tenants visited.
-    pub fn update(&mut self, registry: Registry, config: &Config, rights: &Rights) -> usize {
+    pub fn update(&mut self, registry: Registry, config: &Config, permissions: &Permissions) -> usize {
         let mut tenants = registry.changed_since(&self.active.registry);
         tenants.extend(self.changed.iter().filter_map(|name| registry.id(name)));
         if std::mem::take(&mut self.changed).contains(NODE) {
-            self.active.rules.set_node(rights.node_rules().or(self.rules.get(NODE)).cloned());
+            self.active.rules.set_node(permissions.node_rules().or(self.rules.get(NODE)).cloned());
         }
         for id in &tenants {
             self.active.rules.remove(*id);
             self.active.limits.remove(*id);
             if let Some(name) = registry.name(*id) {
-                self.activate(*id, name, config, rights);
+                self.activate(*id, name, config, permissions);
             }
         }
         self.active.registry = registry;
@@ -118,8 +118,8 @@ impl Policies {
     }
 
     /// A tenant's rules and limits in the configuration take precedence over its stored ones. Its plan comes last.
-    fn activate(&mut self, id: TenantId, name: &str, config: &Config, rights: &Rights) {
-        rights.give_tenant(&mut self.active.rules, id, name, self.rules.get(name));
+    fn activate(&mut self, id: TenantId, name: &str, config: &Config, permissions: &Permissions) {
+        permissions.give_tenant(&mut self.active.rules, id, name, self.rules.get(name));
         let own_rules = config.rules.tenants.get(name).or(self.rules.get(name));
         if let Some(list) = self.plans.rules_of(name, own_rules) {
             self.active.rules.give_ordered(id, list);
@@ -156,13 +156,13 @@ mod tests {
         config.own_limits.insert("acme".to_owned(), enforced(&[("connections", 10)]));
         let stored =
             enforced(&[("connections", 100), ("subscriptions", 200), ("retained_messages", Limit::NONE)]);
-        let rights = Rights::read(&config).expect("no files");
+        let permissions = Permissions::read(&config).expect("no files");
         let registry = Registry::default().with("acme").expect("a valid name");
         let id = registry.id("acme").expect("a registered tenant");
         let mut policies = Policies::default();
-        policies.reset(&config, &rights);
+        policies.reset(&config, &permissions);
         policies.set_limits("acme", stored);
-        policies.update(registry, &config, &rights);
+        policies.update(registry, &config, &permissions);
         let active = policies.active().limits.of(id);
         let rows = [Row::Connections, Row::Subscriptions, Row::RetainedMessages, Row::RetainedBytes];
         let values = rows.map(|row| active.get(row).map(|limit| limit.value));
@@ -173,23 +173,23 @@ mod tests {
     fn a_change_visits_only_its_own_tenant() {
         let place = Place { is_root: true, ..Place::default() };
         let config = Sources { place, ..Sources::default() }.load().expect("the default configuration");
-        let rights = Rights::read(&config).expect("no files");
+        let permissions = Permissions::read(&config).expect("no files");
         let (mut policies, mut registry) = (Policies::default(), Registry::default());
         let mut limits = TenantLimits::default();
         limits.set("connections", Some(Limit::enforced(5))).expect("a valid limit");
         for name in (0..500).map(|n| format!("t{n}")) {
             registry = registry.with(&name).expect("a valid name");
-            assert_eq!(policies.update(registry.clone(), &config, &rights), 1);
+            assert_eq!(policies.update(registry.clone(), &config, &permissions), 1);
             let former = policies.active().clone();
             policies.set_rules(&name, Some(Arc::default()));
             policies.set_limits(&name, limits.clone());
-            assert_eq!(policies.update(registry.clone(), &config, &rights), 1);
+            assert_eq!(policies.update(registry.clone(), &config, &permissions), 1);
             assert_eq!(
                 policies.active().limits.changed_since(&registry, (&former.limits, &former.registry)).len(),
                 1
             );
         }
-        assert_eq!(policies.update(registry.without(TenantId(7)), &config, &rights), 1);
+        assert_eq!(policies.update(registry.without(TenantId(7)), &config, &permissions), 1);
         let Tenancy { rules, limits, .. } = policies.active();
         let has =
             |id| (rules.of(TenantId(id)).is_some(), limits.of(TenantId(id)).get(Row::Connections).is_some());

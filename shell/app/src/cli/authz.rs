@@ -14,7 +14,7 @@ use mast_core::{
 use super::{ConfigArgs, Failure, print};
 use mast_api::explain::{ExplainAction, Question};
 use mast_config::{Config, EXIT_CONFIG};
-use mast_net::auth::permissions::{Reader, Rights, question};
+use mast_net::auth::permissions::{Permissions, Reader, checked_request};
 
 #[derive(Debug, Subcommand)]
 pub enum AuthzCommand {
@@ -94,8 +94,8 @@ pub fn run(command: AuthzCommand, before: ConfigArgs) -> Result<(), Failure> {
     }
     let bad = |error: String| Failure { message: error, code: EXIT_CONFIG };
     let config = args.config.clone().merged_with(before).sources().load().map_err(|e| bad(e.to_string()))?;
-    let rights = Rights::read(&config).map_err(|e| bad(format!("access control list {e}")))?;
-    let (verdict, why) = explain(&args, &config, &rights)?;
+    let permissions = Permissions::read(&config).map_err(|e| bad(format!("access control list {e}")))?;
+    let (verdict, why) = explain(&args, &config, &permissions)?;
     print_verdict(verdict.allowed, &why)
 }
 
@@ -114,7 +114,7 @@ fn explain_remotely(args: &ExplainArgs, before: ConfigArgs) -> Result<(bool, Str
         ..Default::default()
     };
     let attributes: BTreeMap<_, _> = args.attr.iter().cloned().collect();
-    let question = Question {
+    let checked_request = Question {
         action: match args.action {
             Action::Publish => ExplainAction::Publish,
             Action::Subscribe => ExplainAction::Subscribe,
@@ -130,14 +130,18 @@ fn explain_remotely(args: &ExplainArgs, before: ConfigArgs) -> Result<(bool, Str
         qos: args.qos,
         retain: args.retain,
     };
-    let answer = super::admin::explain(access, args.tenant.clone(), &question)?;
+    let answer = super::admin::explain(access, args.tenant.clone(), &checked_request)?;
     // Replace control characters, so that text from the broker cannot control the terminal.
     let why = answer.why.chars().map(|c| if c.is_control() { '\u{FFFD}' } else { c }).collect();
     Ok((answer.allowed, why))
 }
 
 /// Evaluates the request against the configuration, and returns the verdict with its explanation.
-fn explain(args: &ExplainArgs, config: &Config, rights: &Rights) -> Result<(Verdict, String), Failure> {
+fn explain(
+    args: &ExplainArgs,
+    config: &Config,
+    permissions: &Permissions,
+) -> Result<(Verdict, String), Failure> {
     let given = super::admin::named_tenant(args.tenant.clone());
     let named = given.as_ref().or(config.default_tenant.as_ref());
     let tenant =
@@ -162,8 +166,8 @@ fn explain(args: &ExplainArgs, config: &Config, rights: &Rights) -> Result<(Verd
         Action::Receive => Access::Receive,
     };
     let qos = QoS::from_bits(args.qos).unwrap_or(QoS::AtMostOnce);
-    let request = question(access, &args.topic, qos, args.retain).map_err(Failure::usage)?;
-    rights.judge(&registry, &who, &request, Reader::Operator).ok_or_else(|| {
+    let request = checked_request(access, &args.topic, qos, args.retain).map_err(Failure::usage)?;
+    permissions.judge(&registry, &who, &request, Reader::Operator).ok_or_else(|| {
         Failure::usage(format!("no tenant \"{tenant}\"; there are: {}", config.tenants.join(", ")))
     })
 }
@@ -209,8 +213,8 @@ retain = true
         let place = Place { is_root: true, ..Place::default() };
         let sources = Sources { place, file: Some(file), ..Sources::default() };
         let config = sources.load().unwrap_or_else(|e| panic!("{e}"));
-        let rights = Rights::read(&config).expect("rights");
-        let (verdict, why) = explain(&args, &config, &rights).unwrap_or_else(|e| panic!("{e:?}"));
+        let permissions = Permissions::read(&config).expect("rights");
+        let (verdict, why) = explain(&args, &config, &permissions).unwrap_or_else(|e| panic!("{e:?}"));
         (verdict.allowed, why.replace(&dir.path().display().to_string(), ""))
     }
 

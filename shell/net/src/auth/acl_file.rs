@@ -142,14 +142,14 @@ fn parse_rule<'a>(rest: &'a str, word: &'static str) -> Result<(Grant, &'a str),
     }
     invisible::check(first)?;
     // `topic deny` and `topic deny:a` would grant a topic of that name, and `topic read deny a` one with a space.
-    let (grant, filter, stray_access) = if more.is_empty() {
+    let (grant, filter, misplaced_access) = if more.is_empty() {
         (Grant::ReadWrite, first, first.split([':', '=', ',']).next())
     } else {
         let grant = grant_of(first).ok_or_else(|| AclProblem::UnknownAccess(shorten(first)))?;
         (grant, more, more.split_once(' ').map(|(word, _)| word))
     };
     check_value(filter)?;
-    if stray_access.is_some_and(|word| grant_of(&word.to_ascii_lowercase()).is_some()) {
+    if misplaced_access.is_some_and(|word| grant_of(&word.to_ascii_lowercase()).is_some()) {
         return Err(Mistake::AccessAsTopic(shorten(filter)));
     }
     if filter.split('/').any(|level| matches!(level, "\u{FF03}" | "\u{FF0B}")) {

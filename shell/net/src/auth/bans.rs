@@ -149,7 +149,7 @@ impl Bans {
     /// The active ban with this ID, and its source.
     pub fn get(&self, id: &str, now: Wall) -> Option<(BanSource, Ban)> {
         let stored = self.stored().get(id).map(|ban| (BanSource::Administration, Ban::clone(ban)));
-        stored.or_else(|| self.listed(|ban| ban.id == id).pop()).filter(|(_, ban)| ban.in_force(now))
+        stored.or_else(|| self.listed(|ban| ban.id == id).pop()).filter(|(_, ban)| ban.is_active(now))
     }
 
     fn listed(&self, which: impl Fn(&Ban) -> bool) -> Vec<(BanSource, Ban)> {
@@ -163,7 +163,7 @@ impl Bans {
         let listed = self.listed(|ban| tenant.is_none() || ban.tenant.as_deref() == tenant);
         let stored = self.stored().list(tenant).into_iter().map(|ban| (BanSource::Administration, ban));
         let all = listed.into_iter().map(|(source, ban)| (source, Arc::new(ban))).chain(stored);
-        all.filter(|(_, ban)| ban.in_force(now)).collect()
+        all.filter(|(_, ban)| ban.is_active(now)).collect()
     }
 
     /// Adds a flapping ban, replacing any with the same tenant and target. Also removes expired flapping bans.
@@ -171,7 +171,7 @@ impl Bans {
         ban.id = format!("flapping.{}", self.flapping_ban_count.fetch_add(1, Ordering::Relaxed) + 1);
         self.update(|lists| {
             let list = lists.entry(BanSource::Flapping).or_default();
-            list.retain(|old| old.in_force(now) && !old.same(&ban));
+            list.retain(|old| old.is_active(now) && !old.same(&ban));
             if list.len() >= MAX_FLAPPING {
                 // The tenant with the most bans loses its oldest.
                 let mut counts = std::collections::HashMap::<_, usize>::new();

@@ -131,7 +131,7 @@ fn is_local_user(logins: Option<&super::Logins>, credentials: Credentials<'_>) -
 }
 
 /// Runs authenticator chains and enforces the login rate limits. There is one per process.
-pub struct LoginGate {
+pub struct ChainRunner {
     pub(super) rates: LoginRates,
     /// The tenants that a user name can claim.
     tenants: ArcSwap<Registry>,
@@ -139,7 +139,7 @@ pub struct LoginGate {
     log_limit: Arc<RateLimited<&'static str>>,
 }
 
-impl LoginGate {
+impl ChainRunner {
     pub fn new(limits: &Limits, log_limit: Arc<RateLimited<&'static str>>) -> Self {
         Self { rates: LoginRates::new(limits), tenants: ArcSwap::default(), log_limit }
     }
@@ -160,14 +160,14 @@ impl LoginGate {
         self.rates.reconfigure(limits);
     }
 
-    /// Tries the listener's authenticators in order until one accepts or refuses the client. Records in `trail` why
+    /// Tries the listener's authenticators in order until one accepts or refuses the client. Records in `diagnostics` why
     /// each of them did not accept it. Sets `file_login` if a password file has accepted the client.
     pub async fn decide(
         &self,
         auth: &AuthState,
         credentials: Credentials<'_>,
         now: Now,
-        trail: &mut LoginDiagnostics,
+        diagnostics: &mut LoginDiagnostics,
         file_login: &mut Option<FileLogin>,
     ) -> Result<Identity, Denial> {
         let logins = auth.logins_at(credentials.circumstances.listener);
@@ -182,7 +182,7 @@ impl LoginGate {
         let user = user.map(|(tenant, name)| (tenant.or(user_tenant.as_deref()), name));
         let mut permit =
             self.rates.scoped_permit(credentials.source.map(|ip| (credentials.tenant, ip)), user, now);
-        let result = self.run_chain(auth, credentials, now, &mut permit, trail, file_login).await;
+        let result = self.run_chain(auth, credentials, now, &mut permit, diagnostics, file_login).await;
         match result {
             // Successful logins and unchecked passwords do not count against the rate limit.
             Ok(_) | Err(Denial::Busy) => permit.give_back(),
@@ -190,7 +190,7 @@ impl LoginGate {
             Err(_) => permit.fail(),
         }
         if let (Err(Denial::Busy | Denial::TooManyAttempts), Some(user_tenant)) = (&result, user_tenant) {
-            trail.owner = Some(Owner::Tenant(user_tenant.to_string()));
+            diagnostics.owner = Some(Owner::Tenant(user_tenant.to_string()));
         }
         if credentials.password.is_some() {
             // A cheap hash ran on this thread. In a burst, let the other logins run theirs first: the connections then
@@ -206,7 +206,7 @@ impl LoginGate {
         credentials: Credentials<'_>,
         now: Now,
         permit: &mut Permit<'_>,
-        trail: &mut LoginDiagnostics,
+        diagnostics: &mut LoginDiagnostics,
         file_login: &mut Option<FileLogin>,
     ) -> Result<Identity, Denial> {
         // Whether the client presented credentials that some authenticator handles. If none recognizes them, the client
@@ -217,17 +217,17 @@ impl LoginGate {
             let verdict = match authenticator {
                 Authenticator::Certificate => {
                     if credentials.certificate.is_none() {
-                        trail.say(CERTIFICATE, "no certificate that maps to a user");
+                        diagnostics.record(CERTIFICATE, "no certificate that maps to a user");
                     }
                     credentials.certificate.map(|user| Ok(user.clone()))
                 }
                 Authenticator::Jwt => {
                     has_credentials |= credentials.password.is_some();
-                    self.token_in_password(auth, credentials, now, trail).await
+                    self.token_in_password(auth, credentials, now, diagnostics).await
                 }
                 Authenticator::Http => {
                     has_credentials |= credentials.user.is_some() || credentials.password.is_some();
-                    self.http(auth, credentials, now, permit, trail).await
+                    self.http(auth, credentials, now, permit, diagnostics).await
                 }
                 Authenticator::Password => {
                     let logins = auth
@@ -239,8 +239,9 @@ impl LoginGate {
                     let is_local = database.is_none() || is_local_user(logins.as_deref(), credentials);
                     let mut verdict = None;
                     if is_local {
-                        verdict =
-                            self.password(auth, logins.as_deref(), credentials, now, permit, trail).await;
+                        verdict = self
+                            .password(auth, logins.as_deref(), credentials, now, permit, diagnostics)
+                            .await;
                     }
                     // These are the files that the password was checked against, even if a reload has replaced them since.
                     if let (Some(Ok(_)), Some(logins), Some(name)) = (&verdict, &logins, credentials.user) {
@@ -248,7 +249,7 @@ impl LoginGate {
                     }
                     // The database or a later authenticator may know a user of the same name in another tenant.
                     if let (Some(Err(Denial::BadUserNameOrPassword)), Some(Owner::Tenant(tenant)), None) =
-                        (&verdict, &trail.owner, credentials.tenant)
+                        (&verdict, &diagnostics.owner, credentials.tenant)
                     {
                         refused_in = Some(tenant.clone());
                         verdict = None;
@@ -257,7 +258,7 @@ impl LoginGate {
                         let tenant = self.claimed_tenant(&credentials);
                         let is_final = credentials.chain.last() == Some(authenticator);
                         let login = DatabaseLogin { database, credentials, tenant, is_final };
-                        verdict = Box::pin(self.database(auth, login, now, permit, trail)).await;
+                        verdict = Box::pin(self.database(auth, login, now, permit, diagnostics)).await;
                     }
                     verdict
                 }
@@ -283,7 +284,7 @@ impl LoginGate {
                     Some(_) => "not allowed on this listener for a client with this password",
                     None => "not allowed on this listener",
                 };
-                trail.say("anonymous", why);
+                diagnostics.record("anonymous", why);
                 Err(Denial::NotAuthorized)
             }
         }
@@ -294,18 +295,18 @@ impl LoginGate {
         auth: &AuthState,
         credentials: Credentials<'_>,
         now: Now,
-        trail: &mut LoginDiagnostics,
+        diagnostics: &mut LoginDiagnostics,
     ) -> Option<Result<User, Denial>> {
         let Some(password) = credentials.password else {
-            trail.say(JWT, "no token was sent");
+            diagnostics.record(JWT, "no token was sent");
             return None;
         };
-        let verdict = self.token(auth, password, credentials.source, now, trail).await?;
+        let verdict = self.token(auth, password, credentials.source, now, diagnostics).await?;
         if let Ok(user) = &verdict
             && !auth.tokens()?.accepts_user_name(user, credentials.user)
         {
-            trail.say(JWT, "the user name differs from the token's (match_user_name)");
-            trail.owner = Some(user.tenant.clone().map_or(Owner::Default, Owner::Tenant));
+            diagnostics.record(JWT, "the user name differs from the token's (match_user_name)");
+            diagnostics.owner = Some(user.tenant.clone().map_or(Owner::Default, Owner::Tenant));
             return Some(Err(Denial::BadUserNameOrPassword));
         }
         Some(verdict)
@@ -318,23 +319,23 @@ impl LoginGate {
         token: &[u8],
         source: Option<IpAddr>,
         now: Now,
-        trail: &mut LoginDiagnostics,
+        diagnostics: &mut LoginDiagnostics,
     ) -> Option<Result<User, Denial>> {
         let Some(tokens) = auth.tokens() else {
-            trail.say(JWT, "it is not configured");
+            diagnostics.record(JWT, "it is not configured");
             return None;
         };
         let verdict = match tokens.verify_login(token, now.wall).await {
             Ok(verdict) => auth.unless_console_token(token, verdict),
             // Many clients stop reconnecting after "bad user name or password".
             Err(cause) => {
-                trail.say(JWT, cause);
+                diagnostics.record(JWT, cause);
                 return Some(Err(Denial::Unavailable));
             }
         };
         let why = match verdict {
             Token::NotMine => {
-                trail.say(JWT, "the credential is not a token");
+                diagnostics.record(JWT, "the credential is not a token");
                 return None;
             }
             Token::Accepted(user) => return Some(Ok(user)),
@@ -342,14 +343,14 @@ impl LoginGate {
             Token::UnknownKey => "no matching signing key",
         };
         mast_base::debug!("token refused: {why}");
-        trail.say(JWT, why);
+        diagnostics.record(JWT, why);
         // Only invalid tokens count against the rate limit: valid ones are cheap to check, and fleets reconnect all at
         // once.
         let mut permit = self.rates.permit(source, None, now);
         let within_limit = permit.take();
         permit.fail();
         if within_limit {
-            trail.owner = tokens.owner(token);
+            diagnostics.owner = tokens.owner(token);
         }
         Some(Err(if within_limit { Denial::BadUserNameOrPassword } else { Denial::TooManyAttempts }))
     }
@@ -360,10 +361,10 @@ impl LoginGate {
         credentials: Credentials<'_>,
         now: Now,
         permit: &mut Permit<'_>,
-        trail: &mut LoginDiagnostics,
+        diagnostics: &mut LoginDiagnostics,
     ) -> Option<Result<User, Denial>> {
         let Some(server) = auth.http() else {
-            trail.say(HTTP, "it is not configured");
+            diagnostics.record(HTTP, "it is not configured");
             return None;
         };
         let ConnectionDetails { client_id, port, version, clean_start, listener, certificate_cn } =
@@ -382,25 +383,25 @@ impl LoginGate {
         let share = (auth.shares(), self.claimed_tenant(&credentials));
         let user = match server.remembers(&client, now.wall) {
             Some(user) => user,
-            None => match server.ask(share, &client, now.wall, || permit.take()).await {
+            None => match server.request(share, &client, now.wall, || permit.take()).await {
                 HttpLogin::Accepted(user) => user,
                 HttpLogin::Refused => {
-                    trail.say(HTTP, "denied by the server");
+                    diagnostics.record(HTTP, "denied by the server");
                     return Some(Err(Denial::BadUserNameOrPassword));
                 }
                 HttpLogin::NotPermitted => {
-                    trail.say(HTTP, RATE_LIMITED);
+                    diagnostics.record(HTTP, RATE_LIMITED);
                     return Some(Err(Denial::TooManyAttempts));
                 }
                 HttpLogin::Unavailable(why) => {
                     if let Some(held_back) = self.may_log("the authentication server", now) {
                         mast_base::warn!(held_back, "the authentication server cannot be used: {why}");
                     }
-                    trail.say(HTTP, "the server cannot be used; see the log");
+                    diagnostics.record(HTTP, "the server cannot be used; see the log");
                     return Some(Err(Denial::Unavailable));
                 }
                 HttpLogin::Unknown => {
-                    trail.say(HTTP, "the server does not know this client");
+                    diagnostics.record(HTTP, "the server does not know this client");
                     return None;
                 }
             },
@@ -413,7 +414,7 @@ impl LoginGate {
                     "the authentication server returned no tenant, and the listener has none configured"
                 );
             }
-            trail.say(HTTP, "the server returned no tenant");
+            diagnostics.record(HTTP, "the server returned no tenant");
             return Some(Err(Denial::NotAuthorized));
         }
         Some(Ok(user))
@@ -426,10 +427,10 @@ impl LoginGate {
         credentials: Credentials<'_>,
         now: Now,
         permit: &mut Permit<'_>,
-        trail: &mut LoginDiagnostics,
+        diagnostics: &mut LoginDiagnostics,
     ) -> Option<Result<User, Denial>> {
         let (Some(logins), Some(user)) = (logins, credentials.user) else {
-            trail.say(
+            diagnostics.record(
                 PASSWORD,
                 if credentials.user.is_none() { "no user name" } else { "there are no users" },
             );
@@ -437,9 +438,9 @@ impl LoginGate {
         };
         let (tenant, user) = logins.resolve(credentials.tenant, user);
         let Some(password) = credentials.password else {
-            trail.say(PASSWORD, "no password was sent");
+            diagnostics.record(PASSWORD, "no password was sent");
             let credential = logins.find(tenant, user);
-            trail.owner = credential.owner.map(|tenant| Owner::Tenant(tenant.to_string()));
+            diagnostics.owner = credential.owner.map(|tenant| Owner::Tenant(tenant.to_string()));
             return credential.known.then_some(Err(Denial::BadUserNameOrPassword));
         };
         let attempt = PasswordLogin {
@@ -453,20 +454,21 @@ impl LoginGate {
         match attempt.verify(auth, logins, now.wall, permit).await {
             Login::Accepted(tenant) => Some(Ok(auth.user(tenant.as_deref(), user))),
             Login::Refused(owner) => {
-                trail.say(PASSWORD, "wrong password");
-                trail.owner = Some(owner.map_or(Owner::Default, |tenant| Owner::Tenant(tenant.to_string())));
+                diagnostics.record(PASSWORD, "wrong password");
+                diagnostics.owner =
+                    Some(owner.map_or(Owner::Default, |tenant| Owner::Tenant(tenant.to_string())));
                 Some(Err(Denial::BadUserNameOrPassword))
             }
             Login::Unknown => {
-                trail.say(PASSWORD, "no such user");
+                diagnostics.record(PASSWORD, "no such user");
                 None
             }
             Login::Busy => {
-                trail.say(PASSWORD, HASH_QUEUE_FULL);
+                diagnostics.record(PASSWORD, HASH_QUEUE_FULL);
                 Some(Err(Denial::Busy))
             }
             Login::NotPermitted => {
-                trail.say(PASSWORD, RATE_LIMITED);
+                diagnostics.record(PASSWORD, RATE_LIMITED);
                 Some(Err(Denial::TooManyAttempts))
             }
         }
@@ -480,19 +482,19 @@ impl LoginGate {
         (mut exchange, proof): (Exchange, &[u8]),
         source: Option<(Option<&str>, IpAddr)>,
         now: Now,
-        trail: &mut LoginDiagnostics,
+        diagnostics: &mut LoginDiagnostics,
     ) -> Result<(User, Vec<u8>), Denial> {
         let (tenant, name) = (exchange.tenant.clone(), exchange.user.clone());
-        trail.owner = tenant.as_ref().map(|tenant| Owner::Tenant(tenant.to_string()));
+        diagnostics.owner = tenant.as_ref().map(|tenant| Owner::Tenant(tenant.to_string()));
         // Check the rate limit first; otherwise an attacker could keep guessing until the password was right.
         let mut permit = self.rates.scoped_permit(source, Some((tenant.as_deref(), &name)), now);
         if !permit.take() {
-            trail.say(scram::METHOD, RATE_LIMITED);
+            diagnostics.record(scram::METHOD, RATE_LIMITED);
             return Err(Denial::TooManyAttempts);
         }
         let Some(response) = exchange.finish(logins, proof) else {
             permit.fail();
-            trail.say(
+            diagnostics.record(
                 scram::METHOD,
                 if exchange.has_verifier() { "wrong password" } else { "no such user with a SCRAM verifier" },
             );
@@ -514,7 +516,7 @@ mod tests {
     use crate::auth::Checked;
     use mast_config::{Config, Place, Sources};
 
-    fn setup(passwords: Option<&str>) -> (AuthState, LoginGate) {
+    fn setup(passwords: Option<&str>) -> (AuthState, ChainRunner) {
         let dir = tempfile::tempdir().expect("temporary directory");
         let mut variables = std::collections::BTreeMap::new();
         if let Some(text) = passwords {
@@ -527,7 +529,7 @@ mod tests {
         let config: Config = sources.load().unwrap_or_else(|e| panic!("{e}"));
         let state = Checked::read(&config).and_then(AuthState::new).unwrap_or_else(|e| panic!("{e}"));
         let log_limit = Arc::new(RateLimited::new(Duration::from_secs(5), 8));
-        (state, LoginGate::new(&config.limits, log_limit))
+        (state, ChainRunner::new(&config.limits, log_limit))
     }
 
     fn credentials<'a>(
@@ -560,9 +562,9 @@ mod tests {
 
     #[tokio::test]
     async fn a_user_name_is_trusted_only_if_its_password_is_correct() {
-        let (auth, gate) = setup(Some(&passwords()));
+        let (auth, chains) = setup(Some(&passwords()));
         let decide = async |g| {
-            gate.decide(&auth, g, Now::default(), &mut LoginDiagnostics::default(), &mut None).await
+            chains.decide(&auth, g, Now::default(), &mut LoginDiagnostics::default(), &mut None).await
         };
         let ann = Ok(Identity::User(User { name: "ann".into(), ..User::default() }));
         assert_eq!(decide(credentials(Some("ann"), Some(b"secret"), false)).await, ann);
@@ -576,11 +578,11 @@ mod tests {
 
     #[tokio::test]
     async fn without_a_password_file_user_names_are_ignored_and_clients_are_anonymous() {
-        let (auth, gate) = setup(None);
+        let (auth, chains) = setup(None);
         let decide = async |mut g: Credentials<'static>| {
             // No password authenticator is in the chain.
             g.chain = &[Authenticator::Certificate];
-            gate.decide(&auth, g, Now::default(), &mut LoginDiagnostics::default(), &mut None).await
+            chains.decide(&auth, g, Now::default(), &mut LoginDiagnostics::default(), &mut None).await
         };
         assert_eq!(decide(credentials(Some("admin"), Some(b"x"), true)).await, Ok(Identity::Anonymous));
         assert_eq!(decide(credentials(Some("admin"), Some(b"x"), false)).await, Err(Denial::NotAuthorized));
@@ -588,12 +590,12 @@ mod tests {
 
     #[tokio::test]
     async fn the_chain_order_decides_between_certificate_and_password() {
-        let (auth, gate) = setup(Some(&passwords()));
+        let (auth, chains) = setup(Some(&passwords()));
         let dev = User { name: "dev1".into(), ..User::default() };
         let mut both = credentials(Some("ann"), Some(b"secret"), false);
         both.certificate = Some(&dev);
         let name = async |chain, credentials: Credentials<'_>| {
-            let answer = gate
+            let result = chains
                 .decide(
                     &auth,
                     Credentials { chain, ..credentials },
@@ -602,7 +604,7 @@ mod tests {
                     &mut None,
                 )
                 .await;
-            answer.map(|who| match who {
+            result.map(|who| match who {
                 Identity::User(user) => user.name,
                 Identity::Anonymous => String::new(),
             })
@@ -620,15 +622,15 @@ mod tests {
 
     #[tokio::test]
     async fn wrong_passwords_are_rate_limited_and_correct_ones_are_not() {
-        let (auth, gate) = setup(Some(&passwords()));
+        let (auth, chains) = setup(Some(&passwords()));
         let refused = async |user: &'static str, password: &'static [u8]| {
             let mut refused = 0;
             for _ in 0..12 {
                 let credentials = credentials(Some(user), Some(password), false);
-                let answer = gate
+                let result = chains
                     .decide(&auth, credentials, Now::default(), &mut LoginDiagnostics::default(), &mut None)
                     .await;
-                refused += u32::from(answer == Err(Denial::TooManyAttempts));
+                refused += u32::from(result == Err(Denial::TooManyAttempts));
             }
             refused
         };

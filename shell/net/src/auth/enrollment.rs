@@ -1,7 +1,7 @@
 //! The login `_enroll:NAME`, with which a device creates its own user. Its client ID is its serial number, and its password
 //! is `CODE.SECRET`. The admin layer knows the codes and stores the user. See docs/enrollment.md.
 
-use super::chain::{Credentials, Denial, HASH_QUEUE_FULL, LoginGate, RATE_LIMITED, User};
+use super::chain::{ChainRunner, Credentials, Denial, HASH_QUEUE_FULL, RATE_LIMITED, User};
 use super::refused::{LoginDiagnostics, Owner};
 use super::rotations::PasswordLogin;
 use super::verifier::NoRandom;
@@ -203,7 +203,7 @@ impl Enrollments {
 
 /// One CONNECT whose user name is `_enroll:NAME`.
 pub struct EnrollmentLogin<'a> {
-    pub gate: &'a LoginGate,
+    pub chains: &'a ChainRunner,
     pub auth: &'a AuthState,
     pub name: &'a str,
     pub credentials: Credentials<'a>,
@@ -217,16 +217,16 @@ impl EnrollmentLogin<'_> {
     pub async fn run(
         &self,
         admits: &AdmissionCheck<'_>,
-        trail: &mut LoginDiagnostics,
+        diagnostics: &mut LoginDiagnostics,
     ) -> Result<User, Denial> {
         let enrollments = self.auth.enrollments();
-        match self.identify(admits, trail).await {
+        match self.identify(admits, diagnostics).await {
             Ok((user, outcome)) => {
                 enrollments.count(outcome);
                 Ok(user)
             }
             Err(Refusal { denial, why }) => {
-                trail.say(ENROLLMENT, why);
+                diagnostics.record(ENROLLMENT, why);
                 let is_unavailable = matches!(denial, Denial::Unavailable | Denial::Busy);
                 enrollments.count(if is_unavailable { Outcome::Unavailable } else { Outcome::Refused });
                 Err(denial)
@@ -248,7 +248,7 @@ impl EnrollmentLogin<'_> {
     async fn identify(
         &self,
         admits: &AdmissionCheck<'_>,
-        trail: &mut LoginDiagnostics,
+        diagnostics: &mut LoginDiagnostics,
     ) -> Result<(User, Outcome), Refusal> {
         self.check_listener()?;
         let serial = self.credentials.circumstances.client_id;
@@ -263,9 +263,9 @@ impl EnrollmentLogin<'_> {
         let registrar: &dyn Registrar = registrar.as_ref();
         let mut verdict = self.check_code(registrar, &request).await?;
         if let Verdict::New { tenant } = &verdict {
-            trail.owner = Some(Owner::Tenant(tenant.clone()));
+            diagnostics.owner = Some(Owner::Tenant(tenant.clone()));
             let user = User { name: serial.to_owned(), tenant: Some(tenant.clone()), ..User::default() };
-            admits(user, trail).map_err(|denial| Refusal { denial, why: "no user was created" })?;
+            admits(user, diagnostics).map_err(|denial| Refusal { denial, why: "no user was created" })?;
             if registrar.enroll(&request, tenant, secret).await? {
                 return Ok((self.auth.user(Some(tenant.as_str()), serial), Outcome::Enrolled));
             }
@@ -273,7 +273,7 @@ impl EnrollmentLogin<'_> {
         }
         match verdict {
             Verdict::Enrolled { tenant } => {
-                trail.owner = Some(Owner::Tenant(tenant.clone()));
+                diagnostics.owner = Some(Owner::Tenant(tenant.clone()));
                 if !self.auth.has_password_user(&tenant, serial) {
                     registrar.await_users().await?;
                 }
@@ -281,7 +281,7 @@ impl EnrollmentLogin<'_> {
                 Ok((self.auth.user(Some(tenant.as_str()), serial), Outcome::Repeated))
             }
             Verdict::Refused { tenant, why } => {
-                trail.owner = tenant.map(Owner::Tenant);
+                diagnostics.owner = tenant.map(Owner::Tenant);
                 Err(Refusal::wrong(why))
             }
             Verdict::New { .. } => Err(Refusal::unavailable("the enrollment was changed during the login")),
@@ -298,7 +298,7 @@ impl EnrollmentLogin<'_> {
         // A whole fleet shares a factory code's name, so its unassigned devices would use up a limit on that name.
         let device = format!("{LOGIN_PREFIX}{}:{}", request.name, request.serial);
         let source = self.credentials.source.map(|ip| (self.credentials.tenant, ip));
-        let mut permit = self.gate.rates.scoped_permit(source, Some((None, device.as_str())), self.now);
+        let mut permit = self.chains.rates.scoped_permit(source, Some((None, device.as_str())), self.now);
         if !permit.take() {
             return Err(Refusal { denial: Denial::TooManyAttempts, why: RATE_LIMITED });
         }
@@ -318,7 +318,7 @@ impl EnrollmentLogin<'_> {
     async fn check_secret(&self, tenant: &str, serial: &str, secret: &[u8]) -> Result<(), Refusal> {
         let logins = self.auth.verifier().logins();
         let source = self.credentials.source.map(|ip| (self.credentials.tenant, ip));
-        let mut permit = self.gate.rates.scoped_permit(source, Some((Some(tenant), serial)), self.now);
+        let mut permit = self.chains.rates.scoped_permit(source, Some((Some(tenant), serial)), self.now);
         let attempt = PasswordLogin {
             tenant: Some(tenant),
             user: serial,

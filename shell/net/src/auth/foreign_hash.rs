@@ -336,7 +336,7 @@ mod tests {
     fn the_cost_of_pbkdf2_counts_every_block_of_the_key() {
         let usual = django(1_500_000, 32).expect("a hash");
         assert!(usual.check_cost().is_ok() && !usual.is_weak());
-        assert!(usual.is_dear(), "it must not become the decoy of other tenants");
+        assert!(usual.is_too_expensive(), "it must not become the decoy of other tenants");
         assert!(django(1_500_000, 33).expect("a hash").check_cost().is_err());
         assert_eq!(django(3_000_000, 128).err(), Some(HashProblem::Cost(PBKDF2)));
     }

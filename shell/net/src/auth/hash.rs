@@ -226,7 +226,7 @@ impl StoredHash {
     }
 
     /// Whether the hash is too expensive to be the decoy of a login that may be another tenant's valid one.
-    pub fn is_dear(&self) -> bool {
+    pub fn is_too_expensive(&self) -> bool {
         self.check_cost_within(MAX_TENANT_MICROS).is_err()
     }
 
@@ -411,7 +411,7 @@ mod tests {
     fn common_hash_costs_are_acceptable_and_excessive_ones_are_not() {
         let argon = |cost: &str| ARGON2ID.replace("m=1024,t=1", cost);
         let is_expensive =
-            |text: &str| StoredHash::parse(text).unwrap_or_else(|e| panic!("{text}: {e}")).is_dear();
+            |text: &str| StoredHash::parse(text).unwrap_or_else(|e| panic!("{text}: {e}")).is_too_expensive();
         for common in [argon("m=47104,t=1"), argon("m=65536,t=3"), BCRYPT.replace("$04$", "$12$")] {
             assert!(!is_expensive(&common), "{common}");
         }

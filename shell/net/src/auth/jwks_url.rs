@@ -87,7 +87,7 @@ impl RemoteJwks {
 
     /// Fetches the set for a token with an unknown key, unless the last fetch was too recent. The caller should repeat
     /// its lookup either way, because another task may have fetched the set in the meantime.
-    pub async fn look_again(&self) {
+    pub async fn refetch(&self) {
         let mut last_fetch = self.last_fetch.lock().await;
         if last_fetch.is_none_or(|(at, _)| at.elapsed() >= self.min_interval) {
             let began = Instant::now();
@@ -96,7 +96,7 @@ impl RemoteJwks {
         }
     }
 
-    /// Like [`RemoteJwks::look_again`], for a token that has just arrived. Returns the age of the keys if they are still
+    /// Like [`RemoteJwks::refetch`], for a token that has just arrived. Returns the age of the keys if they are still
     /// older than that.
     pub(super) async fn refresh_for_token(&self) -> Option<Duration> {
         let arrived = Instant::now();
@@ -104,7 +104,7 @@ impl RemoteJwks {
         if let Some((fetch, _)) = last_fetch {
             fetch.wait_if_due_soon(self.min_interval, arrived).await;
         }
-        self.look_again().await;
+        self.refetch().await;
         let (fetch, _) = (*self.last_fetch.lock().await)?;
         fetch.age_if_before(arrived)
     }

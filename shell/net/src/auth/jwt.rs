@@ -145,7 +145,7 @@ impl JwtVerifier {
     pub async fn verify_fetching(&self, password: &[u8], now: Wall) -> Token {
         match (self.verify(password, now), self.keys.url()) {
             (token, Some(set)) if token.may_need_new_key() => {
-                set.look_again().await;
+                set.refetch().await;
                 self.verify(password, now)
             }
             (token, _) => token,

@@ -114,7 +114,7 @@ impl Logins {
         if found.known || tenant.is_some() {
             return found;
         }
-        let decoys = found.hash.into_iter().chain(self.stored.dearest_decoy());
+        let decoys = found.hash.into_iter().chain(self.stored.most_expensive_decoy());
         Credential { hash: decoys.max_by_key(|hash| hash.cost_us()), ..Credential::default() }
     }
 

@@ -41,7 +41,7 @@ pub mod verifier;
 pub use acl_file::AclFileError;
 pub use bans::{BanSource, Bans};
 pub use certificate::{CertificateNameError, CertificateNames};
-pub use chain::{ConnectionDetails, Credentials, Denial, Identity, LoginGate, User};
+pub use chain::{ChainRunner, ConnectionDetails, Credentials, Denial, Identity, User};
 pub use flapping::FlapDetector;
 pub use logins::Logins;
 pub use mast_config::ban_match::BanCandidate;

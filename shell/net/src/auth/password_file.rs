@@ -149,7 +149,7 @@ impl PasswordFile {
         let mut file = Self::default();
         for (user, hash) in users {
             let hash = Arc::new(hash);
-            if !hash.is_dear() {
+            if !hash.is_too_expensive() {
                 file.offer_decoy(&hash);
             }
             file.add(user, hash);

@@ -39,7 +39,7 @@ struct AclFile {
 
 /// All rules of the node and its tenants.
 #[derive(Debug, Clone)]
-pub struct Rights {
+pub struct Permissions {
     ordered: RuleLists,
     shared: Option<AclFile>,
     /// The tenants' own access control lists, sorted by tenant name.
@@ -48,7 +48,7 @@ pub struct Rights {
     allow_otherwise: bool,
 }
 
-impl Rights {
+impl Permissions {
     /// Reads the files that the configuration names.
     pub fn read(config: &Config) -> Result<Self, AclFileError> {
         let read = |path: &PathBuf| Ok(AclFile { acl: Arc::new(acl_file::read(path)?), path: path.clone() });
@@ -84,12 +84,12 @@ impl Rights {
         node: Option<&Arc<RuleList>>,
         tenants: impl Iterator<Item = (String, Arc<RuleList>)>,
     ) -> Self {
-        let mut rights = self.clone();
-        rights.ordered.node = rights.ordered.node.or_else(|| node.cloned());
+        let mut permissions = self.clone();
+        permissions.ordered.node = permissions.ordered.node.or_else(|| node.cloned());
         for (tenant, list) in tenants {
-            rights.ordered.tenants.entry(tenant).or_insert(list);
+            permissions.ordered.tenants.entry(tenant).or_insert(list);
         }
-        rights
+        permissions
     }
 
     /// Converts to the form that shards use. Rules of tenants that are not in `registry` are skipped.
@@ -139,7 +139,7 @@ impl Rights {
         self.judge_by(&self.rules(registry), registry, who, request, reader)
     }
 
-    /// Like [`Rights::judge`], with `rules` that may also contain stored lists.
+    /// Like [`Permissions::judge`], with `rules` that may also contain stored lists.
     pub fn judge_by(
         &self,
         rules: &Rules,
@@ -310,7 +310,7 @@ fn warn_about_acl(owner_suffix: &str, acl: &Acl, remarks: &mut Vec<String>) {
 ///
 /// # Errors
 /// Describes what is wrong with the topic.
-pub fn question(access: Access, topic: &str, qos: QoS, retain: bool) -> Result<Request<'_>, String> {
+pub fn checked_request(access: Access, topic: &str, qos: QoS, retain: bool) -> Result<Request<'_>, String> {
     let limits = topic::Limits::default();
     let wrong =
         |what: &str, why: &str| format!("\"{}\" is not a valid topic {what}: {why}", topic.escape_debug());

@@ -57,7 +57,7 @@ impl RefusalReason {
 #[derive(Debug, Default)]
 pub struct LoginDiagnostics {
     /// The reason from each check, in order.
-    pub said: Vec<RefusalReason>,
+    pub reasons: Vec<RefusalReason>,
     /// The client's tenant, if it could be determined.
     pub owner: Option<Owner>,
 }
@@ -72,8 +72,8 @@ pub enum Owner {
 
 impl LoginDiagnostics {
     /// Records that the check `by` did not accept the login, and why.
-    pub fn say(&mut self, by: &'static str, why: &'static str) {
-        self.said.push(RefusalReason { by, why });
+    pub fn record(&mut self, by: &'static str, why: &'static str) {
+        self.reasons.push(RefusalReason { by, why });
     }
 }
 
@@ -86,7 +86,7 @@ pub struct Attempt {
     /// `None`: a unix socket.
     pub address: Option<IpAddr>,
     /// The reason from each check, in order.
-    pub said: Vec<RefusalReason>,
+    pub reasons: Vec<RefusalReason>,
 }
 
 impl Attempt {
@@ -95,15 +95,15 @@ impl Attempt {
         client_id: &str,
         user: Option<&str>,
         address: Option<IpAddr>,
-        said: Vec<RefusalReason>,
+        reasons: Vec<RefusalReason>,
     ) -> Attempt {
         let truncate = |text: &str| text[..text.floor_char_boundary(MAX_TEXT_BYTES)].to_owned();
-        Attempt { client_id: truncate(client_id), user: user.map(truncate), address, said }
+        Attempt { client_id: truncate(client_id), user: user.map(truncate), address, reasons }
     }
 
     /// The reasons of all checks in one line.
     pub fn cause(&self) -> String {
-        Vec::from_iter(self.said.iter().map(|said| format!("{}: {}", said.by, said.why))).join("; ")
+        Vec::from_iter(self.reasons.iter().map(|reason| format!("{}: {}", reason.by, reason.why))).join("; ")
     }
 
     pub fn as_happening(&self) -> Happening {

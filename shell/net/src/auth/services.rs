@@ -1,6 +1,6 @@
 //! The logins of services. A service belongs to no tenant, so its connection goes to a relay instead of a shard.
 
-use super::{Denial, LoginDiagnostics, LoginGate};
+use super::{ChainRunner, Denial, LoginDiagnostics};
 use crate::listen::socket::Socket;
 use crate::listen::transport::Transport;
 use arc_swap::ArcSwap;
@@ -95,7 +95,7 @@ impl ServiceLogins {
     }
 }
 
-impl LoginGate {
+impl ChainRunner {
     /// Checks the secret of the service `name`. As for tokens, only failures are limited, so that they cannot lock the service out.
     pub fn service(
         &self,
@@ -104,7 +104,7 @@ impl LoginGate {
         secret: &[u8],
         source: Option<IpAddr>,
         now: Now,
-        trail: &mut LoginDiagnostics,
+        diagnostics: &mut LoginDiagnostics,
     ) -> Result<ServiceLogin, Denial> {
         let login = ServiceLogin { name: name.to_owned(), digest: digest_of(secret) };
         if services.is_valid(&login) {
@@ -113,7 +113,7 @@ impl LoginGate {
         let mut permit = self.rates.permit(source, Some(&format!("{LOGIN_PREFIX}{name}")), now);
         let is_within_limit = permit.take();
         permit.fail();
-        trail.say(STEP, "no service has this name and secret");
+        diagnostics.record(STEP, "no service has this name and secret");
         Err(if is_within_limit { Denial::BadUserNameOrPassword } else { Denial::TooManyAttempts })
     }
 }

@@ -32,7 +32,7 @@ use super::jwt_keys::JwtKeysError;
 use super::login_basis::LoginBasis;
 use super::logins::Logins;
 use super::password_file::{PasswordFile, PasswordFileError};
-use super::permissions::Rights;
+use super::permissions::Permissions;
 use super::refused::RefusedLogins;
 use super::services::ServiceLogins;
 use super::stored_users::StoredUsers;
@@ -106,7 +106,7 @@ pub struct AuthState {
     console: ArcSwapOption<ConsoleClient>,
     /// Settings from the admin API.
     from_admin: AdminSettings,
-    rights: ArcSwap<Rights>,
+    permissions: ArcSwap<Permissions>,
     configured_logins: ArcSwap<ConfiguredLogins>,
     enrollments: Enrollments,
     /// The active client bans.
@@ -140,7 +140,7 @@ pub struct Checked {
     http: Option<HttpAuthenticator>,
     database: Option<Database>,
     console: Option<ConsoleClient>,
-    rights: Rights,
+    permissions: Permissions,
     configured_logins: ConfiguredLogins,
     bans: Vec<Ban>,
     /// Names of the listeners that accept passwords and have no fixed tenant.
@@ -168,12 +168,12 @@ impl Checked {
                     .insert(listener.name.clone(), Arc::new(Logins::shared(PasswordFile::read(path)?)));
             }
         }
-        let rights = Rights::read(config)?;
+        let permissions = Permissions::read(config)?;
         let passwords = (shared.is_some() || !files.is_empty()).then(|| Logins::new(shared, files));
         let tokens = if config.jwt.is_configured() { Some(JwtVerifier::new(&config.jwt)?) } else { None };
         let mut configured_logins = ConfiguredLogins::new(config, passwords.as_ref(), &listener_logins);
         if let Ok(registry) = Registry::placed(&config.placed_tenants()) {
-            configured_logins.check(config, &registry, &rights.rules(&registry), tokens.as_ref());
+            configured_logins.check(config, &registry, &permissions.rules(&registry), tokens.as_ref());
         }
         let is_multi_tenant =
             |l: &&Listener| l.tenant.is_none() && l.authenticators.contains(&Authenticator::Password);
@@ -190,7 +190,7 @@ impl Checked {
             http: HttpAuthenticator::new(&config.http_auth)?,
             database: Database::of_node(config),
             console: ConsoleClient::of(&config.oidc),
-            rights,
+            permissions,
             configured_logins,
             bans: config.bans.clone(),
             multi_tenant_listeners: config
@@ -226,7 +226,7 @@ impl Checked {
                 warn_about_password_file(&format!(" of listener {listener}"), file, &mut remarks)
             });
         }
-        self.rights.remarks(&mut remarks);
+        self.permissions.remarks(&mut remarks);
         remarks.extend_from_slice(&self.configured_logins.warnings);
         remarks.extend(self.tokens.iter().flat_map(JwtVerifier::remarks));
         remarks
@@ -277,7 +277,7 @@ impl AuthState {
             rotations: Rotations::default(),
             services: ServiceLogins::default(),
             from_admin: AdminSettings::default(),
-            rights: ArcSwap::from_pointee(checked.rights),
+            permissions: ArcSwap::from_pointee(checked.permissions),
             configured_logins: ArcSwap::from_pointee(checked.configured_logins),
             enrollments: Enrollments::default(),
             bans,
@@ -337,7 +337,7 @@ impl AuthState {
         self.database.store(checked.database.map(Arc::new));
         self.console.store(checked.console.map(Arc::new));
         self.bans.replace(BanSource::Configuration, checked.bans);
-        self.rights.store(Arc::new(checked.rights));
+        self.permissions.store(Arc::new(checked.permissions));
         self.configured_logins.store(Arc::new(checked.configured_logins));
         self.closed_to_anonymous.store(Arc::new(checked.closed_to_anonymous));
         self.reloads.fetch_add(1, Ordering::Release);
@@ -545,13 +545,13 @@ impl AuthState {
     }
 
     /// The rules of the configuration and its files.
-    pub fn rights(&self) -> Arc<Rights> {
-        self.rights.load_full()
+    pub fn permissions(&self) -> Arc<Permissions> {
+        self.permissions.load_full()
     }
 
     /// The active rules, in the form that shards use. Rules of tenants that are not in `registry` are skipped.
     pub fn rules(&self, registry: &Registry) -> Rules {
-        self.rights.load().rules(registry)
+        self.permissions.load().rules(registry)
     }
 }
 
@@ -583,10 +583,10 @@ mod tests {
         write("acl", "topic read b\nnonsense\n");
         let error = Checked::read(&config).err().map(|e| e.to_string()).unwrap_or_default();
         assert!(error.contains("acl:2"), "{error}");
-        assert!(state.rights.load().shared().check(None, "c", Access::Receive, "a").allowed);
+        assert!(state.permissions.load().shared().check(None, "c", Access::Receive, "a").allowed);
         write("acl", "topic read b\n");
         state.replace(Checked::read(&config).expect("good files")).expect("replace");
-        assert!(!state.rights.load().shared().check(None, "c", Access::Receive, "a").allowed);
+        assert!(!state.permissions.load().shared().check(None, "c", Access::Receive, "a").allowed);
         assert!(state.passwords().is_some());
     }
 }

@@ -99,7 +99,7 @@ impl StoredBans {
         };
         (
             scope.count,
-            scope.targets[kind].get(&target).into_iter().flatten().find(|same| same.in_force(now)).cloned(),
+            scope.targets[kind].get(&target).into_iter().flatten().find(|same| same.is_active(now)).cloned(),
         )
     }
 

@@ -56,7 +56,7 @@ impl Decoys {
         }
     }
 
-    fn dearest(&self) -> Option<Arc<StoredHash>> {
+    fn most_expensive(&self) -> Option<Arc<StoredHash>> {
         self.0.last_key_value().map(|(_, (_, hash))| Arc::clone(hash))
     }
 }
@@ -89,7 +89,7 @@ impl Users {
         if let Some(entry) = entry {
             own.decoys.add(&entry.hash);
             self.decoys.add(&entry.hash);
-            if !entry.hash.is_dear() {
+            if !entry.hash.is_too_expensive() {
                 self.affordable_decoys.add(&entry.hash);
             }
             own.users.insert(name.into(), entry);
@@ -134,7 +134,7 @@ impl StoredUsers {
                 hash: Some(Arc::clone(&entry.hash)),
                 known: true,
             },
-            None => Credential { hash: own.decoys.dearest(), ..Credential::default() },
+            None => Credential { hash: own.decoys.most_expensive(), ..Credential::default() },
         })
     }
 
@@ -144,12 +144,12 @@ impl StoredUsers {
 
     /// The most expensive hash that any tenant's valid login may have to wait for.
     pub fn decoy(&self) -> Option<Arc<StoredHash>> {
-        self.read().affordable_decoys.dearest()
+        self.read().affordable_decoys.most_expensive()
     }
 
     /// The most expensive hash of all tenants.
-    pub fn dearest_decoy(&self) -> Option<Arc<StoredHash>> {
-        self.read().decoys.dearest()
+    pub fn most_expensive_decoy(&self) -> Option<Arc<StoredHash>> {
+        self.read().decoys.most_expensive()
     }
 
     pub fn profile(&self, tenant: &str, user: &str) -> Option<Profile> {
@@ -169,10 +169,10 @@ mod tests {
         all.set("a", "x", Some(Entry { hash, profile: None }), Some("a"));
         let users = StoredUsers(RwLock::new(all));
         assert!(users.find("a", "unknown").expect("a tenant").hash.is_some());
-        assert!(users.dearest_decoy().is_some());
+        assert!(users.most_expensive_decoy().is_some());
         assert!(users.decoy().is_none());
         users.set("a", "x", None, None);
-        assert!(users.dearest_decoy().is_none());
+        assert!(users.most_expensive_decoy().is_none());
     }
 
     #[test]

@@ -403,8 +403,8 @@ mod tests {
         }
         assert_eq!(login(&v, "ann", b"third").await, Login::Busy);
         drop(held);
-        let answers = [Login::Accepted(None), Login::Refused(None)];
-        for (waiter, answer) in waiters.into_iter().zip(answers) {
+        let results = [Login::Accepted(None), Login::Refused(None)];
+        for (waiter, answer) in waiters.into_iter().zip(results) {
             assert_eq!(waiter.await.expect("no panic"), answer);
         }
         assert_eq!(in_progress(&v), 0);

@@ -21,8 +21,8 @@ use mast_net::auth::refused::RefusalReason;
 use mast_net::auth::scram::{self, Exchange};
 use mast_net::auth::tenant_identity::TlsPeer;
 use mast_net::auth::{
-    Attempt, AuthState, BanCandidate, ConnectionDetails, Credentials, Denial, Identity as Name,
-    LoginDiagnostics, LoginGate, Owner, User,
+    Attempt, AuthState, BanCandidate, ChainRunner, ConnectionDetails, Credentials, Denial, Identity as Name,
+    LoginDiagnostics, Owner, User,
 };
 use mast_obs::log::{ClientText, RateLimited};
 use std::collections::BTreeSet;
@@ -68,7 +68,7 @@ pub struct Authenticator {
     /// The new tenants whose clients are refused, because their plans are not in place yet.
     held: ArcSwap<BTreeSet<String>>,
     pub(super) default_tenant: Option<String>,
-    pub(super) gate: LoginGate,
+    pub(super) chains: ChainRunner,
     pub(super) renewals: Renewals,
 }
 
@@ -82,15 +82,15 @@ impl Authenticator {
         log_limit: Arc<RateLimited<&'static str>>,
     ) -> Authenticator {
         let default_tenant = config.default_tenant.clone();
-        let gate = LoginGate::new(&config.limits, log_limit);
-        gate.set_tenants(registry.clone());
+        let chains = ChainRunner::new(&config.limits, log_limit);
+        chains.set_tenants(registry.clone());
         let registry = ArcSwap::from_pointee(registry);
         Authenticator {
             state,
             registry,
             held: ArcSwap::default(),
             default_tenant,
-            gate,
+            chains,
             renewals: Renewals::default(),
         }
     }
@@ -115,7 +115,7 @@ impl Authenticator {
 
     /// Replaces the tenants that accept clients.
     pub fn set_tenants(&self, registry: Registry) {
-        self.gate.set_tenants(registry.clone());
+        self.chains.set_tenants(registry.clone());
         self.registry.store(Arc::new(registry));
     }
 
@@ -157,12 +157,12 @@ impl Authenticator {
     ) -> AuthAnswer {
         let LoginState { exchange, file_login, is_from_http_proxy, port } = state;
         let origin = Origin { listener, tls, is_from_http_proxy: *is_from_http_proxy };
-        let (mut trail, chain) = (LoginDiagnostics::default(), self.state.chain(listener));
+        let (mut diagnostics, chain) = (LoginDiagnostics::default(), self.state.chain(listener));
         let (client_id, user, mut answer) = match question {
             AuthQuestion::Password { client_id, .. } | AuthQuestion::Step { client_id, .. }
                 if client_id.starts_with(CONNECTOR_PREFIX) =>
             {
-                trail.say("client_id", "it is reserved for connectors");
+                diagnostics.record("client_id", "it is reserved for connectors");
                 (client_id, None, refuse(Reason::CLIENT_IDENTIFIER_NOT_VALID))
             }
             AuthQuestion::Step { client_id, method, data } if &*method == scram::METHOD => {
@@ -176,7 +176,7 @@ impl Authenticator {
                     data,
                     ip,
                 };
-                let answer = self.scram_step(step, exchange, now, &mut trail);
+                let answer = self.scram_step(step, exchange, now, &mut diagnostics);
                 if let (AuthAnswer::Accept { .. }, Some(logins), Some(name)) = (&answer, &logins, &login) {
                     *file_login = FileLogin::find(logins, listener.tenant.as_deref(), name);
                 }
@@ -201,13 +201,13 @@ impl Authenticator {
                     },
                 };
                 let certified = || certificate_user(config, &chain, certificate, tls);
-                let answer = self.login(given, origin, certified, now, &mut trail, file_login).await;
+                let answer = self.login(given, origin, certified, now, &mut diagnostics, file_login).await;
                 (client_id, username, answer)
             }
             AuthQuestion::Step { client_id, method, data } => {
                 let token = data.as_deref();
                 let answer =
-                    self.token_step(listener, &client_id, (&method, token), ip, now, &mut trail).await;
+                    self.token_step(listener, &client_id, (&method, token), ip, now, &mut diagnostics).await;
                 (client_id, None, answer)
             }
         };
@@ -223,13 +223,13 @@ impl Authenticator {
                     .insert(name.into(), value.into());
             }
         }
-        let answer = self.confine(answer, origin, &mut trail);
-        let answer = self.ban_if_flapping(config, &client_id, answer, now, &mut trail);
+        let answer = self.confine(answer, origin, &mut diagnostics);
+        let answer = self.ban_if_flapping(config, &client_id, answer, now, &mut diagnostics);
         if matches!(answer, AuthAnswer::Refuse { .. }) {
             self.record_for_tenant(
                 origin,
-                Attempt::new(&client_id, user.as_deref(), ip, trail.said),
-                trail.owner,
+                Attempt::new(&client_id, user.as_deref(), ip, diagnostics.reasons),
+                diagnostics.owner,
                 now,
             );
         }
@@ -275,16 +275,16 @@ impl Authenticator {
         limit: &'static str,
         now: Now,
     ) {
-        let said = vec![RefusalReason { by: "limit", why: limit }];
-        let attempt = Attempt::new(client_id, identity.principal.as_deref(), identity.claims.source, said);
+        let reasons = vec![RefusalReason { by: "limit", why: limit }];
+        let attempt = Attempt::new(client_id, identity.principal.as_deref(), identity.claims.source, reasons);
         self.record_refusal(self.registry.load().name(identity.tenant).map(str::to_owned), attempt, now);
     }
 
     /// Logs a refused login, and lists it for its tenant if that exists.
     pub fn record_refusal(&self, tenant: Option<String>, attempt: Attempt, now: Now) {
         let (id, tenant) = tenant.and_then(|name| Some((self.registry.load().id(&name)?, name))).unzip();
-        let cause = attempt.said.last().map_or("no authenticator accepted it", |said| said.why);
-        let (state, held_back) = (Arc::clone(&self.state), self.gate.may_log(cause, now));
+        let cause = attempt.reasons.last().map_or("no authenticator accepted it", |reason| reason.why);
+        let (state, held_back) = (Arc::clone(&self.state), self.chains.may_log(cause, now));
         task::spawn(async move {
             if let Some(held_back) = held_back {
                 let client = ClientText::new(&attempt.client_id, usize::MAX);
@@ -306,7 +306,7 @@ impl Authenticator {
         origin: Origin<'_>,
         certified: impl FnOnce() -> Result<Option<User>, Denial>,
         now: Now,
-        trail: &mut LoginDiagnostics,
+        diagnostics: &mut LoginDiagnostics,
         file_login: &mut Option<FileLogin>,
     ) -> AuthAnswer {
         let (client_id, ip) = (given.circumstances.client_id, given.source);
@@ -318,22 +318,25 @@ impl Authenticator {
         };
         let claimed = given.user.filter(|_| given.chain.iter().all(own_name));
         if self.is_banned(given.tenant, client_id, claimed, ip, now) {
-            return banned(trail);
+            return banned(diagnostics);
         }
         if let Some(name) = given.user.and_then(|user| user.strip_prefix(enrollment::LOGIN_PREFIX)) {
-            return Box::pin(self.enroll(name, given, origin, now, trail)).await;
+            return Box::pin(self.enroll(name, given, origin, now, diagnostics)).await;
         }
         let certified = match certified() {
             Ok(user) => user,
             Err(denial) => {
-                trail.say(Link::Certificate.as_str(), "the certificate lacks a name that its rule requires");
+                diagnostics.record(
+                    Link::Certificate.as_str(),
+                    "the certificate lacks a name that its rule requires",
+                );
                 return refuse(reason(denial));
             }
         };
         let given = Credentials { certificate: certified.as_ref(), ..given };
-        match self.decide(given, origin, now, trail, file_login).await {
-            Ok(Name::Anonymous) => self.identify(given.tenant, None, client_id, ip, now, trail),
-            Ok(Name::User(user)) => self.identify(given.tenant, Some(user), client_id, ip, now, trail),
+        match self.decide(given, origin, now, diagnostics, file_login).await {
+            Ok(Name::Anonymous) => self.identify(given.tenant, None, client_id, ip, now, diagnostics),
+            Ok(Name::User(user)) => self.identify(given.tenant, Some(user), client_id, ip, now, diagnostics),
             Err(denial) => refuse(reason(denial)),
         }
     }
@@ -352,25 +355,25 @@ impl Authenticator {
         (method, token): (&str, Option<&[u8]>),
         ip: Option<IpAddr>,
         now: Now,
-        trail: &mut LoginDiagnostics,
+        diagnostics: &mut LoginDiagnostics,
     ) -> AuthAnswer {
         let by_tenant = self.issuing_tenant(listener, token.unwrap_or_default()).is_some();
         if method != JWT || !(by_tenant || self.state.chain(listener).contains(&Link::Jwt)) {
             let has_issuer =
                 listener.tenant.as_ref().is_some_and(|name| self.state.identities().has_issuer(name));
             if method == JWT && has_issuer && self.state.is_open_to_tenants(listener, Link::Jwt) {
-                trail.say("tenant jwt", super::tenant_login::UNKNOWN_ISSUER);
+                diagnostics.record("tenant jwt", super::tenant_login::UNKNOWN_ISSUER);
                 return refuse(Reason::NOT_AUTHORIZED);
             }
-            trail.say("method", "not supported by this listener");
+            diagnostics.record("method", "not supported by this listener");
             return refuse(Reason::BAD_AUTHENTICATION_METHOD);
         }
         if self.is_banned(listener.tenant.as_deref(), client_id, None, ip, now) {
-            return banned(trail);
+            return banned(diagnostics);
         }
-        match self.verify_token(by_tenant, token.unwrap_or_default(), ip, now, trail).await {
+        match self.verify_token(by_tenant, token.unwrap_or_default(), ip, now, diagnostics).await {
             Some(Ok(user)) => {
-                self.identify(listener.tenant.as_deref(), Some(user), client_id, ip, now, trail)
+                self.identify(listener.tenant.as_deref(), Some(user), client_id, ip, now, diagnostics)
             }
             Some(Err(Denial::BadUserNameOrPassword)) | None => refuse(Reason::NOT_AUTHORIZED),
             Some(Err(denial)) => refuse(reason(denial)),
@@ -397,9 +400,9 @@ impl Authenticator {
             return refuse(Reason::BAD_AUTHENTICATION_METHOD);
         }
         // An invalid token closes the connection, so no rate limit is needed here.
-        let trail = &mut LoginDiagnostics::default();
-        match self.verify_token(true, data.as_deref().unwrap_or_default(), None, now, trail).await {
-            Some(Ok(user)) => self.identify(tenant, Some(user), &client_id, None, now, trail),
+        let diagnostics = &mut LoginDiagnostics::default();
+        match self.verify_token(true, data.as_deref().unwrap_or_default(), None, now, diagnostics).await {
+            Some(Ok(user)) => self.identify(tenant, Some(user), &client_id, None, now, diagnostics),
             // A DISCONNECT cannot carry 0x88.
             Some(Err(Denial::Unavailable)) => refuse(Reason::SERVER_BUSY),
             Some(Err(_)) | None => refuse(Reason::NOT_AUTHORIZED),
@@ -472,7 +475,7 @@ impl Authenticator {
         client_id: &str,
         answer: AuthAnswer,
         now: Now,
-        trail: &mut LoginDiagnostics,
+        diagnostics: &mut LoginDiagnostics,
     ) -> AuthAnswer {
         let AuthAnswer::Accept { identity, .. } = &answer else { return answer };
         let registry = self.registry.load();
@@ -499,8 +502,8 @@ impl Authenticator {
         self.state.bans.flapping(ban, now.wall);
         // Called for its side effect: it counts the refusal in the ban metrics.
         self.is_banned(Some(tenant), client_id, None, None, now);
-        trail.owner = Some(Owner::Tenant(tenant.to_owned()));
-        banned(trail)
+        diagnostics.owner = Some(Owner::Tenant(tenant.to_owned()));
+        banned(diagnostics)
     }
 
     /// Assigns the tenant of an authenticated or anonymous client, and checks its bans, user name and client ID. `listener_tenant` is
@@ -512,43 +515,45 @@ impl Authenticator {
         client_id: &str,
         ip: Option<IpAddr>,
         now: Now,
-        trail: &mut LoginDiagnostics,
+        diagnostics: &mut LoginDiagnostics,
     ) -> AuthAnswer {
         let proven = user.as_ref().and_then(|u| u.tenant.as_deref());
         let name = match (proven, listener_tenant) {
             // A tenant's listener refuses the users of other tenants, even with valid credentials.
             (Some(proven), Some(listener_tenant)) if proven != listener_tenant => {
                 // Report the refusal to the credential's tenant, not to the listener's.
-                trail.owner = Some(Owner::Tenant(proven.to_owned()));
-                trail.say("listener", "the credential belongs to another tenant");
+                diagnostics.owner = Some(Owner::Tenant(proven.to_owned()));
+                diagnostics.record("listener", "the credential belongs to another tenant");
                 return refuse(Reason::NOT_AUTHORIZED);
             }
             (Some(name), _) | (None, Some(name)) => Some(name),
             (None, None) => self.default_tenant.as_deref(),
         };
         let Some(tenant) = name.and_then(|name| self.registry.load().id(name)) else {
-            trail.say("tenant", if name.is_some() { "no such tenant" } else { "no tenant was specified" });
+            diagnostics
+                .record("tenant", if name.is_some() { "no such tenant" } else { "no tenant was specified" });
             return refuse(Reason::NOT_AUTHORIZED);
         };
-        trail.owner = name.map(|name| Owner::Tenant(name.to_owned()));
+        diagnostics.owner = name.map(|name| Owner::Tenant(name.to_owned()));
         if self.is_banned(name, client_id, user.as_ref().map(|u| u.name.as_str()), ip, now) {
-            return banned(trail);
+            return banned(diagnostics);
         }
         // A tenant is held before it is registered, so this check must follow the lookup.
         if name.is_some_and(|name| self.is_held(name)) {
-            trail.say("tenant", "it is starting: its plan or a shared connector is not in place yet");
+            diagnostics
+                .record("tenant", "it is starting: its plan or a shared connector is not in place yet");
             return refuse(reason(Denial::Unavailable));
         }
         let mut identity = Identity::new(tenant, None);
         identity.claims.source = ip;
         let Some(user) = user else { return AuthAnswer::Accept { identity, data: None } };
         if is_reserved_user(&user.name) || self.state.services().is_impersonated_by(&user.name) {
-            trail.say("user", RESERVED_USER_REASON);
+            diagnostics.record("user", RESERVED_USER_REASON);
             return refuse(Reason::NOT_AUTHORIZED);
         }
         if user.client_id.as_ref().is_some_and(|pattern| !mast_core::authz::glob_matches(pattern, client_id))
         {
-            trail.say(
+            diagnostics.record(
                 "client_id",
                 "it does not match the pattern of the user, the claim of the token or clientid_override",
             );
@@ -590,8 +595,8 @@ pub(super) const fn reason(denial: Denial) -> Reason {
     }
 }
 
-fn banned(trail: &mut LoginDiagnostics) -> AuthAnswer {
-    trail.say("ban", "the client is banned");
+fn banned(diagnostics: &mut LoginDiagnostics) -> AuthAnswer {
+    diagnostics.record("ban", "the client is banned");
     refuse(reason(Denial::Banned))
 }
 

@@ -16,12 +16,12 @@ impl Authenticator {
         given: Credentials<'_>,
         origin: Origin<'_>,
         now: Now,
-        trail: &mut LoginDiagnostics,
+        diagnostics: &mut LoginDiagnostics,
     ) -> AuthAnswer {
         let client_id = given.circumstances.client_id;
-        let admits = |user: User, trail: &mut LoginDiagnostics| -> Result<(), Denial> {
-            let answer = self.identify(given.tenant, Some(user), client_id, given.source, now, trail);
-            match self.confine(answer, origin, trail) {
+        let admits = |user: User, diagnostics: &mut LoginDiagnostics| -> Result<(), Denial> {
+            let answer = self.identify(given.tenant, Some(user), client_id, given.source, now, diagnostics);
+            match self.confine(answer, origin, diagnostics) {
                 AuthAnswer::Accept { .. } => Ok(()),
                 AuthAnswer::Refuse { reason: Reason::BANNED } => Err(Denial::Banned),
                 AuthAnswer::Refuse { reason: Reason::SERVER_UNAVAILABLE } => Err(Denial::Unavailable),
@@ -29,7 +29,7 @@ impl Authenticator {
             }
         };
         let login = EnrollmentLogin {
-            gate: &self.gate,
+            chains: &self.chains,
             auth: &self.state,
             name,
             credentials: given,
@@ -37,11 +37,11 @@ impl Authenticator {
             is_from_http_proxy: origin.is_from_http_proxy,
             now,
         };
-        let result = login.run(&admits, trail).await;
+        let result = login.run(&admits, diagnostics).await;
         match result {
             Ok(user) => {
                 let user = User { claims: user.claims.with_enrollment(), ..user };
-                self.identify(given.tenant, Some(user), client_id, given.source, now, trail)
+                self.identify(given.tenant, Some(user), client_id, given.source, now, diagnostics)
             }
             Err(denial) => refuse(reason(denial)),
         }

@@ -173,7 +173,7 @@ impl Acceptor {
     /// Applies a configuration to new connections.
     pub fn reconfigure(&self, in_force: ActiveConfig) {
         self.admission.reconfigure(&in_force.config.limits);
-        self.authenticator.gate.reconfigure(&in_force.config.limits);
+        self.authenticator.chains.reconfigure(&in_force.config.limits);
         self.in_force.store(Arc::new(in_force));
     }
 

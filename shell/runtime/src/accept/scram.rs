@@ -38,17 +38,17 @@ impl Authenticator {
         step: ScramStep<'_>,
         exchange: &mut Option<Box<Exchange>>,
         now: Now,
-        trail: &mut LoginDiagnostics,
+        diagnostics: &mut LoginDiagnostics,
     ) -> AuthAnswer {
         let ScramStep { logins, tenant, client_id, data, ip } = step;
         let data = data.unwrap_or_default();
         let Some(logins) = logins else {
-            trail.say("method", "not supported by this listener");
+            diagnostics.record("method", "not supported by this listener");
             return refuse(Reason::BAD_AUTHENTICATION_METHOD);
         };
         let Some(started) = exchange.take() else {
             let Some((started, challenge)) = Exchange::start(&logins, tenant, &data) else {
-                trail.say(
+                diagnostics.record(
                     METHOD,
                     "the first message is invalid, or asks for channel binding or another identity",
                 );
@@ -57,9 +57,15 @@ impl Authenticator {
             *exchange = Some(Box::new(started));
             return AuthAnswer::Continue { data: challenge.into() };
         };
-        match self.gate.scram(&self.state, &logins, (*started, &data), ip.map(|ip| (tenant, ip)), now, trail)
-        {
-            Ok((user, proof)) => match self.identify(tenant, Some(user), client_id, ip, now, trail) {
+        match self.chains.scram(
+            &self.state,
+            &logins,
+            (*started, &data),
+            ip.map(|ip| (tenant, ip)),
+            now,
+            diagnostics,
+        ) {
+            Ok((user, proof)) => match self.identify(tenant, Some(user), client_id, ip, now, diagnostics) {
                 AuthAnswer::Accept { identity, .. } => {
                     AuthAnswer::Accept { identity, data: Some(proof.into()) }
                 }

@@ -27,21 +27,21 @@ impl Authenticator {
         let name = user.strip_prefix(LOGIN_PREFIX)?;
         let now = clock.now();
         let candidate = BanCandidate { tenant: None, client_id, user: Some(user), address: ip };
-        let mut trail = LoginDiagnostics::default();
+        let mut diagnostics = LoginDiagnostics::default();
         let outcome = if !config.accepts_services(listener) {
-            trail.say(STEP, "this listener does not have services = true in the configuration file");
+            diagnostics.record(STEP, "this listener does not have services = true in the configuration file");
             Err(Denial::NotAuthorized)
         } else if self.state.bans.refuses(&candidate, now.wall).is_some() {
-            trail.say("ban", "the client is banned");
+            diagnostics.record("ban", "the client is banned");
             Err(Denial::Banned)
         } else {
-            self.gate.service(
+            self.chains.service(
                 self.state.services(),
                 name,
                 password.as_deref().unwrap_or_default(),
                 ip,
                 now,
-                &mut trail,
+                &mut diagnostics,
             )
         };
         match outcome {
@@ -51,7 +51,7 @@ impl Authenticator {
                 Some((AuthAnswer::Accept { identity, data: None }, Some(login)))
             }
             Err(denial) => {
-                self.record_refusal(None, Attempt::new(client_id, Some(user), ip, trail.said), now);
+                self.record_refusal(None, Attempt::new(client_id, Some(user), ip, diagnostics.reasons), now);
                 Some((refuse(reason(denial)), None))
             }
         }

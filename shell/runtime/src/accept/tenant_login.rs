@@ -40,17 +40,17 @@ impl Authenticator {
         mut given: Credentials<'_>,
         origin: Origin<'_>,
         now: Now,
-        trail: &mut LoginDiagnostics,
+        diagnostics: &mut LoginDiagnostics,
         file_login: &mut Option<FileLogin>,
     ) -> Result<Identity, Denial> {
         if origin.host_tenant().zip(given.tenant).is_some_and(|(host, fixed)| host != fixed) {
-            trail.say("host", "the host name belongs to another tenant than the listener");
+            diagnostics.record("host", "the host name belongs to another tenant than the listener");
             return Err(Denial::NotAuthorized);
         }
         if given.certificate.is_none() {
             if let Some(verdict) = origin.tls.and_then(TlsPeer::user) {
                 let why = "the certificate lacks a name that its mapping requires";
-                return verdict.map(Identity::User).inspect_err(|_| trail.say("tenant ca", why));
+                return verdict.map(Identity::User).inspect_err(|_| diagnostics.record("tenant ca", why));
             }
             if let Some(token) = given.password
                 && let Some(owner) = self.issuing_tenant(origin.listener, token)
@@ -59,22 +59,25 @@ impl Authenticator {
                 // tenant, or whose tokens the node's HTTP authenticator may check.
                 let addressed = self.addressed(given, origin);
                 if !addressed.map_or(!given.chain.contains(&Link::Http), |tenant| tenant == owner) {
-                    trail.say("tenant jwt", "the login does not address the tenant of the token's issuer");
+                    diagnostics
+                        .record("tenant jwt", "the login does not address the tenant of the token's issuer");
                 } else if let Some(verdict) =
-                    Box::pin(self.gate.tenant_token(&self.state, token, given.source, now, trail)).await
+                    Box::pin(self.chains.tenant_token(&self.state, token, given.source, now, diagnostics))
+                        .await
                 {
                     return verdict.map(Identity::User);
                 }
                 given.allow_anonymous = false;
             } else if self.expects_token(given, origin) {
-                trail.say("tenant jwt", UNKNOWN_ISSUER);
+                diagnostics.record("tenant jwt", UNKNOWN_ISSUER);
                 given.allow_anonymous = false;
             }
             if let Some(tenant) = self.database_tenant(given, origin) {
                 if let Some((_, user)) = self.own_login(given, origin) {
                     let own = Credentials { user, ..given };
                     if let Some(verdict) =
-                        Box::pin(self.gate.tenant_database(&self.state, tenant, own, now, trail)).await
+                        Box::pin(self.chains.tenant_database(&self.state, tenant, own, now, diagnostics))
+                            .await
                     {
                         return verdict.map(Identity::User);
                     }
@@ -86,7 +89,7 @@ impl Authenticator {
                 let circumstances = ConnectionDetails { certificate_cn, ..given.circumstances };
                 let own = Credentials { user, circumstances, ..given };
                 if let Some(verdict) =
-                    Box::pin(self.gate.tenant_http((tenant, &server), own, now, trail)).await
+                    Box::pin(self.chains.tenant_http((tenant, &server), own, now, diagnostics)).await
                 {
                     return verdict.map(Identity::User);
                 }
@@ -97,7 +100,7 @@ impl Authenticator {
         }
         let qualified = self.qualified_user(given, origin);
         let given = Credentials { user: qualified.as_deref().or(given.user), ..given };
-        self.gate.decide(&self.state, given, now, trail, file_login).await
+        self.chains.decide(&self.state, given, now, diagnostics, file_login).await
     }
 
     /// Whether the login's password should have been a token of a tenant's issuer. Such a client is not anonymous.
@@ -143,14 +146,15 @@ impl Authenticator {
         token: &[u8],
         ip: Option<IpAddr>,
         now: Now,
-        trail: &mut LoginDiagnostics,
+        diagnostics: &mut LoginDiagnostics,
     ) -> Option<Result<User, Denial>> {
         if by_tenant
-            && let Some(verdict) = Box::pin(self.gate.tenant_token(&self.state, token, ip, now, trail)).await
+            && let Some(verdict) =
+                Box::pin(self.chains.tenant_token(&self.state, token, ip, now, diagnostics)).await
         {
             return Some(verdict);
         }
-        self.gate.token(&self.state, token, ip, now, trail).await
+        self.chains.token(&self.state, token, ip, now, diagnostics).await
     }
 
     /// The tenant that a login with a user name addresses, if that has a database of users.
@@ -211,13 +215,13 @@ impl Authenticator {
         &self,
         answer: AuthAnswer,
         origin: Origin<'_>,
-        trail: &mut LoginDiagnostics,
+        diagnostics: &mut LoginDiagnostics,
     ) -> AuthAnswer {
         match (&answer, origin.host_tenant()) {
             (AuthAnswer::Accept { identity, .. }, Some(tenant))
                 if self.registry.load().id(tenant) != Some(identity.tenant) =>
             {
-                trail.say("host", "the host name belongs to another tenant");
+                diagnostics.record("host", "the host name belongs to another tenant");
                 refuse(Reason::NOT_AUTHORIZED)
             }
             _ => answer,

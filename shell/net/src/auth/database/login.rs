@@ -2,7 +2,7 @@
 
 use super::row::{self, Row};
 use super::{Database, Owner};
-use crate::auth::chain::{Credentials, Denial, HASH_QUEUE_FULL, LoginGate, RATE_LIMITED, User};
+use crate::auth::chain::{ChainRunner, Credentials, Denial, HASH_QUEUE_FULL, RATE_LIMITED, User};
 use crate::auth::hash_pool::NO_TENANT;
 use crate::auth::login_rate::Permit;
 use crate::auth::logins::Credential;
@@ -53,7 +53,7 @@ impl DatabaseLogin<'_> {
     }
 }
 
-impl LoginGate {
+impl ChainRunner {
     /// Checks a login with a tenant's database. Returns `None` to pass an unknown user on.
     pub async fn tenant_database(
         &self,
@@ -61,7 +61,7 @@ impl LoginGate {
         tenant: &str,
         credentials: Credentials<'_>,
         now: Now,
-        trail: &mut LoginDiagnostics,
+        diagnostics: &mut LoginDiagnostics,
     ) -> Option<Result<User, Denial>> {
         let database = auth.identities().database(tenant)?;
         let is_final = auth.identities().http(tenant).is_none()
@@ -70,9 +70,9 @@ impl LoginGate {
         let scope = Some(tenant);
         let source = credentials.source.map(|ip| (scope, ip));
         let mut permit = self.rates.scoped_permit(source, credentials.user.map(|name| (scope, name)), now);
-        trail.owner = Some(auth::Owner::Tenant(tenant.to_owned()));
+        diagnostics.owner = Some(auth::Owner::Tenant(tenant.to_owned()));
         let login = DatabaseLogin { database: &database, credentials, tenant: scope, is_final };
-        let verdict = self.database(auth, login, now, &mut permit, trail).await;
+        let verdict = self.database(auth, login, now, &mut permit, diagnostics).await;
         match verdict {
             Some(Err(Denial::BadUserNameOrPassword)) => permit.fail(),
             Some(_) | None => permit.give_back(),
@@ -86,17 +86,17 @@ impl LoginGate {
         login: DatabaseLogin<'_>,
         now: Now,
         permit: &mut Permit<'_>,
-        trail: &mut LoginDiagnostics,
+        diagnostics: &mut LoginDiagnostics,
     ) -> Option<Result<User, Denial>> {
         let (Some(name), Some(password)) = (login.credentials.user, login.credentials.password) else {
-            trail.say(POSTGRES, "it needs a user name and a password");
+            diagnostics.record(POSTGRES, "it needs a user name and a password");
             return None;
         };
         let database = login.database;
         let row = match login.row(auth, name, now).await {
             Ok(row) => row,
             Err(error @ RequestError::Busy) => {
-                trail.say(POSTGRES, error.cause());
+                diagnostics.record(POSTGRES, error.cause());
                 return Some(Err(Denial::Busy));
             }
             Err(error) => {
@@ -113,7 +113,7 @@ impl LoginGate {
                     mast_base::warn!(tenant, cause, held_back, "failed to look a user up in PostgreSQL");
                 }
                 database.failure.store(Some(Arc::new(cause)));
-                trail.say(POSTGRES, advice);
+                diagnostics.record(POSTGRES, advice);
                 return Some(Err(Denial::Unavailable));
             }
         };
@@ -130,7 +130,7 @@ impl LoginGate {
                 (Credential { hash: database.decoy.load_full(), ..Credential::default() }, None)
             }
             None => {
-                trail.say(POSTGRES, NO_USER);
+                diagnostics.record(POSTGRES, NO_USER);
                 return None;
             }
         };
@@ -139,7 +139,7 @@ impl LoginGate {
         let (why, denial) = match checked {
             Login::Accepted(_) => return user.map(Ok),
             Login::Refused(owner) => {
-                trail.owner = Some(
+                diagnostics.owner = Some(
                     owner.map_or(auth::Owner::Default, |tenant| auth::Owner::Tenant(tenant.to_string())),
                 );
                 ("wrong password", Denial::BadUserNameOrPassword)
@@ -148,7 +148,7 @@ impl LoginGate {
             Login::Busy => (HASH_QUEUE_FULL, Denial::Busy),
             Login::NotPermitted => (RATE_LIMITED, Denial::TooManyAttempts),
         };
-        trail.say(POSTGRES, why);
+        diagnostics.record(POSTGRES, why);
         Some(Err(denial))
     }
 }

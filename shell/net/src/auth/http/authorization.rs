@@ -145,7 +145,7 @@ impl AuthorizationService {
         lock(&self.failure).clone()
     }
 
-    async fn ask(&self, tenant: &str, request: &ServiceRequest) -> Result<Outcome, RequestError> {
+    async fn request(&self, tenant: &str, request: &ServiceRequest) -> Result<Outcome, RequestError> {
         let slot = self.endpoint.slot().await?;
         let values = |name: &str| Some(value(Placeholder::parse(name)?, tenant, request));
         let standard = || Some(standard_body(self.wire, tenant, request).to_string().into_bytes());
@@ -165,7 +165,7 @@ impl AuthorizationService {
     pub async fn decide(&self, tenant: &str, request: &ServiceRequest) -> Decision {
         let mut pause = FIRST_RETRY_PAUSE;
         loop {
-            let error = match self.ask(tenant, request).await {
+            let error = match self.request(tenant, request).await {
                 Ok(Outcome::Answered { is_allowed }) => {
                     *lock(&self.failure) = None;
                     return if is_allowed { Decision::Allowed } else { Decision::Denied };

@@ -169,7 +169,7 @@ impl HttpAuthenticator {
 
     /// Sends the request to the server. `permitted` checks the rate limit once a request slot is free; it is skipped if
     /// an identical request was accepted before. The time of the request is charged to `tenant`.
-    pub(crate) async fn ask(
+    pub(crate) async fn request(
         &self,
         (shares, tenant): (&Arc<Shares>, Option<&str>),
         client: &AuthRequest<'_>,
@@ -222,7 +222,13 @@ impl HttpAuthenticator {
         let request = self.template.request(client, &self.headers, || wire::request(self.wire, client));
         let Some(request) = request else { return Ok(Verdict::Deny) };
         let (status, body) = self.client.send(request).await.map_err(|e| e.to_string())?;
-        wire::answer(self.wire, status, &body, super::changing_names::default_user(client).as_deref(), now)
+        wire::parse_response(
+            self.wire,
+            status,
+            &body,
+            super::changing_names::default_user(client).as_deref(),
+            now,
+        )
     }
 }
 

@@ -49,7 +49,7 @@ impl TenantHttp {
     }
 
     /// The server's verdict, or `None` if the rate limit, which `permitted` checks, prevented the request.
-    pub async fn ask(
+    pub async fn request(
         &self,
         client: &AuthRequest<'_>,
         now: Wall,
@@ -77,8 +77,8 @@ impl TenantHttp {
         };
         let (status, body) = self.endpoint.send(slot, request).await?;
         let user = crate::auth::changing_names::default_user(client);
-        let verdict =
-            wire::answer(self.wire, status, &body, user.as_deref(), now).map_err(RequestError::Failed)?;
+        let verdict = wire::parse_response(self.wire, status, &body, user.as_deref(), now)
+            .map_err(RequestError::Failed)?;
         if let (Verdict::Allow(user), true) = (&verdict, body.len() <= MAX_CACHED_BYTES) {
             let remaining = user.expires.map(|at| Duration::from_millis(at.millis_since(now)));
             lock(&self.cache).put(key, User::clone(user), Instant::now(), remaining);

@@ -88,7 +88,7 @@ pub fn request(wire: HttpWire, client: &AuthRequest<'_>) -> Option<Vec<u8>> {
 
 /// Parses a response; the error describes why it is invalid. `name` is the user name from CONNECT, which is used if the
 /// response has none.
-pub fn answer(
+pub fn parse_response(
     wire: HttpWire,
     status: StatusCode,
     body: &[u8],
@@ -327,7 +327,7 @@ mod tests {
     }
 
     fn read(wire: HttpWire, body: &Value) -> Result<Verdict, String> {
-        answer(wire, StatusCode::OK, body.to_string().as_bytes(), Some("u"), NOW)
+        parse_response(wire, StatusCode::OK, body.to_string().as_bytes(), Some("u"), NOW)
     }
 
     fn user(wire: HttpWire, body: &Value) -> User {
@@ -392,9 +392,9 @@ mod tests {
         assert_eq!((found.name.as_str(), found.tenant.as_deref()), ("u", Some("acme")));
         assert!(found.claims.superuser && found.expires == Some(Wall(2_000_000)));
         assert_eq!((found.claims.attribute("site"), found.claims.attribute("tenant")), (Some("x"), None));
-        let empty = answer(HttpWire::Emqx, StatusCode::NO_CONTENT, b"", Some("u"), NOW);
+        let empty = parse_response(HttpWire::Emqx, StatusCode::NO_CONTENT, b"", Some("u"), NOW);
         assert_matches!(empty, Ok(Verdict::Allow(_)));
-        assert!(answer(HttpWire::Mast, StatusCode::NO_CONTENT, b"", Some("u"), NOW).is_err());
+        assert!(parse_response(HttpWire::Mast, StatusCode::NO_CONTENT, b"", Some("u"), NOW).is_err());
     }
 
     #[test]
@@ -413,9 +413,9 @@ mod tests {
                 [StatusCode::INTERNAL_SERVER_ERROR, StatusCode::TOO_MANY_REQUESTS, StatusCode::FOUND]
             {
                 let body = json!({ "result": "allow", "tenant": "acme" }).to_string();
-                assert!(answer(wire, status, body.as_bytes(), Some("u"), NOW).is_err(), "{status}");
+                assert!(parse_response(wire, status, body.as_bytes(), Some("u"), NOW).is_err(), "{status}");
             }
-            assert!(answer(wire, StatusCode::OK, b"{", Some("u"), NOW).is_err());
+            assert!(parse_response(wire, StatusCode::OK, b"{", Some("u"), NOW).is_err());
         }
         for (key, value) in [
             ("tenant", json!("a/b")),
@@ -438,7 +438,7 @@ mod tests {
             assert!(read(HttpWire::Mast, &body).is_err(), "{body}");
         }
         assert!(read(HttpWire::Mast, &json!({})).is_err());
-        let nameless = answer(HttpWire::Mast, StatusCode::OK, b"{\"result\":\"allow\"}", None, NOW);
+        let nameless = parse_response(HttpWire::Mast, StatusCode::OK, b"{\"result\":\"allow\"}", None, NOW);
         assert!(nameless.is_err(), "neither the response nor the CONNECT has a user name");
     }
 }

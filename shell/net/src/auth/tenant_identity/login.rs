@@ -2,7 +2,7 @@
 //! or a response names, the user belongs to the authenticator's.
 
 use super::RequestError;
-use crate::auth::chain::{ConnectionDetails, Credentials, Denial, LoginGate, User};
+use crate::auth::chain::{ChainRunner, ConnectionDetails, Credentials, Denial, User};
 use crate::auth::http::tenant::TenantHttp;
 use crate::auth::http::wire::{AuthRequest, Verdict};
 use crate::auth::jwt::{self, Token};
@@ -32,7 +32,7 @@ impl AuthState {
     }
 }
 
-impl LoginGate {
+impl ChainRunner {
     /// Verifies a token of a tenant's issuer. Returns `None` for anything else.
     pub async fn tenant_token(
         &self,
@@ -40,24 +40,24 @@ impl LoginGate {
         token: &[u8],
         source: Option<IpAddr>,
         now: Now,
-        trail: &mut LoginDiagnostics,
+        diagnostics: &mut LoginDiagnostics,
     ) -> Option<Result<User, Denial>> {
         let (tenant, issuer) = auth.identities().issuer_of(token)?;
         if auth.is_node_token(issuer.name(), token, now).await {
             return None;
         }
-        trail.owner = Some(Owner::Tenant(tenant.clone()));
+        diagnostics.owner = Some(Owner::Tenant(tenant.clone()));
         let verdict = issuer.verify(token, now.wall).await;
         let why = match verdict.map(|verdict| auth.unless_console_token(token, verdict)) {
             Ok(Token::Accepted(user)) => return Some(Ok(User { tenant: Some(tenant), ..user })),
             Ok(Token::Refused(why)) => jwt::with_remedy(why),
             Ok(Token::UnknownKey | Token::NotMine) => "no matching signing key",
             Err(cause) => {
-                trail.say(JWT, cause);
+                diagnostics.record(JWT, cause);
                 return Some(Err(Denial::Unavailable));
             }
         };
-        trail.say(JWT, why);
+        diagnostics.record(JWT, why);
         let mut permit = self.rates.scoped_permit(source.map(|ip| (Some(&*tenant), ip)), None, now);
         let within_limit = permit.take();
         permit.fail();
@@ -70,7 +70,7 @@ impl LoginGate {
         (tenant, server): (&str, &TenantHttp),
         credentials: Credentials<'_>,
         now: Now,
-        trail: &mut LoginDiagnostics,
+        diagnostics: &mut LoginDiagnostics,
     ) -> Option<Result<User, Denial>> {
         let Credentials { user, password, source, circumstances, .. } = credentials;
         let ConnectionDetails { client_id, port, version, clean_start, listener, certificate_cn } =
@@ -89,8 +89,8 @@ impl LoginGate {
         let scope = Some(tenant);
         let mut permit =
             self.rates.scoped_permit(source.map(|ip| (scope, ip)), user.map(|name| (scope, name)), now);
-        let verdict = server.ask(&client, now.wall, || permit.take()).await;
-        trail.owner = Some(Owner::Tenant(tenant.to_owned()));
+        let verdict = server.request(&client, now.wall, || permit.take()).await;
+        diagnostics.owner = Some(Owner::Tenant(tenant.to_owned()));
         let (why, denial) = match verdict {
             Ok(Some(Verdict::Allow(user))) => {
                 permit.give_back();
@@ -115,7 +115,7 @@ impl LoginGate {
         } else {
             permit.give_back()
         }
-        trail.say(HTTP, why);
+        diagnostics.record(HTTP, why);
         denial.map(Err)
     }
 }
