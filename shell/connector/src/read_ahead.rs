@@ -309,8 +309,8 @@ impl ReadAhead {
     fn resume_if_possible(&mut self, session: &mut Session, now: Mono) {
         // After each failure, a message that may be bad needs another one to compare it with.
         let failures = session.dispatcher().failures();
-        let seeks_witness = session.dispatcher().lacks_witness() && failures != self.resumed_at_failures;
-        let has_work = self.is_stalled && !session.pending().is_empty() && !seeks_witness;
+        let seeks_probe = session.dispatcher().lacks_witness() && failures != self.resumed_at_failures;
+        let has_work = self.is_stalled && !session.pending().is_empty() && !seeks_probe;
         if !session.is_paused() || !session.is_ready() || self.target == TargetState::Starting {
             return;
         }

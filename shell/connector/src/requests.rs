@@ -147,7 +147,7 @@ struct Exchange<'a, S> {
     pacer: Pacer,
     changes: watch::Receiver<()>,
     replies: Replies<'a>,
-    answered: Vec<(RequestId, Reply)>,
+    completed: Vec<(RequestId, Reply)>,
 }
 
 impl<'a, S: Sink> Exchange<'a, S> {
@@ -160,13 +160,13 @@ impl<'a, S: Sink> Exchange<'a, S> {
             pacer: Pacer::default(),
             changes: link.changes(),
             replies: Replies::new(),
-            answered: Vec::new(),
+            completed: Vec::new(),
         }
     }
 
     fn step(&mut self, session: &mut Session, may_send: bool) -> Result<Step<'a>, Failure> {
         let now = self.link.now();
-        for (request, reply) in self.answered.drain(..) {
+        for (request, reply) in self.completed.drain(..) {
             session.dispatcher().reply(now, request, reply);
         }
         session.dispatcher().pause(now, self.sink.take_pause().as_millis() as u64);
@@ -224,7 +224,7 @@ impl<'a, S: Sink> Exchange<'a, S> {
         let wait = wake_at.map(|at| Duration::from_micros(at.micros_since(self.link.now())));
         tokio::select! {
             biased;
-            Some(first) = self.replies.next() => self.answered.extend(first),
+            Some(first) = self.replies.next() => self.completed.extend(first),
             _ = self.changes.changed() => {}
             () = tokio::time::sleep(wait.unwrap_or_default()), if wait.is_some() => {}
         }
@@ -232,7 +232,7 @@ impl<'a, S: Sink> Exchange<'a, S> {
 
     fn collect_replies(&mut self) {
         while let Some(Some(more)) = self.replies.next().now_or_never() {
-            self.answered.extend(more);
+            self.completed.extend(more);
         }
     }
 }

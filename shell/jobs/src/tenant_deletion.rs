@@ -50,7 +50,7 @@ pub enum Milestone {
 #[derive(Clone, Debug)]
 pub enum Action {
     /// Results in [`Outcome::Shard`].
-    AskShard(ShardIx, Ask),
+    QueryShard(ShardIx, Ask),
     DeleteUnloadedRetained(TenantId),
     /// Stores the usage that the shards have counted, before they forget it.
     SaveUsage,
@@ -63,7 +63,7 @@ pub enum Action {
     /// Results in [`Outcome::Remaining`] unfinished erasures of the tenant.
     CountErasures,
     /// Asks the other edges whether they have reached a milestone. Results in [`Outcome::Confirmed`].
-    AskEdges(Milestone),
+    QueryEdges(Milestone),
     /// Waits until this edge has received everything that was stored earlier, and has finished its current admin change.
     /// Results in [`Outcome::CaughtUp`], and fails if the tenant's record is gone.
     CatchUp,
@@ -127,7 +127,7 @@ enum Step {
     /// Every edge returns here, and stays unless it is responsible.
     Following,
     // The responsible edge.
-    Asking(Milestone),
+    Querying(Milestone),
     /// The leases are read after the responses, so that an edge that joined meanwhile must confirm too.
     Counting(Milestone, BTreeMap<NodeId, String>),
     Fencing(BTreeSet<String>),
@@ -178,7 +178,7 @@ impl Deletion {
         self.tenant
     }
 
-    /// Responds to another edge's [`Action::AskEdges`]. A request for the second milestone is also the signal to work on it.
+    /// Responds to another edge's [`Action::QueryEdges`]. A request for the second milestone is also the signal to work on it.
     pub fn confirm(&mut self, milestone: Milestone) -> bool {
         self.have_all_ended |= milestone == Milestone::Forgotten;
         self.reached >= Some(milestone)
@@ -200,18 +200,18 @@ impl Deletion {
             Step::DeletingUnloaded(tenant) => Action::DeleteUnloadedRetained(*tenant),
             Step::EndingSessions { tenant, turn, .. } => {
                 let shard = ShardIx((turn % u32::from(self.shards)) as u16);
-                Action::AskShard(shard, Ask::EndTenant { tenant: *tenant })
+                Action::QueryShard(shard, Ask::EndTenant { tenant: *tenant })
             }
             Step::SavingUsage => Action::SaveUsage,
             Step::ClearingAlarms => Action::ClearAlarms,
             Step::Forgetting { tenant, shard } => {
-                Action::AskShard(ShardIx(*shard), Ask::ForgetTenant { tenant: *tenant })
+                Action::QueryShard(ShardIx(*shard), Ask::ForgetTenant { tenant: *tenant })
             }
             Step::TrimmingLog(tenant) => Action::TrimLog(*tenant),
             Step::RemovingKeys => Action::RemoveKeys,
             Step::AwaitingErasures => Action::CountErasures,
-            Step::Following | Step::Counting(..) => Action::AskShard(ShardIx(0), Ask::Nodes),
-            Step::Asking(milestone) => Action::AskEdges(*milestone),
+            Step::Following | Step::Counting(..) => Action::QueryShard(ShardIx(0), Ask::Nodes),
+            Step::Querying(milestone) => Action::QueryEdges(*milestone),
             Step::Fencing(confirmed) => Action::Fence { except: confirmed.clone() },
             Step::Draining | Step::CatchingUp => Action::CatchUp,
             Step::Purging { before, .. } => Action::Purge { before: *before },
@@ -277,12 +277,12 @@ impl Deletion {
                     pause = POLL_INTERVAL;
                     Step::Following
                 } else if self.has_forgotten() {
-                    Step::Asking(Milestone::Forgotten)
+                    Step::Querying(Milestone::Forgotten)
                 } else {
-                    Step::Asking(Milestone::SessionsEnded)
+                    Step::Querying(Milestone::SessionsEnded)
                 }
             }
-            (Step::Asking(milestone), Outcome::Confirmed(edges)) => Step::Counting(milestone, edges),
+            (Step::Querying(milestone), Outcome::Confirmed(edges)) => Step::Counting(milestone, edges),
             (Step::Counting(milestone, edges), Outcome::Shard(Answer::Nodes { own, there: leased })) => {
                 if leased.iter().any(|node| *node != own && !edges.contains_key(node)) {
                     pause = POLL_INTERVAL;

@@ -107,7 +107,7 @@ pub enum Outcome {
 
 /// How a restore has ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Ending {
+pub enum Conclusion {
     Restored,
     /// Nothing was changed.
     Refused,
@@ -123,7 +123,7 @@ pub enum Ending {
 pub enum Next {
     /// Perform the action after the pause.
     Perform(Action, Duration),
-    End(Ending),
+    End(Conclusion),
 }
 
 #[derive(Debug)]
@@ -136,7 +136,7 @@ pub struct Restore {
     failures: u32,
     waited: Duration,
     /// The result to report after [`Action::Abandon`].
-    ending: Ending,
+    conclusion: Conclusion,
 }
 
 impl Restore {
@@ -149,7 +149,7 @@ impl Restore {
             revision: Seq(0),
             failures: 0,
             waited: Duration::ZERO,
-            ending: Ending::Interrupted,
+            conclusion: Conclusion::Interrupted,
         }
     }
 
@@ -158,7 +158,7 @@ impl Restore {
         let may_have_applied = self.failures > 0;
         match (self.action, outcome) {
             (Action::Abandon, Outcome::Failed) if self.failures + 1 < MAX_ATTEMPTS => self.retry(),
-            (Action::Abandon, _) => Next::End(self.ending),
+            (Action::Abandon, _) => Next::End(self.conclusion),
 
             (_, Outcome::Marked { revision }) => {
                 self.revision = revision;
@@ -175,15 +175,17 @@ impl Restore {
             (Action::Load { .. } | Action::HandOver, Outcome::Failed)
                 if !Bug::FailedLoadRepeated.is_injected() =>
             {
-                self.abandon(Ending::Interrupted)
+                self.abandon(Conclusion::Interrupted)
             }
             (_, Outcome::Failed) if self.failures + 1 < MAX_ATTEMPTS => self.retry(),
 
-            (Action::Mark, Outcome::Refused) if !may_have_applied => Next::End(Ending::Refused),
-            (Action::Open, Outcome::Replaced) if may_have_applied => Next::End(Ending::Unknown),
-            (_, Outcome::Replaced) => Next::End(Ending::Replaced),
-            (Action::Mark | Action::Open, _) => self.abandon(Ending::Unknown),
-            (_, Outcome::Pending | Outcome::Failed | Outcome::Refused) => self.abandon(Ending::Interrupted),
+            (Action::Mark, Outcome::Refused) if !may_have_applied => Next::End(Conclusion::Refused),
+            (Action::Open, Outcome::Replaced) if may_have_applied => Next::End(Conclusion::Unknown),
+            (_, Outcome::Replaced) => Next::End(Conclusion::Replaced),
+            (Action::Mark | Action::Open, _) => self.abandon(Conclusion::Unknown),
+            (_, Outcome::Pending | Outcome::Failed | Outcome::Refused) => {
+                self.abandon(Conclusion::Interrupted)
+            }
         }
     }
 
@@ -198,8 +200,8 @@ impl Restore {
             Action::Create | Action::AwaitEdges => load,
             Action::Load { .. } if !self.is_cluster => Action::HandOver,
             Action::Load { .. } | Action::HandOver => Action::Open,
-            Action::Open => return Next::End(Ending::Restored),
-            Action::Abandon => return Next::End(self.ending),
+            Action::Open => return Next::End(Conclusion::Restored),
+            Action::Abandon => return Next::End(self.conclusion),
         };
         self.start(next)
     }
@@ -217,8 +219,8 @@ impl Restore {
     }
 
     /// A single node knows without the store that its attempt has ended.
-    const fn abandon(&mut self, ending: Ending) -> Next {
-        self.ending = ending;
-        if self.is_cluster { self.start(Action::Abandon) } else { Next::End(ending) }
+    const fn abandon(&mut self, conclusion: Conclusion) -> Next {
+        self.conclusion = conclusion;
+        if self.is_cluster { self.start(Action::Abandon) } else { Next::End(conclusion) }
     }
 }

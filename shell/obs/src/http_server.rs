@@ -129,12 +129,12 @@ impl HttpServer {
     /// Responds to the requests that are still in progress, before the process ends.
     pub async fn stop(&self) {
         self.is_stopping.send_replace(true);
-        let answered = async {
+        let served = async {
             while self.slots.has_requests() {
                 tokio::time::sleep(STOP_POLL_INTERVAL).await;
             }
         };
-        tokio::time::timeout(STOP_TIMEOUT, answered).await.unwrap_or_default();
+        tokio::time::timeout(STOP_TIMEOUT, served).await.unwrap_or_default();
     }
 
     /// Starts serving a connection. If the server is full, this replaces another one.

@@ -66,8 +66,8 @@ pub struct Pressure {
 
 impl Pressure {
     /// Sets and returns the level for a usage of `percent` of the budget. The other arguments are the three thresholds.
-    pub fn set(&self, percent: u64, refuse: u8, pause: u8, cut: u8) -> u8 {
-        let level = level_at(percent, [refuse, pause, cut]);
+    pub fn set(&self, percent: u64, refuse: u8, pause: u8, disconnect: u8) -> u8 {
+        let level = level_at(percent, [refuse, pause, disconnect]);
         self.level.store(level, Ordering::Relaxed);
         level
     }
@@ -161,13 +161,13 @@ impl Pressure {
     }
 }
 
-/// Measures memory until the future is dropped. `limits` returns the current limits. `relieve` makes the shards release
+/// Measures memory until the future is dropped. `limits` returns the current limits. `shed_load` makes the shards release
 /// memory and, if its argument is true, disconnect consumers. The program's code is unmapped only if the broker
 /// owns the process.
 pub async fn watch(
     pressure: Arc<Pressure>,
     limits: impl Fn() -> Limits,
-    relieve: impl Fn(bool),
+    shed_load: impl Fn(bool),
     owns_process: bool,
 ) {
     let (mut last, mut sample, mut settings, mut budget) = (0, 0, limits(), None);
@@ -209,10 +209,11 @@ pub async fn watch(
                 }
             }
             // Unused reservations stop the other tenants earlier, but are no reason to disconnect anybody.
-            let (cut, reserved) = (settings.memory_cut_percent, pressure.tenants.unused_reservations(budget));
+            let (disconnect, reserved) =
+                (settings.memory_cut_percent, pressure.tenants.unused_reservations(budget));
             let claimed = percent + reserved.saturating_mul(100) / budget;
-            let level =
-                level_at(percent, [refuse, pause, cut]).max(level_at(claimed, [refuse, pause, cut]).min(2));
+            let level = level_at(percent, [refuse, pause, disconnect])
+                .max(level_at(claimed, [refuse, pause, disconnect]).min(2));
             paused = (level >= 2).then(|| paused.unwrap_or_else(|| started.elapsed()));
             let paused_for = paused.map_or(Duration::ZERO, |since| started.elapsed() - since);
             // The restrictions come first, so that the new level never applies to a protected tenant.
@@ -229,7 +230,7 @@ pub async fn watch(
             headroom = Some((budget / 100 * u64::from(pause)).saturating_sub(used));
             output_headroom = Some((budget / 100 * u64::from(refuse)).saturating_sub(used));
             if level > 0 && starts_interval {
-                relieve(sheds);
+                shed_load(sheds);
             }
             pressure.is_tight.store(tight, Ordering::Relaxed);
             if level != last

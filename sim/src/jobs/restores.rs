@@ -12,7 +12,7 @@
 use super::cluster::{Cluster, Model};
 use mast_core::ids::NodeId;
 use mast_core::store::position::Seq;
-use mast_jobs::tenant_restore::{Action, Attempt, Ending, Next, Outcome, Restore, Target};
+use mast_jobs::tenant_restore::{Action, Attempt, Conclusion, Next, Outcome, Restore, Target};
 use std::collections::BTreeSet;
 
 /// The parts of a backup. The even ones are keys, and the odd ones messages.
@@ -93,21 +93,23 @@ impl Restores {
                 self.cluster
                     .on_node(task.node, pause.as_millis() as u64, move |model| model.perform(task, action));
             }
-            Next::End(ending) => {
+            Next::End(conclusion) => {
                 self.running[task.node] = None;
-                self.cluster.trace(task.node, format_args!("attempt {}: {ending:?}", task.attempt));
+                self.cluster.trace(task.node, format_args!("attempt {}: {conclusion:?}", task.attempt));
                 self.cluster
                     .marks
-                    .many("a running restore was replaced", u64::from(ending == Ending::Replaced));
-                let is_true = match ending {
-                    Ending::Restored => self.store.opened.contains(&task.attempt),
-                    Ending::Refused => !self.store.marked.contains(&task.attempt),
-                    Ending::Interrupted | Ending::Replaced => !self.store.opened.contains(&task.attempt),
-                    Ending::Unknown => true,
+                    .many("a running restore was replaced", u64::from(conclusion == Conclusion::Replaced));
+                let is_true = match conclusion {
+                    Conclusion::Restored => self.store.opened.contains(&task.attempt),
+                    Conclusion::Refused => !self.store.marked.contains(&task.attempt),
+                    Conclusion::Interrupted | Conclusion::Replaced => {
+                        !self.store.opened.contains(&task.attempt)
+                    }
+                    Conclusion::Unknown => true,
                 };
                 if !is_true {
                     self.cluster
-                        .fail("truthful result", format!("attempt {} ended as {ending:?}", task.attempt));
+                        .fail("truthful result", format!("attempt {} ended as {conclusion:?}", task.attempt));
                 }
             }
         }

@@ -60,7 +60,7 @@ impl World {
             return;
         }
         let outcome = match deletion.next_action() {
-            Some(Action::AskShard(shard, ask)) => {
+            Some(Action::QueryShard(shard, ask)) => {
                 let input = Input::Ask { token: u64::from(tenant), ask };
                 return self.send_input(ShardInput { shard: shard.0, input });
             }

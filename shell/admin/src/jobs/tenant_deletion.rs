@@ -92,7 +92,7 @@ async fn drive(admin: &Arc<Admin>, name: &str, deletion: &Mutex<Deletion>) {
     let mut has_led = false;
     loop {
         let Some(action) = lock(deletion).next_action() else { return };
-        if matches!(action, Action::AskEdges(_)) && !std::mem::replace(&mut has_led, true) {
+        if matches!(action, Action::QueryEdges(_)) && !std::mem::replace(&mut has_led, true) {
             mast_base::info!(tenant = name, "this edge leads the deletion of a tenant");
         }
         let outcome = perform(admin, name, action).await.unwrap_or_else(|problem| {
@@ -108,7 +108,7 @@ async fn drive(admin: &Arc<Admin>, name: &str, deletion: &Mutex<Deletion>) {
 
 async fn perform(admin: &Arc<Admin>, name: &str, action: Action) -> Result<Outcome, Problem> {
     match action {
-        Action::AskShard(shard, ask) => {
+        Action::QueryShard(shard, ask) => {
             return match admin.shard_rpc().ask(shard, ask).await.map_err(|_| Problem::slow())?.0 {
                 Answer::Failed(result) => Err(Problem::not_stored(&result)),
                 answer => Ok(Outcome::Shard(answer)),
@@ -125,7 +125,7 @@ async fn perform(admin: &Arc<Admin>, name: &str, action: Action) -> Result<Outco
         Action::CountErasures => {
             return Ok(Outcome::Remaining(erasures::active_in(&admin.state(), name).len() as u64));
         }
-        Action::AskEdges(milestone) => {
+        Action::QueryEdges(milestone) => {
             return Ok(Outcome::Confirmed(ask_edges(admin, name, milestone).await));
         }
         Action::CatchUp => {

@@ -102,7 +102,7 @@ impl Cluster {
         }
         let mut failure = Failure::new("no broker is known");
         for address in candidates {
-            self.ask_last(&address);
+            self.try_last(&address);
             let broker = self.broker(&address);
             match target.timed(broker.call(&request)).await {
                 Ok(response) => return self.learn(&address, &response),
@@ -113,7 +113,7 @@ impl Cluster {
     }
 
     /// If this broker stays silent until the refresh is cancelled, the next refresh starts with another.
-    fn ask_last(&self, address: &Address) {
+    fn try_last(&self, address: &Address) {
         lock(&self.seeds.0).make_contiguous().sort_by_key(|seed| seed == address);
     }
 

@@ -191,12 +191,12 @@ impl Producer {
 
     async fn assign_producer_id(&self, partition: &mut Partition, broker: &Broker) -> Result<(), Failure> {
         let mut shared = self.state.producer_id.lock().await;
-        let must_ask = match *shared {
+        let must_fetch = match *shared {
             ProducerId::Unknown => true,
             ProducerId::Assigned(..) => partition.is_exhausted(),
             ProducerId::RefusedAt(time) => time.elapsed() >= PRODUCER_ID_INTERVAL,
         };
-        if must_ask {
+        if must_fetch {
             let response = broker.call(&InitProducerIdRequest::default().with_transactional_id(None)).await?;
             *shared = match ResponseError::try_from_code(response.error_code) {
                 None => ProducerId::Assigned(response.producer_id.0, response.producer_epoch),

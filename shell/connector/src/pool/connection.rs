@@ -11,7 +11,7 @@ use std::time::Duration;
 
 /// What outlives a pool's connections.
 #[derive(Default)]
-pub(super) struct Lasting {
+pub(super) struct SharedState {
     token: Arc<Token>,
     #[cfg(feature = "kafka")]
     pub kafka: Arc<crate::kafka::State>,
@@ -48,18 +48,18 @@ impl Connection {
         target: &Arc<Target>,
         account: &Arc<Account>,
         address: &Address,
-        lasting: &Lasting,
+        shared_state: &SharedState,
     ) -> Result<Connection, Failure> {
         Ok(match target.connector.kind {
-            ConnectorType::Http => {
-                Connection::Http(http::Webhook::open(target, account, address, &lasting.token).await?.into())
-            }
+            ConnectorType::Http => Connection::Http(
+                http::Webhook::open(target, account, address, &shared_state.token).await?.into(),
+            ),
             ConnectorType::Nats => {
                 Connection::Nats(nats::Publisher::open(target, account, address).await?.into())
             }
             #[cfg(feature = "kafka")]
             ConnectorType::Kafka => Connection::Kafka(
-                crate::kafka::Producer::open(target, account, address, &lasting.kafka).await?.into(),
+                crate::kafka::Producer::open(target, account, address, &shared_state.kafka).await?.into(),
             ),
             #[cfg(not(feature = "kafka"))]
             ConnectorType::Kafka => return Err(Failure::new(crate::NO_KAFKA)),

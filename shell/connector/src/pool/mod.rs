@@ -9,7 +9,7 @@ pub(super) use turn::{Standing, serve};
 
 use crate::attempts::RETURN_INTERVALS;
 use crate::{Account, Failure, Resources, State, Target};
-use connection::{Connection, Lasting};
+use connection::{Connection, SharedState};
 use futures_util::future::BoxFuture;
 use health::Health;
 use mast_base::clock::Clock;
@@ -48,7 +48,7 @@ pub struct Pool {
     target: Arc<Target>,
     account: Arc<Account>,
     clock: Clock,
-    lasting: Lasting,
+    shared_state: SharedState,
     availability: watch::Sender<Availability>,
     /// Its receivers are woken only when an outage ends or the connection becomes suspect.
     health: watch::Sender<Health>,
@@ -115,7 +115,7 @@ impl Drop for Attachment {
 }
 
 /// Why a connection is replaced.
-enum Ending {
+enum ReplaceCause {
     Failed(Failure),
     /// Requests have failed, but perhaps not because of it.
     Suspect,
@@ -137,7 +137,7 @@ impl Pool {
         Arc::new(Pool {
             account: Account::new(resources, ACCOUNT, Arc::default()),
             clock,
-            lasting: Lasting::default(),
+            shared_state: SharedState::default(),
             availability: watch::Sender::new(Availability::Unknown),
             health: watch::Sender::new(Health::new(
                 keys.retry_min,
@@ -232,7 +232,7 @@ impl Pool {
 
     #[cfg(feature = "kafka")]
     pub(super) fn kafka_state(&self) -> Arc<crate::kafka::State> {
-        Arc::clone(&self.lasting.kafka)
+        Arc::clone(&self.shared_state.kafka)
     }
 
     /// Connects for as long as it has members.
@@ -249,45 +249,53 @@ impl Pool {
                 let opened_at = Instant::now();
                 let successes = self.health.borrow().successes();
                 let authority = addresses[index].authority();
-                let open =
-                    match Connection::open(&self.target, &self.account, &addresses[index], &self.lasting)
-                        .await
-                    {
-                        Ok(connection) => Arc::new(Open { connection, authority: authority.clone() }),
-                        Err(failure) => {
-                            index = (index + 1) % addresses.len();
-                            failures += 1;
-                            if failures % addresses.len() == 0 {
-                                self.set_availability(Availability::Down(format!("{authority}: {failure}")));
-                                self.pause(backoff).await;
-                                backoff = keys.retry_max.min(2 * backoff);
-                            }
-                            continue;
+                let open = match Connection::open(
+                    &self.target,
+                    &self.account,
+                    &addresses[index],
+                    &self.shared_state,
+                )
+                .await
+                {
+                    Ok(connection) => Arc::new(Open { connection, authority: authority.clone() }),
+                    Err(failure) => {
+                        index = (index + 1) % addresses.len();
+                        failures += 1;
+                        if failures % addresses.len() == 0 {
+                            self.set_availability(Availability::Down(format!("{authority}: {failure}")));
+                            self.pause(backoff).await;
+                            backoff = keys.retry_max.min(2 * backoff);
                         }
-                    };
+                        continue;
+                    }
+                };
                 failures = 0;
                 self.health.send_modify(Health::reconnected);
                 self.set_availability(Availability::Up(Arc::clone(&open)));
                 let return_after = (prefers_first && index > 0).then_some(return_interval);
-                let ending = self.use_connection(&open.connection, opened_at + backoff, return_after).await;
+                let cause = self.use_connection(&open.connection, opened_at + backoff, return_after).await;
                 drop(open);
-                self.set_availability(match &ending {
-                    Ending::Failed(failure) => Availability::Down(format!("{authority}: {failure}")),
-                    Ending::Suspect | Ending::FirstIsBack | Ending::Outdated => Availability::Reopening,
+                self.set_availability(match &cause {
+                    ReplaceCause::Failed(failure) => Availability::Down(format!("{authority}: {failure}")),
+                    ReplaceCause::Suspect | ReplaceCause::FirstIsBack | ReplaceCause::Outdated => {
+                        Availability::Reopening
+                    }
                 });
                 let has_worked =
                     self.health.borrow().successes() != successes || opened_at.elapsed() > keys.retry_max;
                 backoff = if has_worked { keys.retry_min } else { keys.retry_max.min(2 * backoff) };
-                match ending {
-                    Ending::Outdated => continue,
-                    Ending::FirstIsBack => return_interval = RETURN_INTERVALS.1.min(2 * return_interval),
-                    Ending::Suspect => {}
-                    Ending::Failed(_) => self.pause(backoff).await,
+                match cause {
+                    ReplaceCause::Outdated => continue,
+                    ReplaceCause::FirstIsBack => {
+                        return_interval = RETURN_INTERVALS.1.min(2 * return_interval)
+                    }
+                    ReplaceCause::Suspect => {}
+                    ReplaceCause::Failed(_) => self.pause(backoff).await,
                 }
                 if has_worked && index == 0 {
                     return_interval = RETURN_INTERVALS.0;
                 }
-                let starts_over = has_worked || matches!(ending, Ending::FirstIsBack);
+                let starts_over = has_worked || matches!(cause, ReplaceCause::FirstIsBack);
                 index = if starts_over { 0 } else { (index + 1) % addresses.len() };
             }
         })
@@ -299,7 +307,7 @@ impl Pool {
         connection: &Connection,
         earliest_check: Instant,
         return_after: Option<Duration>,
-    ) -> Ending {
+    ) -> ReplaceCause {
         let suspect = async {
             tokio::time::sleep_until(earliest_check).await;
             drop(self.health.subscribe().wait_for(Health::suspects_connection).await);
@@ -319,10 +327,10 @@ impl Pool {
             }
         };
         tokio::select! {
-            ended = connection.maintain() => ended.map_or_else(Ending::Failed, |()| Ending::Outdated),
-            () = suspect => Ending::Suspect,
-            () = self.unused() => Ending::Outdated,
-            () = first_is_back => Ending::FirstIsBack,
+            ended = connection.maintain() => ended.map_or_else(ReplaceCause::Failed, |()| ReplaceCause::Outdated),
+            () = suspect => ReplaceCause::Suspect,
+            () = self.unused() => ReplaceCause::Outdated,
+            () = first_is_back => ReplaceCause::FirstIsBack,
         }
     }
 

@@ -42,7 +42,7 @@ impl Drop for Demand<'_> {
 }
 
 /// The permission for one request at a time.
-struct Lane<'a> {
+struct RequestSlot<'a> {
     _turn: Turn,
     _demand: Demand<'a>,
 }
@@ -58,17 +58,17 @@ fn until(link: &Link, time: Mono) -> Duration {
 }
 
 impl Pool {
-    async fn lane(&self, tenant: &str) -> Result<Lane<'_>, Failure> {
+    async fn slot(&self, tenant: &str) -> Result<RequestSlot<'_>, Failure> {
         let demand = Demand::new(self);
-        Ok(Lane { _turn: self.turns.wait(tenant).await.map_err(Failure::new)?, _demand: demand })
+        Ok(RequestSlot { _turn: self.turns.wait(tenant).await.map_err(Failure::new)?, _demand: demand })
     }
 
     /// A further lane, if no other tenant wants it.
-    fn spare_lane(&self, tenant: &str) -> Option<Lane<'_>> {
+    fn spare_slot(&self, tenant: &str) -> Option<RequestSlot<'_>> {
         if self.demand.load(Ordering::Relaxed) >= self.target.connector.keys.concurrency {
             return None;
         }
-        self.lane(tenant).now_or_never()?.ok()
+        self.slot(tenant).now_or_never()?.ok()
     }
 
     /// Only a tenant that `has_failed` waits for the probe.
@@ -141,10 +141,10 @@ pub(crate) async fn serve(
     records: &mut Records,
     standing: &mut Standing,
 ) -> Result<!, Failure> {
-    let was_told = link.state() == State::Retrying;
+    let was_reported = link.state() == State::Retrying;
     tokio::select! {
         _ = pool.up() => {}
-        failure = pool.down(), if !was_told => return Err(failure),
+        failure = pool.down(), if !was_reported => return Err(failure),
     }
     link.target_connected();
     let mut tenant = Tenant { pool, link, target, records, standing, channel: None };
@@ -198,7 +198,7 @@ impl Tenant<'_> {
         let has_failed = self.standing.has_failed;
         let is_restricted = has_failed || link.now() < self.standing.hung_until;
         let _retry = if is_restricted { Some(pool.retry(link, has_failed).await) } else { None };
-        let mut lanes = vec![pool.lane(tenant).await?];
+        let mut lanes = vec![pool.slot(tenant).await?];
         let open = pool.up().await;
         let connection = &open.connection;
         let mut channel = connection.channel();
@@ -208,9 +208,9 @@ impl Tenant<'_> {
             let most = turns_per_tenant(target.connector.keys.concurrency).min(*count);
             let wanted = if is_restricted { 1 } else { (2 * pending / (*batch + 1)).min(most) };
             while lanes.len() < wanted
-                && let Some(lane) = pool.spare_lane(tenant)
+                && let Some(slot) = pool.spare_slot(tenant)
             {
-                lanes.push(lane);
+                lanes.push(slot);
             }
             *count = lanes.len();
         }

@@ -171,14 +171,14 @@ fn begin(timeout: Duration, tenant: &str) -> String {
 struct Conflicts {
     /// Follows SELECT.
     distinct: String,
-    ending: String,
+    suffix: String,
 }
 
 impl Conflicts {
     fn keep_first(key: &[String]) -> Conflicts {
         Conflicts {
             distinct: String::new(),
-            ending: format!("ON CONFLICT ({}) DO NOTHING", quoted_list(key)),
+            suffix: format!("ON CONFLICT ({}) DO NOTHING", quoted_list(key)),
         }
     }
 
@@ -217,7 +217,7 @@ impl Conflicts {
         let time = quoted(&columns[time_at].1.name);
         Ok(Conflicts {
             distinct: format!("DISTINCT ON ({ordinals})"),
-            ending: format!(
+            suffix: format!(
                 "ORDER BY {ordinals}, {} DESC NULLS LAST, 1 DESC, place DESC \
                  ON CONFLICT ({key}) DO UPDATE SET {assignments} \
                  WHERE stored.{time} IS NULL OR (stored.{time}, stored.{id}) <= (excluded.{time}, excluded.{id})",
@@ -271,7 +271,7 @@ impl Insert {
             list(&|at, column| format!("c{at}::{}", column.sql_type)),
             list(&|at, _| format!("${at}::text[]")),
             list(&|at, _| format!("c{at}")),
-            conflicts.ending,
+            conflicts.suffix,
         );
         let columns =
             columns.iter().map(|(index, column)| (*index, column.name.clone(), Kind::of(&column.sql_type)));

@@ -86,8 +86,8 @@ pub struct BenchArgs {
     #[arg(long, default_value_t = 10.0)]
     pub duration: f64,
     /// Idle timeout in seconds, after which missing messages count as lost.
-    #[arg(long, default_value_t = 3.0)]
-    pub patience: f64,
+    #[arg(long = "patience", value_name = "PATIENCE", default_value_t = 3.0)]
+    pub idle_timeout: f64,
     /// Print the result as JSON.
     #[arg(long)]
     pub json: bool,
@@ -165,7 +165,7 @@ impl Run {
                 .map_err(|_| ClientError::usage(format!("{name} expects a number of seconds")))
         };
         seconds("--duration", args.duration)?;
-        seconds("--patience", args.patience)?;
+        seconds("--patience", args.idle_timeout)?;
         if args.client.topics.len() > 1 {
             return Err(ClientError::usage(
                 "-t may be given only once: each publisher uses its own subtopic",
@@ -289,7 +289,7 @@ async fn watch(
 ) -> Result<Duration, ClientError> {
     let start = run.start.load(Ordering::Relaxed);
     let duration = Duration::from_secs_f64(run.args.duration);
-    let idle_timeout = Duration::from_secs_f64(run.args.patience);
+    let idle_timeout = Duration::from_secs_f64(run.args.idle_timeout);
     let age = |of: u64| Duration::from_micros(run.clock.mono().0.saturating_sub(of));
     let mut progress = report::Progress::default();
     let mut ticker = tokio::time::interval(Duration::from_millis(50));

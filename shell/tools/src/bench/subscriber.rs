@@ -71,7 +71,7 @@ fn handle_incoming(
     bytes: &[u8],
     awaiting_release: &mut BTreeSet<u16>,
 ) -> Result<(), ClientError> {
-    let answer = |packet_id| Ack { packet_id, reason: Reason::SUCCESS, props: Props::EMPTY };
+    let ack_for = |packet_id| Ack { packet_id, reason: Reason::SUCCESS, props: Props::EMPTY };
     match parse(bytes, link.version)? {
         Packet::Publish(publish) => {
             let id = publish.packet_id;
@@ -79,20 +79,20 @@ fn handle_incoming(
                 QoS::AtMostOnce => record(run, number, &publish),
                 QoS::AtLeastOnce => {
                     record(run, number, &publish);
-                    link.queue(&Packet::PubAck(answer(id)))?;
+                    link.queue(&Packet::PubAck(ack_for(id)))?;
                 }
                 QoS::ExactlyOnce => {
                     if awaiting_release.insert(id) {
                         record(run, number, &publish);
                     }
-                    link.queue(&Packet::PubRec(answer(id)))?;
+                    link.queue(&Packet::PubRec(ack_for(id)))?;
                 }
             }
             Ok(())
         }
         Packet::PubRel(ack) => {
             awaiting_release.remove(&ack.packet_id);
-            link.queue(&Packet::PubComp(answer(ack.packet_id)))
+            link.queue(&Packet::PubComp(ack_for(ack.packet_id)))
         }
         other => {
             let name = other.packet_type().name();

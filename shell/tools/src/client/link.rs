@@ -112,8 +112,8 @@ impl Link {
     }
 
     async fn await_connack(&mut self) -> Result<(), ClientError> {
-        let answer = tokio::time::timeout(RESPONSE_TIMEOUT, self.next()).await;
-        let bytes = match answer {
+        let response = tokio::time::timeout(RESPONSE_TIMEOUT, self.next()).await;
+        let bytes = match response {
             Err(_) => return Err(ClientError::new("the broker did not respond to CONNECT")),
             Ok(Event::Closed(why)) => {
                 return Err(ClientError::new(format!("the broker closed the connection: {why}")));

@@ -79,12 +79,12 @@ impl Transport {
                 return Ok(0);
             }
             let before = out.len();
-            let mut answer = Vec::new();
-            let state = ws.codec.decode(&ws.buffer, out, &mut answer);
+            let mut response = Vec::new();
+            let state = ws.codec.decode(&ws.buffer, out, &mut response);
             ws.buffer.clear();
             ws.closed = state != Ok(WsState::Open);
-            if !answer.is_empty() {
-                self.io.write_all(&answer).await?;
+            if !response.is_empty() {
+                self.io.write_all(&response).await?;
                 self.io.flush().await?;
             }
             state.map_err(std::io::Error::other)?;

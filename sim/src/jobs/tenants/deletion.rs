@@ -57,11 +57,11 @@ impl Tenants {
             self.nodes[node].deletions.remove(&tenant);
             return;
         };
-        if !matches!(action, Action::AskShard(_, Ask::Nodes)) {
+        if !matches!(action, Action::QueryShard(_, Ask::Nodes)) {
             self.cluster.trace(node, format_args!("{name} {tenant:?}: {action:?}"));
         }
         match action {
-            Action::AskShard(shard, ask) => self.ask_shard(task, shard.0, &ask),
+            Action::QueryShard(shard, ask) => self.ask_shard(task, shard.0, &ask),
             Action::SaveUsage | Action::ClearAlarms => self.request(task, |_| Outcome::Done),
             Action::TrimLog(_) => self.purge(task, Kind::Message, Outcome::Remaining),
             Action::RemoveKeys => self.purge(task, Kind::Key, Outcome::Remaining),
@@ -71,7 +71,7 @@ impl Tenants {
                 self.cluster.marks.many("a deletion waited for an erasure", u64::from(count > 0));
                 self.report(task, Outcome::Remaining(count as u64));
             }
-            Action::AskEdges(milestone) => self.ask_edges(task, milestone),
+            Action::QueryEdges(milestone) => self.ask_edges(task, milestone),
             Action::CatchUp => {
                 self.cluster.request(
                     node,

@@ -20,7 +20,7 @@ use mast_core::ids::{NodeId, TenantId};
 use mast_core::store::key::Key;
 use mast_core::store::port::{Expect, Restored, Write};
 use mast_core::store::position::Seq;
-use mast_jobs::tenant_restore::{Action, Ending, Next, Outcome, Refusal, Restore, Target};
+use mast_jobs::tenant_restore::{Action, Conclusion, Next, Outcome, Refusal, Restore, Target};
 use mast_runtime::backup::file::FileError;
 use mast_runtime::backup::load::{Loader, Online};
 use mast_runtime::backup::pace::Pace;
@@ -185,7 +185,7 @@ impl Job {
         let mut action = Restore::FIRST_ACTION;
         let mut records = Vec::new();
         let mut cause = String::new();
-        let ending = loop {
+        let conclusion = loop {
             let outcome = match self.perform(action, &mut records).await {
                 Ok(Outcome::Pending) => {
                     cause = format!("timed out in the step {action:?}");
@@ -211,18 +211,20 @@ impl Job {
                     action = next;
                     tokio::time::sleep(pause).await;
                 }
-                Next::End(ending) => break ending,
+                Next::End(conclusion) => break conclusion,
             }
         };
         let tenant = &self.request.tenant;
-        Err(match ending {
-            Ending::Restored => return Ok(self.finish().await),
-            Ending::Refused => format!("{cause}; nothing was changed"),
-            Ending::Interrupted => {
+        Err(match conclusion {
+            Conclusion::Restored => return Ok(self.finish().await),
+            Conclusion::Refused => format!("{cause}; nothing was changed"),
+            Conclusion::Interrupted => {
                 format!("{cause}; the tenant {tenant} stays closed until the restore is repeated")
             }
-            Ending::Replaced => format!("another restore or a deletion has taken the tenant {tenant} over"),
-            Ending::Unknown => {
+            Conclusion::Replaced => {
+                format!("another restore or a deletion has taken the tenant {tenant} over")
+            }
+            Conclusion::Unknown => {
                 format!("{cause}; if `mast tenant show {tenant}` has the state restoring, repeat the restore")
             }
         })

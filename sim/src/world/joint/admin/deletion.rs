@@ -53,9 +53,11 @@ impl Admin {
     async fn perform(&self, action: Action) -> Option<Outcome> {
         let store = self.store();
         match action {
-            Action::AskShard(shard, ask) => return self.ask(shard.0, ask).await.map(Outcome::Shard),
+            Action::QueryShard(shard, ask) => return self.ask(shard.0, ask).await.map(Outcome::Shard),
             Action::SaveUsage | Action::ClearAlarms => {}
-            Action::AskEdges(milestone) => return Some(Outcome::Confirmed(self.ask_edges(milestone).await)),
+            Action::QueryEdges(milestone) => {
+                return Some(Outcome::Confirmed(self.ask_edges(milestone).await));
+            }
             Action::CatchUp => {
                 let position = store.barrier().await?;
                 return Some(Outcome::CaughtUp { position, revision: lock(&self.state).record?.revision });
