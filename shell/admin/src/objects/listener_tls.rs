@@ -14,40 +14,24 @@ use utoipa::{PartialSchema, ToSchema};
 /// The part of a client certificate that is the user name.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "lowercase")]
-enum NameSource {
+pub enum NameSource {
     None,
     Cn,
     San,
 }
 
-/// The settings that [`ListenerTls`] has no field for. `None` is the default, and is not stored, so that earlier releases can
-/// read the record of a listener that uses none of them.
-#[derive(Clone, Copy, Default, PartialEq, Eq)]
-struct Options {
-    username_from: Option<NameSource>,
-    alpn: Option<bool>,
-    max_record_size: Option<u32>,
-    allow_v1_client_certs: Option<bool>,
-}
+/// A private key in PEM. `Debug` does not show it.
+#[derive(Clone, PartialEq, Eq)]
+pub struct PrivateKey(String);
 
-/// The opaque part of [`ListenerTls`]. It serializes as the private key.
-#[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(transparent)]
-pub struct Secret {
-    key: Option<String>,
-    /// A new field in `ListenerTls`, `ListenerObject` or `State` would break the programs that construct them.
-    #[serde(skip)]
-    options: Options,
-}
-
-impl fmt::Debug for Secret {
+impl fmt::Debug for PrivateKey {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("Secret")
+        f.write_str("PrivateKey(..)")
     }
 }
 
 /// A certificate and its key: as files on the broker's machine (`cert`, `key`), or as text (`cert_pem`, `key_pem`). Other
-/// files are on the broker's machine. The JSON form also has the remaining keys of `[tls]`.
+/// files are on the broker's machine.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(from = "TlsRecord", into = "TlsRecord")]
 pub struct ListenerTls {
@@ -57,14 +41,20 @@ pub struct ListenerTls {
     pub key: Option<String>,
     /// The certificate chain itself.
     pub cert_pem: Option<String>,
-    /// The private key itself, and the settings that exist only in the JSON form.
-    pub key_pem: Option<Secret>,
+    /// The private key itself.
+    pub key_pem: Option<PrivateKey>,
     /// File with the CAs that sign client certificates.
     pub client_ca: Option<String>,
     /// File with the revocation lists of those CAs.
     pub crl: Option<String>,
     /// Clients without a certificate are refused.
     pub require_client_cert: bool,
+    pub username_from: NameSource,
+    /// Clients that offer application protocols must offer the listener's.
+    pub alpn: bool,
+    /// The largest record to send, in bytes before encryption.
+    pub max_record_size: u32,
+    pub allow_v1_client_certs: bool,
 }
 
 /// A listener's TLS settings. Paths refer to the broker's machine. In an update, an absent field keeps its value, and null
@@ -112,40 +102,37 @@ impl ToSchema for ListenerTls {}
 
 impl From<TlsRecord> for ListenerTls {
     fn from(record: TlsRecord) -> ListenerTls {
-        let options = Options {
-            username_from: record.username_from.filter(|source| *source != NameSource::None),
-            alpn: record.alpn.filter(|on| *on),
-            max_record_size: record.max_record_size.filter(|size| *size != MAX_RECORD_SIZE),
-            allow_v1_client_certs: record.allow_v1_client_certs.filter(|on| *on),
-        };
         ListenerTls {
             cert: record.cert,
             key: record.key,
             cert_pem: record.cert_pem,
-            key_pem: Some(Secret { key: record.key_pem, options })
-                .filter(|secret| *secret != Secret::default()),
+            key_pem: record.key_pem.map(PrivateKey),
             client_ca: record.client_ca,
             crl: record.crl,
             require_client_cert: record.require_client_cert.unwrap_or_default(),
+            username_from: record.username_from.unwrap_or(NameSource::None),
+            alpn: record.alpn.unwrap_or_default(),
+            max_record_size: record.max_record_size.unwrap_or(MAX_RECORD_SIZE),
+            allow_v1_client_certs: record.allow_v1_client_certs.unwrap_or_default(),
         }
     }
 }
 
+/// The last four settings are stored only if they differ from their defaults.
 impl From<ListenerTls> for TlsRecord {
     fn from(tls: ListenerTls) -> TlsRecord {
-        let Secret { key: key_pem, options } = tls.key_pem.unwrap_or_default();
         TlsRecord {
             cert: tls.cert,
             key: tls.key,
             cert_pem: tls.cert_pem,
-            key_pem,
+            key_pem: tls.key_pem.map(|key| key.0),
             client_ca: tls.client_ca,
             crl: tls.crl,
             require_client_cert: Some(tls.require_client_cert),
-            username_from: options.username_from,
-            alpn: options.alpn,
-            max_record_size: options.max_record_size,
-            allow_v1_client_certs: options.allow_v1_client_certs,
+            username_from: Some(tls.username_from).filter(|source| *source != NameSource::None),
+            alpn: tls.alpn.then_some(true),
+            max_record_size: Some(tls.max_record_size).filter(|size| *size != MAX_RECORD_SIZE),
+            allow_v1_client_certs: tls.allow_v1_client_certs.then_some(true),
         }
     }
 }
@@ -153,11 +140,10 @@ impl From<ListenerTls> for TlsRecord {
 impl ListenerTls {
     /// Validates the settings without reading a file.
     pub fn files(&self) -> Result<TlsFiles, Problem> {
-        let record = TlsRecord::from(self.clone());
-        let (cert, key, given) = match (record.cert, record.key, record.cert_pem, record.key_pem) {
+        let (cert, key, given) = match (&self.cert, &self.key, &self.cert_pem, &self.key_pem) {
             (Some(cert), Some(key), None, None) => (cert.into(), key.into(), None),
-            (None, None, Some(cert), Some(key)) => {
-                ("cert_pem".into(), "key_pem".into(), Some(PemPair { cert, key }))
+            (None, None, Some(cert), Some(PrivateKey(key))) => {
+                ("cert_pem".into(), "key_pem".into(), Some(PemPair { cert: cert.clone(), key: key.clone() }))
             }
             _ => {
                 let what = "tls needs a certificate and its key, both as files or both as text";
@@ -165,15 +151,14 @@ impl ListenerTls {
             }
         };
         for (field, is_set) in
-            [("crl", record.crl.is_some()), ("username_from", record.username_from.is_some())]
+            [("crl", self.crl.is_some()), ("username_from", self.username_from != NameSource::None)]
         {
-            if is_set && record.client_ca.is_none() {
+            if is_set && self.client_ca.is_none() {
                 let hint = format!("set client_ca, or clear {field}");
                 return Err(Problem::invalid(format!("{field} requires client_ca"), hint).at(field));
             }
         }
-        let max_record_size = record.max_record_size.unwrap_or(MAX_RECORD_SIZE);
-        if !(MIN_RECORD_SIZE..=MAX_RECORD_SIZE).contains(&max_record_size) {
+        if !(MIN_RECORD_SIZE..=MAX_RECORD_SIZE).contains(&self.max_record_size) {
             let what = format!("max_record_size must be {MIN_RECORD_SIZE} to {MAX_RECORD_SIZE} bytes");
             return Err(Problem::invalid(what, "choose a size in that range").at("max_record_size"));
         }
@@ -181,17 +166,17 @@ impl ListenerTls {
             cert,
             key,
             given,
-            client_ca: record.client_ca.map(PathBuf::from),
-            crl: record.crl.map(PathBuf::from),
+            client_ca: self.client_ca.as_ref().map(PathBuf::from),
+            crl: self.crl.as_ref().map(PathBuf::from),
             require_client_cert: self.require_client_cert,
-            username_from: match record.username_from {
-                None | Some(NameSource::None) => UsernameFrom::None,
-                Some(NameSource::Cn) => UsernameFrom::Cn,
-                Some(NameSource::San) => UsernameFrom::San,
+            username_from: match self.username_from {
+                NameSource::None => UsernameFrom::None,
+                NameSource::Cn => UsernameFrom::Cn,
+                NameSource::San => UsernameFrom::San,
             },
-            max_record_size,
-            allow_v1_client_certs: record.allow_v1_client_certs.unwrap_or_default(),
-            alpn_required: record.alpn.unwrap_or_default(),
+            max_record_size: self.max_record_size,
+            allow_v1_client_certs: self.allow_v1_client_certs,
+            alpn_required: self.alpn,
         })
     }
 
@@ -278,5 +263,24 @@ pub fn warning(files: &TlsFiles) -> Option<&'static str> {
         ),
         (false, true) => Some("require_client_cert has no effect without client_ca (--client-ca)"),
         (true, true) | (false, false) => None,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_record_keeps_its_bytes_and_omits_default_options() {
+        let base = r#"{"cert":null,"key":null,"cert_pem":"c","key_pem":"secret","client_ca":"ca","crl":null,"require_client_cert":false"#;
+        let changed =
+            r#","username_from":"cn","alpn":true,"max_record_size":512,"allow_v1_client_certs":true"#;
+        let defaults =
+            r#","username_from":"none","alpn":false,"max_record_size":16384,"allow_v1_client_certs":null"#;
+        for (given, stored) in [("", ""), (changed, changed), (defaults, "")] {
+            let tls: ListenerTls = serde_json::from_str(&format!("{base}{given}}}")).expect("a record");
+            assert_eq!(serde_json::to_string(&tls).expect("JSON"), format!("{base}{stored}}}"));
+            assert!(!format!("{tls:?}").contains("secret"));
+        }
     }
 }
