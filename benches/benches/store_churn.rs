@@ -31,7 +31,7 @@ impl Sink for CommitCounter {
             match event {
                 Event::CommitDone { result: CommitResult::Done { .. }, .. } => counts.0 += 1,
                 Event::CommitDone { .. } => counts.1 += 1,
-                Event::ReadDone { .. } | Event::Committed(_) => {}
+                Event::ReadDone { .. } | Event::Committed(_) | Event::Notices(_) => {}
             }
         }
         drop(counts);

@@ -5,13 +5,14 @@ use mast_core::codec::{
     AckKind, Connect, FiltersBuf, Packet, Props, PublishHead, SubOptions, Subscribe, Version, cut, put_ack,
     put_publish_head,
 };
+use mast_core::config::{ShardConfig, ShardIdentity};
 use mast_core::conn::handshake::{AuthAnswer, Handshake, HandshakeConfig, Identity, Progress};
 use mast_core::ids::{ConnId, ShardIx, TenantId};
 use mast_core::message::QoS;
 use mast_core::rng::Rng;
 use mast_core::settings::Settings;
+use mast_core::shard::Shard;
 use mast_core::shard::input::{Input, Outbox, Step};
-use mast_core::shard::{Shard, ShardConfig};
 use mast_core::store::port::Restored;
 use mast_core::store::position::Position;
 use mast_core::tenant::Tenancy;
@@ -43,16 +44,11 @@ impl Default for Bench {
             connect_deadline_ms: 1000,
             auth_methods: Arc::from([]),
         });
-        let config = ShardConfig {
-            cluster: None,
-            shard: ShardIx(0),
-            shards: 1,
-            seed: 1,
-            interest_seed: 1,
-            settings,
-            tenancy: Tenancy { registry, ..Tenancy::default() },
-        };
-        let mut shard = Shard::new(config, NOW);
+        let identity =
+            ShardIdentity { cluster: None, shard: ShardIx(0), shards: 1, seed: 1, interest_seed: 1 };
+        let tenancy = Tenancy { registry, ..Tenancy::default() };
+        let mut shard =
+            Shard::new(identity, ShardConfig { settings, tenancy, ..ShardConfig::default() }, NOW);
         shard.handle(NOW, Input::Restore(Restored::End { head: Position::start() }));
         Bench { shard, outbox: Outbox::default(), handshake, next: 0 }
     }

@@ -9,10 +9,9 @@ use bytes::Bytes;
 use mast_core::ids::{OpId, SessionUid, ShardIx, TenantId};
 use mast_core::message::{Message, MessageParts, QoS};
 use mast_core::store::key::{Key, Space};
-use mast_core::store::port::{
-    Append, CommitResult, Durability, Expect, LogFilter, LogRead, Read, ReadResult, Restored, Write,
-};
+use mast_core::store::port::{Append, CommitResult, Durability, Expect, Restored, Write};
 use mast_core::store::position::{Partition, Position, Seq};
+use mast_core::store::read::{BacklogScope, LogFilter, LogRead, Read, ReadResult};
 use mast_core::tenant::registry::Registry;
 use mast_core::time::Wall;
 use mast_store::files::Files;
@@ -81,15 +80,11 @@ impl Sink for ProgressSink {
                 }
                 Event::ReadDone { result, .. } => {
                     p.page = match result {
-                        ReadResult::Page(page) => Some((page.entries.len(), page.upto.0)),
-                        ReadResult::Bound { .. }
-                        | ReadResult::Client { .. }
-                        | ReadResult::Barrier { .. }
-                        | ReadResult::Partitioned(_)
-                        | ReadResult::Failed(_) => Some((0, 0)),
+                        ReadResult::Page(page) => Some((page.entries.len(), page.upto.get(Partition(0)).0)),
+                        _ => Some((0, 0)),
                     };
                 }
-                Event::Committed(_) => {}
+                Event::Committed(_) | Event::Notices(_) => {}
             }
         }
         drop(p);
@@ -277,13 +272,18 @@ fn drain(client: &StoreClient, sink: &ProgressSink) -> u64 {
             tenant: TenantId(0),
             filters: filters.into(),
             spill_of: None,
-            partition: Partition(0),
-            after: Seq(after),
+            after: Seq(after).into(),
             max_entries: 1000,
             max_bytes: 1 << 20,
             now: wall(),
         };
-        client.read(ShardIx(0), OpId { idx: 0, generation: 1 }, Read::Log(read)).expect("the store runs");
+        client
+            .read(
+                ShardIx(0),
+                OpId { idx: 0, generation: 1 },
+                Read::Log { read, scope: BacklogScope::All, stored: true },
+            )
+            .expect("the store runs");
         let (entries, upto) = sink.wait(|p| p.page.is_some()).page.unwrap_or_default();
         total += entries as u64;
         if entries == 0 || upto == after {

@@ -2,13 +2,15 @@
 
 use crate::ask::Answer;
 use crate::conn::handshake::AuthQuestion;
+use crate::conn::owner::OwnerCheck;
 use crate::conn::service::ServiceRequest;
 use crate::ids::{ConnId, NodeId, OpId, ShardIx, TenantId};
 use crate::peer::PeerMsg;
 use crate::peer::cast::Cast;
 use crate::peer::sequenced::Letter;
-use crate::store::port::{Durability, Read, Write};
+use crate::store::port::{Durability, Write};
 use crate::store::position::Position;
+use crate::store::read::Read;
 use alloc::boxed::Box;
 use alloc::vec::Vec;
 
@@ -75,6 +77,18 @@ pub enum Effect {
         /// The authentication step to check.
         question: AuthQuestion,
     },
+    /// Ask the authorization service of the connection's tenant.
+    Authorize {
+        /// The ID to return in [`Input::Decided`](crate::shard::input::Input::Decided).
+        op: OpId,
+        /// The connection that waits.
+        conn: ConnId,
+        /// The client and its operation.
+        request: Box<ServiceRequest>,
+    },
+    /// Look up the user whose session a CONNECT would take over, and respond with
+    /// [`Input::OwnerChecked`](crate::shard::input::Input::OwnerChecked).
+    CheckOwner(Box<OwnerCheck>),
     /// Report a low-water mark, below which the store may trim the tenant's log.
     Floor {
         /// The tenant that the mark applies to.
@@ -91,16 +105,6 @@ pub enum Effect {
     },
     /// Log an event for the operator.
     Log(LogEvent),
-}
-
-/// The successor of [`Effect`], which programs can match exhaustively. The driver
-/// [takes](crate::shard::Shard::take_requests) these after each poll. They occur only if it has set an option that needs them.
-#[derive(Debug)]
-#[allow(missing_docs, reason = "each variant describes its fields")]
-pub enum DriverRequest {
-    /// Ask the authorization service of the connection's tenant, and return `op` in
-    /// [`Event::Decided`](crate::shard::event::Event::Decided).
-    Authorize { op: OpId, conn: ConnId, request: ServiceRequest },
 }
 
 /// Events for the log. The driver renders, rate-limits and escapes them.

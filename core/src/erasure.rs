@@ -8,7 +8,6 @@
 
 use crate::codec::{Place, Props};
 use crate::dead_letter::{erasure_number_of, fields_of};
-use crate::field::{Added, Field, Sink, Source};
 use crate::identity::{CONNECTOR_PREFIX, CONNECTOR_USER};
 use crate::ids::{SessionUid, TenantId};
 use crate::message::{Message, MessageParts, QoS};
@@ -49,28 +48,8 @@ pub struct Erasure {
     boundary: Boundary,
 }
 
-/// A recording has an optional number, a time, and spans of later times that only 0.1.3 used.
-impl Field for Erasure {
-    fn put(&self, out: &mut Sink) {
-        Added::<u64>::from(self.number()).put(out);
-        self.client.put(out);
-        self.filter.put(out);
-        let times: (Wall, Vec<[Wall; 2]>) = match &self.boundary {
-            Boundary::Number(_) => (Wall(0), Vec::new()),
-            Boundary::Time(until) => (*until, Vec::new()),
-            Boundary::TimeAndSpans(until, spans) => (*until, spans.clone()),
-        };
-        times.put(out);
-    }
-
-    fn take(from: &mut Source<'_>) -> Option<Erasure> {
-        let number = *Added::<u64>::take(from)?;
-        let (client, filter) = Field::take(from)?;
-        let (until, spans): (Wall, Vec<[Wall; 2]>) = Field::take(from)?;
-        let boundary = if number == 0 { Boundary::of_times(until, spans) } else { Boundary::Number(number) };
-        Some(Erasure { client, filter, boundary })
-    }
-}
+crate::field::fields! { Erasure { client, filter, boundary } }
+crate::field::variants! { Boundary { 0 Number(number), 1 Time(until), 2 TimeAndSpans(until, spans) } }
 
 impl Erasure {
     /// `filter` must be valid.

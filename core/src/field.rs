@@ -54,8 +54,6 @@ pub(crate) struct Sink {
     /// written in full.
     shared: Option<HashMap<(usize, TypeId), u64, FixedState>>,
     shared_count: u64,
-    /// See [`Sink::packing`].
-    is_packing: bool,
 }
 
 impl Sink {
@@ -68,15 +66,6 @@ impl Sink {
         Sink { whole: true, ..Sink::new(Payloads::All) }
     }
 
-    /// A sink for a value that stays in memory. It omits nothing but unallocated parts, and [`Source::unpacking`] reads it.
-    pub fn packing() -> Sink {
-        Sink { is_packing: true, ..Sink::whole() }
-    }
-
-    pub const fn is_packing(&self) -> bool {
-        self.is_packing
-    }
-
     /// Writes a snapshot of a value. Each shared value in it is written once.
     pub fn moment(&mut self, value: &impl Field) {
         self.shared = Some(HashMap::default());
@@ -86,7 +75,7 @@ impl Sink {
     }
 
     /// Writes a shared value in full. In a snapshot, later occurrences of `name` refer to it.
-    pub fn first_occurrence(&mut self, name: Option<(usize, TypeId)>, put: impl FnOnce(&mut Sink)) {
+    fn first_occurrence(&mut self, name: (usize, TypeId), put: impl FnOnce(&mut Sink)) {
         if self.shared.is_none() {
             return put(self);
         }
@@ -94,7 +83,7 @@ impl Sink {
         put(self);
         // Numbered after any shared values nested in it, which is the order in which they are read.
         self.shared_count += 1;
-        if let Some((shared, name)) = self.shared.as_mut().zip(name) {
+        if let Some(shared) = &mut self.shared {
             shared.insert(name, self.shared_count);
         }
     }
@@ -164,21 +153,11 @@ pub(crate) struct Source<'a> {
     shared: Option<Vec<Box<dyn Any>>>,
     /// Filler shared by all values of which only the length is known.
     blank: Bytes,
-    is_unpacking: bool,
 }
 
 impl<'a> Source<'a> {
     pub const fn new(rest: &'a [u8]) -> Source<'a> {
-        Source { rest, shared: None, blank: Bytes::new(), is_unpacking: false }
-    }
-
-    /// Reads the output of [`Sink::packing`].
-    pub const fn unpacking(rest: &'a [u8]) -> Source<'a> {
-        Source { rest, shared: None, blank: Bytes::new(), is_unpacking: true }
-    }
-
-    pub const fn is_unpacking(&self) -> bool {
-        self.is_unpacking
+        Source { rest, shared: None, blank: Bytes::new() }
     }
 
     /// Reads a snapshot written by [`Sink::moment`], and restores its sharing.
@@ -201,11 +180,6 @@ impl<'a> Source<'a> {
 
     pub fn u8(&mut self) -> Option<u8> {
         self.take(1).map(|b| b[0])
-    }
-
-    /// Consumes `marker` if it comes next, and returns whether it did.
-    pub fn skip(&mut self, marker: &[u8]) -> bool {
-        self.rest.strip_prefix(marker).map(|rest| self.rest = rest).is_some()
     }
 
     pub fn number(&mut self) -> Option<u64> {
@@ -442,48 +416,10 @@ impl<T: Field> Field for Option<T> {
     }
 }
 
-/// A field that released recordings lack. It is omitted while it has its default value, and otherwise follows a marker.
-/// It must be listed directly before a `bool` or an `Option`, whose encoding never starts with that marker,
-/// or before an added field with another marker.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Added<T, const MARKER: u8 = 2>(T);
-
-impl<T: Field + Default + PartialEq, const MARKER: u8> Field for Added<T, MARKER> {
-    fn put(&self, out: &mut Sink) {
-        if self.0 != T::default() {
-            out.u8(MARKER);
-            self.0.put(out);
-        }
-    }
-    fn take(from: &mut Source<'_>) -> Option<Self> {
-        let Some(rest) = from.rest.strip_prefix(&[MARKER]) else { return Some(Added::default()) };
-        from.rest = rest;
-        T::take(from).map(Added)
-    }
-}
-
-impl<T, const MARKER: u8> Added<T, MARKER> {
-    pub const fn new(value: T) -> Self {
-        Added(value)
-    }
-}
-
-impl<T, const MARKER: u8> From<T> for Added<T, MARKER> {
-    fn from(value: T) -> Self {
-        Added(value)
-    }
-}
-
-impl<T, const MARKER: u8> core::ops::Deref for Added<T, MARKER> {
-    type Target = T;
-    fn deref(&self) -> &T {
-        &self.0
-    }
-}
-
-impl<T, const MARKER: u8> core::ops::DerefMut for Added<T, MARKER> {
-    fn deref_mut(&mut self) -> &mut T {
-        &mut self.0
+impl Field for () {
+    fn put(&self, _: &mut Sink) {}
+    fn take(_: &mut Source<'_>) -> Option<()> {
+        Some(())
     }
 }
 
@@ -505,7 +441,7 @@ pub(crate) fn put_shared<T: ?Sized + 'static>(
     let name = (Arc::as_ptr(value).addr(), TypeId::of::<T>());
     match out.shared.as_ref().and_then(|shared| shared.get(&name)).copied() {
         Some(number) => out.number(number),
-        None => out.first_occurrence(Some(name), |out| put(value, out)),
+        None => out.first_occurrence(name, |out| put(value, out)),
     }
 }
 
@@ -669,16 +605,6 @@ impl Field for i64 {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn an_added_field_is_absent_from_the_encoding_while_it_has_its_default() {
-        assert_eq!(encoded(&(Added::<u64>(0), true)), encoded(&true));
-        for value in [0, 1, 2, 300] {
-            let bytes = encoded(&(Added::<u64>(value), true));
-            let (added, flag) = <(Added<u64>, bool)>::take(&mut Source::new(&bytes)).unwrap();
-            assert_eq!((*added, flag), (value, true));
-        }
-    }
 
     #[test]
     fn varints_and_signed_differences_round_trip() {

@@ -46,7 +46,7 @@ pub struct Origin<'a> {
     /// Counts a connection's messages from a random start. With the publisher's session, it identifies the message
     /// wherever it is stored.
     pub serial: u64,
-    /// The message has QoS 0, and a [filter](crate::options::ShardOptions) asked for it to be stored.
+    /// The message has QoS 0, and a [filter](crate::policy::TenantPolicy) asked for it to be stored.
     pub is_stored_qos0: bool,
     /// Only a stream asked for this QoS 0 message to be stored. It is not queued for a client, and no backlog limit counts it.
     pub is_history_only: bool,

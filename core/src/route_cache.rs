@@ -3,7 +3,7 @@
 //! lists for messages from other shards and from the log.
 
 use crate::authz::Verdict;
-use crate::field::{Added, Field, Sink, Source, put_skipped, take_default};
+use crate::field::{Field, Sink, Source, put_skipped, take_default};
 use crate::ids::{ShardIx, TenantId};
 use crate::topic::ListId;
 use alloc::string::String;
@@ -46,7 +46,7 @@ pub(crate) struct RouteCache {
     /// The version of the settings and rules behind the verdict; 0 if the cache is empty.
     rules: u64,
     /// The [serial number](crate::origin::Origin::serial) of the latest message. 0 before the first.
-    serial: Added<u64>,
+    serial: u64,
     /// The denial, if the client may not publish to the topic.
     pub denied: Option<Verdict>,
     /// The verdict depends on QoS or RETAIN, so it is valid for one publish only.
@@ -66,8 +66,8 @@ pub(crate) type Peers = SmallVec<ShardIx, 8>;
 impl RouteCache {
     #[inline]
     pub fn next_serial(&mut self, start: impl FnOnce() -> u64) -> u64 {
-        *self.serial = if *self.serial == 0 { start() } else { self.serial.wrapping_add(1) };
-        *self.serial
+        self.serial = if self.serial == 0 { start() } else { self.serial.wrapping_add(1) };
+        self.serial
     }
 
     /// Whether `topic` is cached under this rules version, which implies that it is well-formed.

@@ -1,29 +1,12 @@
 //! The settings that control a shard's behaviour, with their units and defaults. The shell fills them from
 //! its configuration.
 
-use crate::ids::TenantId;
 use crate::message::QoS;
 use crate::store::port::Durability;
-use crate::topic::Limits as TopicLimits;
+use crate::topic::{FilterSet, Limits as TopicLimits, emqx};
+use alloc::borrow::Cow;
 use alloc::boxed::Box;
-use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
-
-/// How a shared subscription picks the next member among those with a free window.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum ShareStrategy {
-    /// Each member in turn.
-    #[default]
-    RoundRobin,
-    /// Any member, drawn from the shard's seeded generator.
-    Random,
-    /// The same member until its window is full or it leaves.
-    Sticky,
-    /// By hash of the publisher's session: one publisher's messages stay with one member.
-    HashClient,
-    /// By hash of the topic: one topic's messages stay with one member.
-    HashTopic,
-}
 
 /// What happens when an offline session's backlog reaches its limit.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -128,8 +111,12 @@ pub struct Settings {
     pub application_max_bytes: u64,
     /// Client ID patterns, with `*`, of applications whose credential names no type.
     pub application_clients: Vec<Box<str>>,
-    /// The client events that each tenant's connectors want, as bits.
-    pub client_events: BTreeMap<TenantId, u8>,
+    /// The QoS 0 messages of all tenants that are stored and queued, even without `keep_qos0`.
+    pub queued_qos0: FilterSet,
+    /// `$queue/` is a shared subscription, `$exclusive/` is refused, and `$delayed/SECONDS/TOPIC` is a delayed publish.
+    pub emqx_prefixes: bool,
+    /// Subscribers that ask for origins get them with the user name. A change applies from their next connection on.
+    pub show_usernames: bool,
     /// Maximum size of a will's topic, properties and payload, in bytes.
     pub max_will_size: u32,
     /// Longest Will Delay Interval granted, seconds.
@@ -138,8 +125,6 @@ pub struct Settings {
     pub packet_timeout_ms: u64,
     /// Validate payloads whose Payload Format Indicator declares UTF-8.
     pub payload_format_check: bool,
-    /// How a shared subscription chooses a member.
-    pub share_strategy: ShareStrategy,
     /// How long an offline group member keeps its unacknowledged QoS 1 messages, in milliseconds.
     pub share_absence_ms: u64,
     /// Maximum number of members in one shared subscription.
@@ -152,6 +137,25 @@ pub struct Settings {
     pub explain_denials: bool,
     /// Number of distinct denials that a shard keeps per tenant; 0 disables this.
     pub denials_kept: u16,
+}
+
+impl Settings {
+    /// The delay in seconds that a topic asks for, and the topic without that prefix.
+    #[inline]
+    pub(crate) fn split_delay<'a>(&self, topic: &'a str) -> (u32, &'a str) {
+        if self.emqx_prefixes { emqx::split_delay(topic).unwrap_or((0, topic)) } else { (0, topic) }
+    }
+
+    /// The filter under which a session holds the subscription that a client calls `raw`.
+    pub(crate) fn standard_filter<'a>(&self, raw: &'a str) -> Cow<'a, str> {
+        if self.emqx_prefixes { emqx::standard_filter(raw) } else { Cow::Borrowed(raw) }
+    }
+
+    pub(crate) fn has_same_backlog_limits(&self, other: &Settings) -> bool {
+        self.offline == other.offline
+            && self.application_max_bytes == other.application_max_bytes
+            && self.application_clients == other.application_clients
+    }
 }
 
 impl Default for Settings {
@@ -198,12 +202,13 @@ impl Default for Settings {
             keep_qos0: false,
             application_max_bytes: 1 << 30,
             application_clients: Vec::new(),
-            client_events: BTreeMap::new(),
+            queued_qos0: FilterSet::default(),
+            emqx_prefixes: false,
+            show_usernames: true,
             max_will_size: 128 * 1024,
             will_delay_max: u32::MAX,
             packet_timeout_ms: 30_000,
             payload_format_check: true,
-            share_strategy: ShareStrategy::RoundRobin,
             share_absence_ms: 30_000,
             max_group_members: 1024,
             step_budget: 4096,

@@ -76,9 +76,9 @@ impl<T: Empty> core::ops::DerefMut for Sparse<T> {
 
 impl<T: Empty + Field> Field for Sparse<T> {
     fn put(&self, out: &mut Sink) {
-        if out.is_packing() { self.0.put(out) } else { T::put(self, out) }
+        self.0.put(out);
     }
     fn take(from: &mut Source<'_>) -> Option<Self> {
-        if from.is_unpacking() { Field::take(from).map(Sparse) } else { T::take(from).map(Sparse::from) }
+        Field::take(from).map(Sparse)
     }
 }

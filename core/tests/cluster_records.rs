@@ -4,8 +4,8 @@ use crate::shard_support::{Node, packet, text};
 use mast_core::cluster::ClusterConfig;
 use mast_core::codec::Version;
 use mast_core::ids::NodeId;
+use mast_core::peer::PeerMsg;
 use mast_core::settings::Settings;
-use mast_core::shard::peer::PeerMsg;
 use mast_core::store::key::{Key, Space};
 use mast_core::tenant::registry::OWN;
 

@@ -6,7 +6,7 @@ use mast_core::cluster::ClusterConfig;
 use mast_core::codec::{self, Packet, Version};
 use mast_core::declared::{GroupPolicy, OrderKey, anchor_id};
 use mast_core::ids::NodeId;
-use mast_core::options::ShardOptions;
+use mast_core::policy::TenantPolicy;
 use mast_core::settings::Settings;
 use mast_core::store::key::Space;
 use mast_core::sys::Drop;
@@ -34,9 +34,9 @@ fn declare_group(node: &mut Node) {
     let mut policy = GroupPolicy::new("m/#");
     policy.order = OrderKey::Topic;
     policy.ack_timeout_ms = ACK_TIMEOUT_MS;
-    let mut options = ShardOptions::default();
-    options.declare_group(node.tenant, "g", policy);
-    node.set_options(options);
+    let mut declared = TenantPolicy::default();
+    declared.declare_group("g", policy);
+    node.set_policy(declared);
     let anchor = node.connect(Version::V5, &anchor_id("g"), 100_000);
     node.subscribe(anchor, SHARED, 1);
     node.drop_socket(anchor);
@@ -255,6 +255,6 @@ fn a_member_that_has_unsubscribed_leaves_when_the_group_loses_its_order() {
     let (mut node, holder) = node_with_holder();
     leave(&mut node, holder);
     assert_eq!(members(&node), 2);
-    node.set_options(ShardOptions::default());
+    node.set_policy(TenantPolicy::default());
     assert_eq!(members(&node), 1);
 }

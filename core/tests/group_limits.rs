@@ -3,7 +3,7 @@
 use crate::shard_support::{Node, packet, text};
 use mast_core::codec::Version;
 use mast_core::declared::{GroupPolicy, OrderKey, anchor_id};
-use mast_core::options::ShardOptions;
+use mast_core::policy::TenantPolicy;
 use mast_core::settings::Settings;
 use mast_core::sys::Drop;
 
@@ -13,9 +13,9 @@ fn node_with_group(order: OrderKey) -> Node {
     let mut policy = GroupPolicy::new("t");
     policy.max_messages = 20;
     policy.order = order;
-    let mut options = ShardOptions::default();
-    options.declare_group(node.tenant, "g", policy);
-    node.shards[0].set_intake(options);
+    let mut declared = TenantPolicy::default();
+    declared.declare_group("g", policy);
+    node.set_policy(declared);
     let anchor = node.connect(Version::V5, &anchor_id("g"), 1000);
     node.subscribe(anchor, "$share/g/t", 1);
     node.drop_socket(anchor);

@@ -3,7 +3,6 @@
 use crate::shard_support::{Client, Node, WillSpec, packet, text};
 use mast_core::ask::Ask;
 use mast_core::codec::{Reason, Version};
-use mast_core::options::ShardOptions;
 use mast_core::settings::Settings;
 use mast_core::sys::Drop;
 use mast_core::tenant::limits::{Limit, Limits, TenantLimits};
@@ -21,9 +20,6 @@ fn node(shards: u16) -> Node {
     }
     node.tenancy.limits = Limits::shared(limits);
     node.restart_with_tenancy();
-    let mut options = ShardOptions::default();
-    options.await_predecessors();
-    node.set_options(options);
     node
 }
 

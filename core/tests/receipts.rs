@@ -3,21 +3,17 @@
 use crate::shard_support::{Client, Node, WillSpec, packet, text};
 use mast_core::codec::{self, Packet, Version};
 use mast_core::erasure::{Boundary, Erasure};
-use mast_core::ids::TenantId;
-use mast_core::options::ShardOptions;
+use mast_core::policy::TenantPolicy;
 use mast_core::settings::Settings;
 use mast_core::store::port::Refusal;
 use mast_core::sys::Drop;
 
 const NONE: [&str; 0] = [];
 
-fn options(has_receipts: bool) -> ShardOptions {
-    let mut options = ShardOptions::default();
-    options.set_origin(true);
-    if has_receipts {
-        options.send_receipts(TenantId(0));
-    }
-    options
+fn policy(has_receipts: bool) -> TenantPolicy {
+    let mut policy = TenantPolicy::default();
+    policy.receipts = has_receipts;
+    policy
 }
 
 /// A node with receipts, and a backend that sends commands and reads all receipts.
@@ -29,7 +25,7 @@ struct Fixture {
 impl Fixture {
     fn new() -> Fixture {
         let mut node = Node::new(1, Settings::default());
-        node.set_options(options(true));
+        node.set_policy(policy(true));
         let backend = node.connect(Version::V5, "backend", 1000);
         node.subscribe(backend, "$receipts/#", 1);
         Fixture { node, backend }
@@ -168,9 +164,9 @@ fn a_command_needs_receipts_both_when_it_is_published_and_when_it_is_acknowledge
     let mut fixture = Fixture::new();
     let device = fixture.device("device", 100);
     for is_on_at_first in [false, true] {
-        fixture.node.set_options(options(is_on_at_first));
+        fixture.node.set_policy(policy(is_on_at_first));
         fixture.command("1");
-        fixture.node.set_options(options(!is_on_at_first));
+        fixture.node.set_policy(policy(!is_on_at_first));
         assert_eq!(fixture.acknowledge(device, 0), 1);
         assert_eq!(fixture.receipts(), NONE);
     }
@@ -267,15 +263,15 @@ fn an_erased_command_gives_no_receipt_and_an_erasure_covers_the_receipts_of_its_
         let device = fixture.device("device", 100);
         fixture.command("1");
         fixture.node.drop_socket(fixture.backend);
-        let mut erasing = options(true);
-        erasing.add_erasure(TenantId(0), Erasure::new(Some(erased), None, Boundary::Number(1)));
-        erasing.raise_erasure_number(TenantId(0), 1);
+        let mut erasing = policy(true);
+        erasing.add_erasure(Erasure::new(Some(erased), None, Boundary::Number(1)));
+        erasing.erasure_number = 1;
         if erased == "backend" {
-            fixture.node.set_options(erasing.clone());
+            fixture.node.set_policy(erasing.clone());
         }
         assert_eq!(fixture.acknowledge(device, 0), 1);
         assert_eq!(fixture.node.shards[0].receipt_counts()[0].1, u64::from(erased == "device"));
-        fixture.node.set_options(erasing);
+        fixture.node.set_policy(erasing);
         fixture.backend = fixture.node.connect(Version::V5, "backend", 1000);
         assert_eq!(fixture.receipts(), NONE);
     }
@@ -286,12 +282,12 @@ fn no_client_can_publish_a_receipt() {
     let mut fixture = Fixture::new();
     for client_id in ["device", "$connector/copy/copies"] {
         for topic in ["$receipts/device", "$receipts"] {
-            fixture.node.set_options(options(false));
+            fixture.node.set_policy(policy(false));
             fixture.node.will = Some(WillSpec { topic: topic.into(), qos: 1, delay: 0 });
             let client = fixture.node.connect(Version::V5, client_id, 0);
             fixture.node.publish(client, topic, b"ordinary", 1);
             assert_eq!(fixture.receipts(), [format!("{topic} ordinary")]);
-            fixture.node.set_options(options(true));
+            fixture.node.set_policy(policy(true));
             assert_eq!(fixture.node.publish(client, topic, b"forged", 1)[0][4], 0x87);
             fixture.node.drop_socket(client);
             assert_eq!(fixture.receipts(), NONE);
@@ -304,8 +300,8 @@ fn turning_presence_on_also_reserves_a_topic_that_a_client_has_just_used() {
     let mut node = Node::new(1, Settings::default());
     let client = node.connect(Version::V5, "forger", 0);
     assert_eq!(node.publish(client, "$presence/door", b"ordinary", 1)[0][4], 0x10);
-    let mut options = ShardOptions::default();
-    options.show_presence(TenantId(0));
-    node.set_options(options);
+    let mut policy = TenantPolicy::default();
+    policy.presence = true;
+    node.set_policy(policy);
     assert_eq!(node.publish(client, "$presence/door", b"forged", 1)[0][4], 0x87);
 }

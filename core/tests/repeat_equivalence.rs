@@ -8,17 +8,18 @@ use crate::shard_support::{Client, Node, packet, text};
 use mast_core::authz::{Action, Conditions, Effect, OrderedRule, QosSet, RuleList, Template};
 use mast_core::codec::{self, Version};
 use mast_core::conn::service::{Decision, Operation};
+use mast_core::effect::LogEvent;
 use mast_core::ids::TenantId;
 use mast_core::message::QoS;
-use mast_core::options::ShardOptions;
+use mast_core::policy::{ServicePolicy, TenantPolicy};
 use mast_core::rng::Rng;
 use mast_core::settings::{OfflineLimits, Settings, WhenFull};
 use mast_core::shard::Shard;
-use mast_core::shard::event::{DriverRequest, Event};
-use mast_core::shard::input::LogEvent;
+use mast_core::shard::input::Input;
 use mast_core::sys::drops::Dropped;
 use mast_core::sys::{Counters, TenantCounters, TenantUsage};
 use mast_core::tenant::limits::{Limit, Limits, TenantLimits};
+use mast_core::tenant::memory::Restrictions;
 use mast_core::tenant::rules::Rules;
 use std::sync::Arc;
 
@@ -59,14 +60,12 @@ fn random_settings(rng: &mut Rng) -> Settings {
     }
 }
 
-fn random_options(rng: &mut Rng) -> ShardOptions {
-    let mut options = ShardOptions::default();
-    options.set_origin(!one_in(rng, 4));
-    options.set_qos0_backlog_bytes(pick(rng, &[0, 2000]));
-    if options.adds_origin() && one_in(rng, 4) {
-        options.store_qos0(None, "t/a");
+fn random_policy(rng: &mut Rng) -> TenantPolicy {
+    let mut policy = TenantPolicy::default();
+    if one_in(rng, 4) {
+        policy.queued_qos0.insert("t/a");
     }
-    options
+    policy
 }
 
 fn random_limits(rng: &mut Rng) -> Limits {
@@ -237,7 +236,7 @@ struct Observation {
 struct Scenario {
     rng: Rng,
     node: Node,
-    options: ShardOptions,
+    policy: TenantPolicy,
     service: Option<Service>,
     actors: Vec<Actor>,
     last_packet_id: u16,
@@ -253,22 +252,22 @@ impl Scenario {
         for shard in &mut node.shards {
             shard.activity().enable();
         }
-        let options = random_options(&mut rng);
+        let policy = random_policy(&mut rng);
+        let mut restrictions = Restrictions::default();
+        restrictions.qos0.bytes = pick(&mut rng, &[0, 2000]);
+        node.restrict(&restrictions);
         let service = has_service.then(|| Service::random(&mut rng));
         let actor_count: usize = pick(&mut rng, &[1, 2, 2, 2, 3, 4]);
         let actors = (0..actor_count).map(|index| Actor::random(&mut rng, index)).collect();
-        let mut scenario = Scenario { rng, node, options, service, actors, last_packet_id: 0 };
-        scenario.apply_options();
+        let mut scenario = Scenario { rng, node, policy, service, actors, last_packet_id: 0 };
+        scenario.apply_policy();
         scenario
     }
 
-    fn apply_options(&mut self) {
-        if let Some(service) = &self.service {
-            self.options.use_service(TENANT, service.revision, service.cache_ttl_ms);
-        }
-        for shard in &mut self.node.shards {
-            shard.set_intake(self.options.clone());
-        }
+    fn apply_policy(&mut self) {
+        self.policy.service = (self.service.as_ref())
+            .map(|service| ServicePolicy { revision: service.revision, cache_ttl_ms: service.cache_ttl_ms });
+        self.node.set_policy(self.policy.clone());
         self.node.step();
     }
 
@@ -333,7 +332,7 @@ impl Scenario {
         service.denied_topic = pick(&mut self.rng, &TOPICS);
         service.denied_from = pick(&mut self.rng, &[QoS::AtMostOnce, QoS::AtLeastOnce]);
         service.revision += self.rng.below(2);
-        self.apply_options();
+        self.apply_policy();
     }
 
     /// Sends up to three runs of publishes, in one read or cut anywhere into two.
@@ -385,12 +384,10 @@ impl Scenario {
             self.node.step();
             let served = operations.len();
             let now = self.node.now;
-            for shard in &mut self.node.shards {
-                for DriverRequest::Authorize { op, request, .. } in shard.take_requests() {
-                    let decision = self.service.as_ref().expect("a service").decide(&request.operation);
-                    shard.apply(now, Event::Decided(op, decision));
-                    operations.push(request.operation);
-                }
+            for (shard, op, request) in std::mem::take(&mut self.node.service_requests) {
+                let decision = self.service.as_ref().expect("a service").decide(&request.operation);
+                self.node.shards[usize::from(shard)].handle(now, Input::Decided { op, decision });
+                operations.push(request.operation);
             }
             if operations.len() == served {
                 return operations;
@@ -510,12 +507,12 @@ fn repeats_share_a_cached_decision_until_it_expires_or_the_service_settings_chan
     let mut scenario = Scenario {
         rng: Rng::new(0),
         node: Node::new(1, Settings::default()),
-        options: ShardOptions::default(),
+        policy: TenantPolicy::default(),
         service: service(1, "u"),
         actors: Vec::new(),
         last_packet_id: 0,
     };
-    scenario.apply_options();
+    scenario.apply_policy();
     let client = scenario.node.connect(Version::V5, "p", 0);
     assert_eq!(send_burst(&mut scenario, client), Burst { requests: 1, denied: 0, repeats: 3 });
 
@@ -526,10 +523,10 @@ fn repeats_share_a_cached_decision_until_it_expires_or_the_service_settings_chan
     assert_eq!(send_burst(&mut scenario, client), Burst { requests: 1, denied: 5, repeats: 0 });
 
     scenario.service = service(2, "u");
-    scenario.apply_options();
+    scenario.apply_policy();
     assert_eq!(send_burst(&mut scenario, client), Burst { requests: 1, denied: 0, repeats: 3 });
     scenario.service = service(3, "t");
-    scenario.apply_options();
+    scenario.apply_policy();
     assert_eq!(send_burst(&mut scenario, client), Burst { requests: 1, denied: 5, repeats: 0 });
 }
 

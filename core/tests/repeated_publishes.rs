@@ -2,7 +2,6 @@
 
 use crate::shard_support::{Client, Node, packet, text};
 use mast_core::codec::Version;
-use mast_core::options::ShardOptions;
 use mast_core::settings::Settings;
 
 /// A PUBACK with an unknown packet ID has no effect, except that the next PUBLISH is no repeat.
@@ -20,11 +19,6 @@ struct Outcome {
 /// Sends one input in which topic, QoS, properties and size change at different intervals.
 fn run(shards: u16, version: Version, out_high_water: usize, separator: &[u8]) -> Outcome {
     let mut node = Node::new(shards, Settings { out_high_water, ..Settings::default() });
-    for shard in &mut node.shards {
-        let mut options = ShardOptions::default();
-        options.set_origin(true);
-        shard.set_intake(options);
-    }
     let publisher = node.connect(version, "p", 0);
     let subscriber = if shards == 1 {
         node.connect(Version::V5, "s", 0)

@@ -3,8 +3,8 @@
 
 use crate::shard_support::Node;
 use mast_core::codec::Version;
+use mast_core::effect::LogEvent;
 use mast_core::settings::Settings;
-use mast_core::shard::input::LogEvent;
 use mast_core::store::key::Space;
 use mast_core::sys::Drop;
 

@@ -4,7 +4,6 @@ use crate::shard_support::Node;
 use mast_core::ask::inspect::{Inspected, Inspection};
 use mast_core::ask::{Answer, Ask};
 use mast_core::codec::Version;
-use mast_core::options::ShardOptions;
 use mast_core::settings::Settings;
 use mast_core::store::key::Space;
 use std::assert_matches;
@@ -12,9 +11,6 @@ use std::assert_matches;
 /// The session `reader` has five messages. If it is online, the first is in flight.
 fn node_with_backlog(is_online: bool) -> Node {
     let mut node = Node::new(1, Settings::default());
-    let mut options = ShardOptions::default();
-    options.store_purges();
-    node.set_options(options);
     // Receive Maximum 1.
     node.connect_props = vec![0x21, 0, 1];
     let reader = node.connect(Version::V5, "reader", 60);

@@ -10,7 +10,7 @@ use mast_core::ask::{Answer, Ask};
 use mast_core::codec::Version;
 use mast_core::declared::StreamPolicy;
 use mast_core::ids::TenantId;
-use mast_core::options::ShardOptions;
+use mast_core::policy::{History, TenantPolicy};
 use mast_core::settings::Settings;
 use mast_core::sys::Drop;
 use mast_core::tenant::limits::{Limit, Limits, TenantLimits};
@@ -194,9 +194,9 @@ fn a_shard_stops_reporting_the_low_water_mark_of_a_deleted_tenant() {
 fn the_work_of_a_subscribe_is_linear_in_its_replays() {
     let [few, many] = [200, 2000].map(|count| {
         let mut node = Node::new(1, Settings::default());
-        let mut options = ShardOptions::default();
-        options.declare_stream(TenantId(0), StreamPolicy::new("t/#", 60_000));
-        node.shards[0].apply(node.now, mast_core::shard::event::Event::Options(options));
+        let mut policy = TenantPolicy::default();
+        policy.declare_stream(StreamPolicy::new("t/#", 60_000), History::default());
+        node.set_policy(policy);
         let client = node.connect(Version::V5, "reader", 0);
         let filters = Vec::from_iter(
             (0..count).flat_map(|n| [text(&format!("$since/earliest/t/{n}")), vec![1]].concat()),

@@ -1,9 +1,8 @@
 //! Coverage points ("marks"): rare situations that a set of runs must reach. Passing runs prove nothing about a situation
 //! that none of them reached.
 
-use mast_core::shard::peer::{PeerMsg, Settled};
-use mast_core::store::partitioned::Query;
-use mast_core::store::port::Read;
+use mast_core::peer::{PeerMsg, Settled};
+use mast_core::store::read::Read;
 use std::collections::BTreeMap;
 
 /// How often each coverage point was reached.
@@ -161,18 +160,12 @@ impl Marks {
     /// Counts the coverage point for a store read.
     pub fn read(&mut self, read: &Read) {
         self.hit(match read {
-            Read::Log(_) => "a page of the log was read",
+            Read::Log { .. } => "a page of the log was read",
             Read::At { .. } => "in-flight messages were read from the log",
             Read::Bound { .. } => "a backlog was measured against the offline limit",
             Read::Client { .. } => "a session was read from the store",
-            Read::Partitioned(query) => match **query {
-                Query::Log { .. } => "a page of the log was read",
-                Query::At { .. } => "in-flight messages were read from the log",
-                Query::Bound { .. } => "a backlog was measured against the offline limit",
-                Query::Barrier { .. } => "a barrier was requested",
-                _ => return,
-            },
-            Read::Barrier => "a barrier was requested",
+            Read::Barrier | Read::FilterBarrier { .. } => "a barrier was requested",
+            _ => return,
         });
     }
 

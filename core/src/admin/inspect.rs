@@ -12,10 +12,9 @@ use crate::ids::{SessionUid, TenantId};
 use crate::pending::ops::{AdminRead, Op};
 use crate::persistence::Persistence;
 use crate::session::table::Held;
-use crate::store::partitioned::{HistoryReader, Measurement};
-use crate::store::port::{LogFilter, LogRead};
-use crate::store::position::{EMBEDDED, Position};
-use crate::store::reads::Reader;
+use crate::store::position::Position;
+use crate::store::read::{BacklogScope, HistoryReader, LogFilter, LogRead, Measurement};
+use crate::store::reader::Reader;
 use crate::topic;
 use alloc::boxed::Box;
 use alloc::collections::BTreeMap;
@@ -148,7 +147,7 @@ pub(crate) fn run(
         Inspection::Members { tenant, filter, from } => members(&cx.clients, tenant, &filter, from),
         Inspection::History { tenant, filter, mut after, since, max } => {
             if max > 0 && after == Position::start() {
-                after = cx.options.history_start(tenant, &filter);
+                after = cx.policies.of(tenant).history_start(&filter);
             }
             let read = LogRead {
                 tenant,
@@ -158,14 +157,12 @@ pub(crate) fn run(
                     .collect(),
                 // No session has this ID, so messages that were stored for particular sessions are left out.
                 spill_of: Some(SessionUid(u64::MAX - 1)),
-                partition: EMBEDDED,
-                after: after.get(EMBEDDED),
+                after,
                 max_entries: max,
                 max_bytes: HISTORY_PAGE_BYTES,
                 now: cx.clients.now.wall,
             };
-            let read = Reader::new(read, &after, cx.is_partitioned(), true)
-                .history(Some(since), HistoryReader::Admin);
+            let read = Reader::new(read, BacklogScope::All, true).history(Some(since), HistoryReader::Admin);
             cx.read(Op::Inspect { token, purpose: AdminRead::History(cx.clients.head.clone()) }, read);
             return None;
         }

@@ -41,7 +41,7 @@ fn discard_will(cx: &mut Context, tenant: TenantId, client: &str) -> Answer {
 }
 
 fn note_deleted_user(cx: &mut Context, tenant: TenantId, client: &str) -> Answer {
-    if cx.options.service(tenant).is_none() {
+    if cx.policies.of(tenant).service.is_none() {
         return Answer::Done;
     }
     let Some(id) = cx.tenants.client(tenant, client) else { return Answer::Missing };

@@ -11,9 +11,8 @@ use crate::pending::ops::{AdminRead, Op, PeekProgress};
 use crate::persistence::Persistence;
 use crate::quota::Quotas;
 use crate::session::feed::Source;
-use crate::store::port::{LogEntry, ReadResult};
 use crate::store::position::Position;
-use crate::store::reads;
+use crate::store::read::{LogEntry, ReadResult};
 use crate::sys::Drop;
 use crate::sys::drops::{Lost, Role};
 use alloc::boxed::Box;
@@ -55,7 +54,7 @@ fn peek_page(
     mut progress: PeekProgress,
     result: ReadResult,
 ) -> Option<Answer> {
-    let Some(page) = reads::page(result) else { return Some(Answer::read_failed()) };
+    let Some(page) = result.into_page() else { return Some(Answer::ReadFailed) };
     let is_last = page.upto.covers_all(&cx.clients.head);
     let Some(session) = cx.clients.session(id) else { return Some(Answer::Missing) };
     let mut has_skipped = progress.further_pages > 0;
@@ -147,7 +146,7 @@ fn purge_log(
     if cx.clients.is_attached(id) {
         cx.clients.pump(id);
     }
-    if cx.options.stores_purges() && cx.clients.session(id).is_some_and(|session| session.is_stored()) {
+    if cx.clients.session(id).is_some_and(|session| session.is_stored()) {
         stored_purge::begin(cx, token, id, count);
         return None;
     }
@@ -163,22 +162,22 @@ pub(crate) fn finish(
     (op, token): (OpId, u64),
     result: ReadResult,
 ) -> Option<Answer> {
-    let failed = Some(Answer::read_failed());
+    let failed = Some(Answer::ReadFailed);
     match purpose {
         AdminRead::Count => {
-            reads::measured(result).map(|found| Answer::Inspected(Inspected::Count(found.kept))).or(failed)
+            result.into_measured().map(|found| Answer::Inspected(Inspected::Count(found.kept))).or(failed)
         }
         AdminRead::Peek(id) => peek_page(cx, token, id, PeekProgress::default(), result),
         AdminRead::Bodies(id) if cx.clients.session(id).is_none() => Some(Answer::Missing),
         AdminRead::Bodies(id) => {
-            reads::page(result).map_or(failed, |page| peek_with(cx, token, id, page.entries))
+            result.into_page().map_or(failed, |page| peek_with(cx, token, id, page.entries))
         }
         AdminRead::PeekWithBodies(id, bodies) => {
             peek_page(cx, token, id, PeekProgress { bodies, ..PeekProgress::default() }, result)
         }
         AdminRead::PeekFurther(id, progress) => peek_page(cx, token, id, *progress, result),
         AdminRead::Purge(id, end, count) if pages::take_read(&mut cx.clients, op, id) => {
-            let answer = reads::page(result).map_or(failed, |page| {
+            let answer = result.into_page().map_or(failed, |page| {
                 let mut dropped = 0;
                 if !pages::subscribed_since(&mut cx.clients, id) {
                     pages::take_page(cx, id, page, |_, _| dropped += 1);
@@ -189,7 +188,8 @@ pub(crate) fn finish(
             pages::read_next(cx, quotas, id);
             answer
         }
-        AdminRead::History(end) => reads::page(result)
+        AdminRead::History(end) => result
+            .into_page()
             .map(|page| {
                 Answer::Inspected(Inspected::History(HistoryPage {
                     has_gap: page.trimmed > 0 || !page.lost.is_empty(),

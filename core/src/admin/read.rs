@@ -13,9 +13,7 @@ use crate::quota::Quotas;
 use crate::retained::payloads;
 use crate::session::Session;
 use crate::settings::WhenFull;
-use crate::store::partitioned::{Measured, Measurement};
-use crate::store::port::ReadResult;
-use crate::store::reads;
+use crate::store::read::{Measured, Measurement, ReadResult};
 use crate::tenant_state::Tenants;
 use crate::topic::{RetainedCursor, ScanStep};
 use alloc::boxed::Box;
@@ -106,7 +104,7 @@ pub(crate) fn backlog_counted(
     result: ReadResult,
 ) {
     let mut info = session_info(clients, id);
-    if let (Some(info), Some(Measured { kept, kept_bytes, .. })) = (&mut info, &reads::measured(result)) {
+    if let (Some(info), Some(Measured { kept, kept_bytes, .. })) = (&mut info, &result.into_measured()) {
         info.lag = Some(*kept);
         info.inflight = in_memory.inflight;
         info.queued = in_memory.queued.saturating_add(u32::try_from(*kept).unwrap_or(u32::MAX));

@@ -1,4 +1,4 @@
-//! Requests that change the session of a client that can no longer log in. This is an interface between mast's own crates.
+//! Requests that change the session of a client that can no longer log in.
 
 use crate::ids::{ConnId, TenantId};
 use alloc::boxed::Box;

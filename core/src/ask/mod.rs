@@ -14,7 +14,7 @@ use crate::codec::{Reason, SubOptions, Version};
 use crate::identity::ClientType;
 use crate::ids::{ConnId, NodeId, TenantId};
 use crate::message::Message;
-use crate::store::port::{CommitResult, Refusal};
+use crate::store::port::CommitResult;
 use crate::sys::drops::TenantDrops;
 use crate::sys::{TenantCounters, TenantUsage};
 use crate::time::Wall;
@@ -39,6 +39,8 @@ pub struct SessionFilter {
 pub enum Ask {
     /// Examines or changes a queue, a group or the statistics.
     Inspect(inspect::Inspection),
+    /// Changes the session of a client that can no longer log in.
+    Lockout(lockout::Lockout),
     /// Does nothing. The response confirms that all earlier inputs have been handled.
     Fence,
     /// Counts the connections of all tenants. Answered with [`Answer::Connections`].
@@ -181,6 +183,8 @@ pub enum Answer {
     Busy,
     /// The store refused the operation or timed out.
     Failed(CommitResult),
+    /// The store could not be read.
+    ReadFailed,
     /// A page of sessions, and where the next page begins.
     Sessions {
         /// The sessions, in slot order.
@@ -219,13 +223,6 @@ pub enum Answer {
         /// Number of sessions, plus retained messages on the home shard.
         count: u64,
     },
-}
-
-impl Answer {
-    /// The store could not be read. The released enum has no variant for that, so it is encoded as a refused commit.
-    pub(crate) const fn read_failed() -> Answer {
-        Answer::Failed(CommitResult::Refused(Refusal::Unavailable))
-    }
 }
 
 /// A snapshot of a session, for the admin API.

@@ -3,7 +3,6 @@
 use super::ordered::{Action, Effect, QosSet};
 use super::shared::SharedRules;
 use crate::erasure::Erasure;
-use crate::field::Added;
 use crate::field::{Field, Sink, Source};
 use crate::message::QoS;
 use crate::topic::matches;
@@ -139,11 +138,11 @@ pub struct Principal {
     /// See [`Principal::rule_count`].
     count: u32,
     /// The prefix of all topics that it may read. A resumed session can have subscriptions and messages from another listener.
-    mount_point: Added<Option<Box<str>>, 4>,
+    mount_point: Option<Box<str>>,
     /// Its session has had a subscription that these rules would refuse.
-    has_denied_subscriptions: Added<bool, 3>,
+    has_denied_subscriptions: bool,
     /// The active erasures of its tenant.
-    erasures: Added<Option<Arc<Vec<Erasure>>>>,
+    erasures: Option<Arc<Vec<Erasure>>>,
     reads_all: bool,
     /// Whether any rule depends on QoS or RETAIN.
     by_quality: bool,
@@ -276,9 +275,9 @@ impl Principal {
             rules: rules.into(),
             shared: shared.into(),
             count,
-            mount_point: Added::default(),
-            has_denied_subscriptions: Added::default(),
-            erasures: Added::default(),
+            mount_point: Default::default(),
+            has_denied_subscriptions: Default::default(),
+            erasures: Default::default(),
             reads_all,
             by_quality,
             otherwise,
@@ -325,11 +324,11 @@ impl Principal {
 
     #[inline]
     pub(crate) fn has_denied_subscriptions(&self) -> bool {
-        *self.has_denied_subscriptions
+        self.has_denied_subscriptions
     }
 
     pub(crate) fn note_denied_subscription(&mut self) {
-        *self.has_denied_subscriptions = true;
+        self.has_denied_subscriptions = true;
     }
 
     /// Whether permission to publish to a topic can depend on QoS or RETAIN.
@@ -351,7 +350,7 @@ impl Principal {
     /// Denies reading the topics outside a listener's mount point.
     pub(crate) fn confine_to(&mut self, mount_point: &str) {
         self.reads_all = false;
-        *self.mount_point = Some(mount_point.into());
+        self.mount_point = Some(mount_point.into());
     }
 
     /// Behind a mount point, any client's message on `PREFIX$receipts/…` would look like a receipt, so that is outside too.
@@ -367,9 +366,9 @@ impl Principal {
             rules: Box::default(),
             shared: Box::default(),
             count: 0,
-            mount_point: Added::default(),
-            has_denied_subscriptions: Added::default(),
-            erasures: Added::default(),
+            mount_point: Default::default(),
+            has_denied_subscriptions: Default::default(),
+            erasures: Default::default(),
             reads_all: false,
             by_quality: false,
             otherwise: Verdict { allowed: false, layer: Layer::NoRule, rule: None },
@@ -379,7 +378,7 @@ impl Principal {
     /// Denies reading the messages that these erasures cover.
     pub fn withhold(&mut self, erasures: Arc<Vec<Erasure>>) {
         self.reads_all &= erasures.is_empty();
-        *self.erasures = Some(erasures);
+        self.erasures = Some(erasures);
     }
 
     pub(super) fn erasures(&self) -> &[Erasure] {

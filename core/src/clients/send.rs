@@ -9,7 +9,6 @@ use crate::erasure::is_blank;
 use crate::ids::{ConnId, SessionId, TenantId};
 use crate::invariant::DebugExpect;
 use crate::message::{Message, MessageParts, QoS};
-use crate::options::ShardOptions;
 use crate::origin;
 use crate::planted::{Planted, is_planted};
 use crate::session::feed::{Queued, Source};
@@ -67,7 +66,6 @@ impl Clients {
         item: &mut Outgoing<'_>,
         grant: &Grant,
         restrictions: &Restrictions,
-        options: &ShardOptions,
     ) {
         // A session can end between the steps of a large fan-out.
         let Some(session) = self.sessions.get_mut(id.idx, id.generation) else { return };
@@ -105,7 +103,7 @@ impl Clients {
             None => item.parts.qos.min(grant.qos),
         };
         if qos == QoS::AtMostOnce && !kept {
-            self.offer_qos0(id, item, grant, restrictions, options);
+            self.offer_qos0(id, item, grant, restrictions);
             if is_in_log {
                 self.skip_message(id, item);
             }
@@ -251,7 +249,6 @@ impl Clients {
         item: &mut Outgoing<'a>,
         grant: &Grant,
         restrictions: &Restrictions,
-        options: &ShardOptions,
     ) {
         let lost = |item: &Outgoing<'a>| Lost::parts(&item.parts, QoS::AtMostOnce);
         let Some(session) =
@@ -276,16 +273,17 @@ impl Clients {
         let overtakes = if grant.qos > QoS::AtMostOnce {
             has_unread || session.feed().may_overtake(item.parts.topic)
         } else {
-            has_unread
-                && options.orders_downgrades()
-                && session.has_downgraded_backlog(item.parts.topic, &self.head)
+            has_unread && session.has_downgraded_backlog(item.parts.topic, &self.head)
         };
         // Pausing publishers is not enough to protect memory: a fan-out multiplies the messages that were already read.
         let tenant = conn.tenant();
         let is_restricted = || restrictions.of(tenant).is_some_and(|restriction| restriction.output);
         let has_backlog_room = || {
             !is_restricted()
-                && session.feed().qos0_backlog().has_room(&self.settings, options.qos0_backlog_bytes(tenant))
+                && session
+                    .feed()
+                    .qos0_backlog()
+                    .has_room(&self.settings, restrictions.qos0_backlog_bytes(tenant))
         };
         let is_blocked = conn.is_slow(self.settings.out_high_water);
         let slow = is_blocked && !has_backlog_room() || conn.is_slow(SHED_MIN_BYTES) && is_restricted();

@@ -23,7 +23,7 @@ pub(crate) fn key(tenant: &str, node: NodeId, shard: u16, page: u32) -> Key {
 /// The page that may hold a newer cursor of the session with this record.
 pub fn key_of(tenant: &str, record: &[u8]) -> Option<Key> {
     let record = SessionRecord::decode(record)?;
-    Some(key(tenant, record.node, record.owner, (*record.cursor_page)?))
+    Some(key(tenant, record.node, record.owner, record.cursor_page?))
 }
 
 pub(crate) struct Entry<'a> {

@@ -17,18 +17,6 @@ use crate::tenant::registry::OWN;
 
 pub use demand::FilterReport;
 
-/// Broadcasts between nodes.
-pub mod cast {
-    // Released path.
-    pub use crate::peer::cast::Cast;
-}
-
-/// Sequenced messages between shards of different nodes.
-pub mod mail {
-    // Released path.
-    pub use crate::peer::sequenced::Letter;
-}
-
 /// A node's cluster settings.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ClusterConfig {

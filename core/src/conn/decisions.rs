@@ -6,7 +6,7 @@
 use crate::codec::Frame;
 use crate::conn::service::Operation;
 use crate::ids::ConnId;
-use crate::options::ServicePolicy;
+use crate::policy::ServicePolicy;
 use crate::time::Mono;
 use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, BTreeSet};

@@ -3,6 +3,7 @@
 pub(crate) mod flow_control;
 pub mod handshake;
 pub mod outbuf;
+pub mod owner;
 pub mod service;
 
 pub(crate) mod acks;

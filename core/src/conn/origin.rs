@@ -1,8 +1,8 @@
 //! Gives [origins](crate::origin) to the subscribers that ask for them.
 
 use crate::codec::{Connect, Place, Property, Props, PropsBuf};
-use crate::options::ShardOptions;
 use crate::origin::{self, Origin};
+use crate::settings::Settings;
 use crate::topic::escape::escape;
 use alloc::string::ToString;
 
@@ -18,9 +18,9 @@ pub(crate) struct ConnOrigin {
 crate::field::fields! { ConnOrigin { is_wanted, hides_username } }
 
 impl ConnOrigin {
-    pub fn of(connect: &Connect<'_>, options: &ShardOptions) -> ConnOrigin {
+    pub fn of(connect: &Connect<'_>, settings: &Settings) -> ConnOrigin {
         let is_wanted = connect.props.user_properties().any(|property| property == (PROPERTY, "true"));
-        ConnOrigin { is_wanted, hides_username: is_wanted && options.hides_usernames() }
+        ConnOrigin { is_wanted, hides_username: is_wanted && !settings.show_usernames }
     }
 
     /// Whether the client receives origins as User Properties.

@@ -1,8 +1,6 @@
 //! Keeps pipelined packets in order. Some packets take effect only after the store or another shard responds; a
 //! later packet that could observe this stays in the connection's buffer until then.
 
-use crate::field::Added;
-
 /// A connection's unfinished requests other than publishes.
 #[derive(Debug, Default)]
 pub(crate) struct Pipeline {
@@ -11,9 +9,9 @@ pub(crate) struct Pipeline {
     /// PUBREL packets without a response.
     releases: u32,
     /// Commits of UNSUBSCRIBE packets without a result.
-    unsubscribes: Added<u16, 3>,
+    unsubscribes: u16,
     /// The next packet waits for a later step of the shard.
-    yielded: Added<bool>,
+    yielded: bool,
     /// The next packet waits for an earlier one.
     blocked: bool,
 }
@@ -36,18 +34,18 @@ impl Pipeline {
     }
 
     pub fn begin_unsubscribe(&mut self) {
-        *self.unsubscribes = self.unsubscribes.saturating_add(1);
+        self.unsubscribes = self.unsubscribes.saturating_add(1);
     }
 
     pub fn end_unsubscribe(&mut self) {
-        *self.unsubscribes = self.unsubscribes.saturating_sub(1);
+        self.unsubscribes = self.unsubscribes.saturating_sub(1);
     }
 
     /// Whether new QoS 1 and 2 deliveries have to wait. The commit of an UNSUBSCRIBE lists the started ones, and a restart
     /// would not find a later one without its subscription [MQTT-3.10.4-3].
     #[inline]
     pub fn is_unsubscribing(&self) -> bool {
-        *self.unsubscribes > 0
+        self.unsubscribes > 0
     }
 
     pub fn begin_release(&mut self) {
@@ -67,13 +65,13 @@ impl Pipeline {
     }
 
     pub fn has_yielded(&self) -> bool {
-        *self.yielded
+        self.yielded
     }
 
     /// Makes the next packet wait for the connection's turn, or ends that wait.
     pub fn set_yielded(&mut self, yielded: bool) {
-        debug_assert_ne!(*self.yielded, yielded);
-        *self.yielded = yielded;
+        debug_assert_ne!(self.yielded, yielded);
+        self.yielded = yielded;
     }
 
     pub const fn has_subscriptions(&self) -> bool {

@@ -51,3 +51,5 @@ pub enum Decision {
     /// The client was banned while it waited.
     Banned,
 }
+
+crate::field::variants! { Decision { 0 Allowed, 1 Denied, 2 Failed, 3 Banned } }

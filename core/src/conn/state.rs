@@ -12,7 +12,6 @@ use crate::conn::pipeline::{Fence, Pipeline, Reauth};
 use crate::conn::publishes::Publishes;
 use crate::conn::quota::ConnQuota;
 use crate::conn::timeouts::Activity;
-use crate::field::Added;
 use crate::field::{Sink, Source};
 use crate::identity::{CONNECTOR_PREFIX, CONNECTOR_USER, is_shared_session};
 use crate::ids::{ConnId, SessionId, TenantId};
@@ -109,7 +108,7 @@ pub(crate) struct Conn {
     max_packet_out: u32,
     /// The Maximum Packet Size announced to the client, in bytes.
     max_packet_in: u32,
-    origin: Added<ConnOrigin>,
+    origin: ConnOrigin,
     /// The client accepts Reason Strings and User Properties [MQTT-3.1.2-29].
     problem_info: bool,
     aliases_in: AliasesIn,
@@ -332,7 +331,7 @@ impl Conn {
             activity: Activity::new(now),
             max_packet_out: u32::MAX,
             max_packet_in: u32::MAX,
-            origin: Added::default(),
+            origin: Default::default(),
             problem_info: true,
             aliases_in: AliasesIn::default(),
             aliases_out: Sparse::default(),

@@ -1,14 +1,14 @@
 //! A context for the unit tests of components.
 
 use crate::codec::Version;
+use crate::config::{ShardConfig, ShardIdentity};
 use crate::conn::Conn;
-use crate::context::{Context, ShardConfig};
+use crate::context::Context;
 use crate::identity::Claims;
 use crate::ids::{ConnId, SessionId, SessionUid, TenantId};
 use crate::message::{Message, MessageParts, QoS};
 use crate::peer::PeerMsg;
 use crate::session::{Login, Session};
-use crate::settings::Settings;
 use crate::store::position::Seq;
 use crate::tenant::Tenancy;
 use crate::tenant::mount::Mount;
@@ -27,16 +27,9 @@ pub fn context(shards: u16) -> Context {
         ..Tenancy::default()
     };
     let shard = crate::conn::handshake::shard_of(TENANT, "", shards, false);
-    let config = ShardConfig {
-        shard,
-        shards,
-        seed: 1,
-        interest_seed: 1,
-        settings: Settings::default(),
-        tenancy,
-        cluster: None,
-    };
-    let mut cx = Context::new(config, Now { mono: Mono(1), wall: Wall(1) });
+    let identity = ShardIdentity { shard, shards, seed: 1, interest_seed: 1, cluster: None };
+    let config = ShardConfig { tenancy, ..ShardConfig::default() };
+    let mut cx = Context::new(identity, config, Now { mono: Mono(1), wall: Wall(1) });
     cx.restoring = false;
     cx.restoring_shards.clear();
     cx

@@ -9,39 +9,39 @@ mod tenants;
 
 use crate::activity::{Kind, Recorder};
 use crate::clients::Clients;
-use crate::cluster::ClusterConfig;
 use crate::cluster::custody::Custody;
 use crate::cluster::demand::Demand;
 use crate::cluster::links::{self, Links};
 use crate::cluster::membership::Membership;
 use crate::codec::{self, AckKind, Reason};
+use crate::config::{ShardConfig, ShardIdentity};
 use crate::conn::decisions::DecisionTable;
 use crate::conn::handshake::Admission;
 use crate::context::meter::Meter;
-use crate::effect::DriverRequest;
 use crate::effect::{Effect, LogEvent};
-use crate::field::{Added, put_skipped, take_default};
+use crate::field::{put_skipped, take_default};
 use crate::ids::{ConnId, NodeId, SessionId, ShardIx, TenantId};
 use crate::invariant::DebugExpect;
-use crate::options::ShardOptions;
 use crate::origin::{Origin, PropsScratch};
 use crate::peer::PeerMsg;
 use crate::peer::batch::{BATCHED_MAX, RouteBatch};
 use crate::pending::ops::{Op, Ops};
 use crate::pending::timer::Timer;
+use crate::policy::TenantPolicies;
 use crate::rng::Rng;
 use crate::session::ClientKey;
 use crate::session::outgoing::Outgoing;
 use crate::session::table::SessionTable;
-use crate::settings::Settings;
-use crate::store::port::{Durability, Read, Write};
+use crate::store::port::{Durability, Write};
 use crate::store::position::Position;
+use crate::store::read::Read;
 use crate::sys::Counters;
 use crate::sys::drops::DropStats;
 use crate::tenant::Tenancy;
 use crate::tenant::memory::Restrictions;
 use crate::tenant_state::Tenants;
 use crate::time::{Mono, Now};
+use crate::timeline::Timeline;
 use crate::timer::Wheel;
 use crate::topic::ListId;
 use alloc::boxed::Box;
@@ -51,25 +51,6 @@ use alloc::vec::Vec;
 /// The interval at which operations are checked for timeouts.
 const OP_TIMEOUT_CHECK_MS: u64 = 500;
 const RETRY_MS: u64 = 200;
-
-/// The parameters of a new shard.
-#[derive(Clone, Debug)]
-pub struct ShardConfig {
-    /// This shard's index.
-    pub shard: ShardIx,
-    /// Number of shards on the node.
-    pub shards: u16,
-    /// Seeds hashes and random choices, and identifies this run of the node.
-    pub seed: u64,
-    /// Seed of the coarse interest keys. It must be the same for all shards of a node.
-    pub interest_seed: u64,
-    /// The node's settings.
-    pub settings: Settings,
-    /// The node's tenants, with their rules and limits.
-    pub tenancy: Tenancy,
-    /// Set if the node is part of a cluster.
-    pub cluster: Option<ClusterConfig>,
-}
 
 /// The state that all components of a shard share.
 #[derive(Debug)]
@@ -84,7 +65,7 @@ pub(crate) struct Context {
     pub tenancy: Tenancy,
     /// Counts changes of settings and rules, starting at 1.
     pub rules_version: u64,
-    pub meter: Added<Meter>,
+    pub meter: Meter,
     /// `None` on a single node.
     pub membership: Option<Membership>,
     pub links: Links,
@@ -93,21 +74,24 @@ pub(crate) struct Context {
     /// Shards that have not reported their restored interest yet. Until they have, every message counts as wanted.
     pub restoring_shards: BTreeSet<ShardIx>,
     pub draining: bool,
-    pub restrictions: Added<Restrictions>,
-    pub options: Added<ShardOptions, 3>,
+    pub restrictions: Restrictions,
+    pub policies: TenantPolicies,
+    /// See [`ShardConfig::loaders`].
+    pub loaders: BTreeSet<NodeId>,
+    pub timeline: Timeline,
     /// How often [`Context::first_serial`] was called.
-    serials: Added<u64, 4>,
-    pub decisions: Added<DecisionTable, 7>,
+    serials: u64,
+    pub decisions: DecisionTable,
     /// Set while declared groups shorten the lease: the configured period in ms, and when the next renewal is due.
-    pub short_lease: Added<Option<(u64, Mono)>, 5>,
+    pub short_lease: Option<(u64, Mono)>,
     /// A drain waits for this shard's groups until this time at most.
-    pub drain_ends: Added<Mono, 6>,
+    pub drain_ends: Mono,
     /// The store has reported that it cannot commit until more of its nodes return. What can do without it does not wait.
-    pub lacks_quorum: Added<bool, 8>,
-    pub custody: Added<Custody, 9>,
-    pub survey: Added<survey::Survey, 10>,
+    pub lacks_quorum: bool,
+    pub custody: Custody,
+    pub survey: survey::Survey,
     /// The next session slot whose backlog has yet to follow a change of the limits.
-    pub backlog_review: Added<Option<u32>, 11>,
+    pub backlog_review: Option<u32>,
     /// A complete pass whose needs the driver has yet to take.
     finished_survey: Option<Box<survey::Pass>>,
     pub activity: Recorder,
@@ -116,8 +100,6 @@ pub(crate) struct Context {
     /// Admitted connections whose session is no longer busy.
     pub readmit: Vec<(ConnId, Box<Admission>)>,
     pub effects: Vec<Effect>,
-    /// Each with the number of effects before it, which is its place in a recording.
-    pub requests: Vec<(usize, DriverRequest)>,
     /// Scratch space for topic matching.
     pub lists: Vec<ListId>,
     /// Scratch space for a message's origin and properties.
@@ -136,24 +118,24 @@ pub(crate) struct Context {
 crate::field::fields! {
     Context {
         me, shards, rng, hash_seed, interest_seed, clients, tenants, tenancy, rules_version, meter, membership, links, demand,
-        restoring, restoring_shards, restrictions, options, serials, decisions, short_lease, drain_ends, lacks_quorum, custody, survey, backlog_review, draining, resumable, readmit, ops, wheel, own_messages, batches, armed, next_token;
-        activity(put_skipped, take_default), effects(put_skipped, take_default), requests(put_skipped, take_default),
+        restoring, restoring_shards, restrictions, policies, loaders, timeline, serials, decisions, short_lease, drain_ends, lacks_quorum, custody, survey, backlog_review, draining, resumable, readmit, ops, wheel, own_messages, batches, armed, next_token;
+        activity(put_skipped, take_default), effects(put_skipped, take_default),
         lists(put_skipped, take_default), props(put_skipped, take_default), finished_survey(put_skipped, take_default)
     }
 }
 
 impl Context {
-    pub fn new(config: ShardConfig, now: Now) -> Context {
+    pub fn new(identity: ShardIdentity, config: ShardConfig, now: Now) -> Context {
         // Drivers derive shard seeds by addition, and the generator steps by a constant. Without mixing, neighbouring shards
         // would draw the same session identities.
-        let mut rng = Rng::new(Rng::new(config.seed ^ u64::from(config.shard.0) << 48).next_u64());
+        let mut rng = Rng::new(Rng::new(identity.seed ^ u64::from(identity.shard.0) << 48).next_u64());
         let hash_seed = rng.next_u64();
         let mut cx = Context {
-            me: config.shard,
-            shards: config.shards.max(1),
+            me: identity.shard,
+            shards: identity.shards.max(1),
             rng,
             hash_seed,
-            interest_seed: config.interest_seed,
+            interest_seed: identity.interest_seed,
             clients: Clients {
                 now,
                 system_now: now,
@@ -172,35 +154,36 @@ impl Context {
             tenants: Tenants::default(),
             tenancy: Tenancy::default(),
             rules_version: 1,
-            meter: Added::default(),
-            membership: config.cluster.map(Membership::new),
-            links: Links::new(config.cluster.map(|cluster| cluster.node)),
+            meter: Default::default(),
+            membership: identity.cluster.map(Membership::new),
+            links: Links::new(identity.cluster.map(|cluster| cluster.node)),
             restoring: true,
             demand: Demand::default(),
-            restoring_shards: (0..config.shards).map(ShardIx).filter(|s| *s != config.shard).collect(),
+            restoring_shards: (0..identity.shards).map(ShardIx).filter(|s| *s != identity.shard).collect(),
             draining: false,
-            restrictions: Added::default(),
-            options: Added::default(),
+            restrictions: Default::default(),
+            policies: config.policies,
+            loaders: config.loaders,
+            timeline: Timeline::default(),
             activity: Recorder::default(),
-            short_lease: Added::default(),
-            drain_ends: Added::default(),
-            lacks_quorum: Added::default(),
-            custody: Added::default(),
-            survey: Added::default(),
-            backlog_review: Added::default(),
+            short_lease: Default::default(),
+            drain_ends: Default::default(),
+            lacks_quorum: Default::default(),
+            custody: Default::default(),
+            survey: Default::default(),
+            backlog_review: Default::default(),
             finished_survey: None,
-            serials: Added::default(),
-            decisions: Added::default(),
+            serials: Default::default(),
+            decisions: Default::default(),
             props: None,
             resumable: Vec::new(),
             readmit: Vec::new(),
             effects: Vec::new(),
-            requests: Vec::new(),
             lists: Vec::new(),
             ops: Ops::default(),
             wheel: Wheel::new(now.mono),
             own_messages: VecDeque::new(),
-            batches: (0..config.shards).map(|_| RouteBatch::default()).collect(),
+            batches: (0..identity.shards).map(|_| RouteBatch::default()).collect(),
             armed: Vec::new(),
             next_token: 1,
         };
@@ -223,11 +206,11 @@ impl Context {
     /// A random number from which to count a publisher's messages.
     pub(crate) fn first_serial(&mut self) -> u64 {
         use core::hash::BuildHasher;
-        *self.serials += 1;
-        foldhash::quality::FixedState::with_seed(self.hash_seed).hash_one(*self.serials)
+        self.serials += 1;
+        foldhash::quality::FixedState::with_seed(self.hash_seed).hash_one(self.serials)
     }
 
-    /// The encoded origin of a message that the broker publishes for a client now. Empty if messages get none.
+    /// The encoded origin of a message that the broker publishes for a client now.
     pub(crate) fn origin_on_behalf_of(
         &mut self,
         tenant: TenantId,
@@ -235,22 +218,16 @@ impl Context {
         username: Option<&str>,
     ) -> Vec<u8> {
         let mut encoded = Vec::new();
-        if self.options.adds_origin() {
-            let serial = self.first_serial();
-            let erasure_number = self.options.erasure_number(tenant);
-            Origin {
-                serial,
-                erasure_number,
-                ..Origin::new(self.clients.system_now.wall, client_id, username)
-            }
-            .encode(&mut encoded);
-        }
+        let serial = self.first_serial();
+        let erasure_number = self.policies.of(tenant).erasure_number;
+        let origin = Origin::new(self.clients.system_now.wall, client_id, username);
+        Origin { serial, erasure_number, ..origin }.encode(&mut encoded);
         encoded
     }
 
     /// Begins a commit.
     pub(crate) fn commit(&mut self, op: Op, mut writes: Vec<Write>, class: Durability) -> crate::ids::OpId {
-        if self.is_partitioned() {
+        if self.is_clustered() {
             crate::cluster::records::index_owner(self.node().unwrap_or_default(), &self.custody, &mut writes);
         }
         let id = self.begin(op);
@@ -333,12 +310,6 @@ impl Context {
     #[inline]
     pub(crate) const fn is_clustered(&self) -> bool {
         self.membership.is_some()
-    }
-
-    /// Whether the store is [partitioned](crate::store::partitioned).
-    #[inline]
-    pub(crate) fn is_partitioned(&self) -> bool {
-        self.clients.head.is_partitioned()
     }
 
     /// The node that takes over a client's session.

@@ -7,7 +7,7 @@
 use super::Context;
 use crate::identity::ClientType;
 use crate::ids::{SessionUid, TenantId};
-use crate::options::ShardOptions;
+use crate::policy::TenantPolicies;
 use crate::session::Session;
 use crate::session::table::Held;
 use crate::settings::Settings;
@@ -107,20 +107,20 @@ impl Pass {
     }
 
     /// A second visit of an unchanged session changes no position.
-    fn visit(&mut self, held: Held<'_>, options: &ShardOptions, settings: &Settings) {
+    fn visit(&mut self, held: Held<'_>, policies: &TenantPolicies, settings: &Settings) {
         if let Some(floor) = self.floors.get_mut(&held.tenant())
-            && let Some(own) = floor_of(held, &self.head, options)
+            && let Some(own) = floor_of(held, &self.head, policies)
         {
             floor.lower_to(&own);
         }
         if let Some(needs) = &mut self.needs {
-            add_needs(needs, held, &self.head, options, settings);
+            add_needs(needs, held, &self.head, policies, settings);
         }
     }
 
     fn revisit_changed(&mut self, cx: &mut Context) {
         let settings = &cx.clients.settings;
-        cx.clients.sessions.end_watch(self.next, |held| self.visit(held, &cx.options, settings));
+        cx.clients.sessions.end_watch(self.next, |held| self.visit(held, &cx.policies, settings));
     }
 
     /// Returns true if it has reached the last slot.
@@ -129,7 +129,7 @@ impl Pass {
         let end = self.next.saturating_add(step_size(cx)).min(cx.clients.sessions.end());
         let mut resting = Vec::new();
         for (id, held) in cx.clients.sessions.between(self.next, end) {
-            self.visit(held, &cx.options, &cx.clients.settings);
+            self.visit(held, &cx.policies, &cx.clients.settings);
             if self.renews_demand {
                 held.each_filter(|filter| {
                     if !filter.starts_with("$share/") {
@@ -198,7 +198,7 @@ pub(crate) fn take_needs(cx: &mut Context) -> Option<(Position, LogNeeds)> {
     if let Some(pass) = &mut finished {
         pass.revisit_changed(cx);
         for (_, held) in cx.clients.sessions.iter_from(pass.next) {
-            pass.visit(held, &cx.options, &cx.clients.settings);
+            pass.visit(held, &cx.policies, &cx.clients.settings);
         }
     }
     if is_restoring(cx) {
@@ -212,7 +212,7 @@ pub(crate) fn take_needs(cx: &mut Context) -> Option<(Position, LogNeeds)> {
     let head = cx.clients.head.clone();
     let mut needs = no_needs(&head);
     for (_, held) in cx.clients.sessions.iter_from(0) {
-        add_needs(&mut needs, held, &head, &cx.options, &cx.clients.settings);
+        add_needs(&mut needs, held, &head, &cx.policies, &cx.clients.settings);
     }
     Some((head, needs))
 }
@@ -228,11 +228,11 @@ pub(crate) fn queued(cx: &Context, mut add: impl FnMut(TenantId, u64)) {
 }
 
 /// `None` if the session does not restrict trimming.
-fn floor_of(held: Held<'_>, head: &Position, options: &ShardOptions) -> Option<Position> {
+fn floor_of(held: Held<'_>, head: &Position, policies: &TenantPolicies) -> Option<Position> {
     match held {
         Held::Unpacked(session) if session.needs_log() => {
             // Otherwise a declared group's anchor, which is always offline, would keep the whole log.
-            let only_shares = options.declared(session.tenant()).is_some() && session.only_shares();
+            let only_shares = policies.of(session.tenant()).declared().is_some() && session.only_shares();
             let reads_nothing = only_shares || session.subscriptions().is_empty();
             Some(if reads_nothing { session.inflight_floor(head) } else { session.floor(head) })
         }
@@ -248,11 +248,11 @@ fn add_needs(
     needs: &mut LogNeeds,
     held: Held<'_>,
     head: &Position,
-    options: &ShardOptions,
+    policies: &TenantPolicies,
     settings: &Settings,
 ) {
     // A merged filter could cover an erased client's queue, which would then stay on the disk.
-    let must_be_exact = options.erasures(held.tenant()).is_some();
+    let must_be_exact = policies.of(held.tenant()).erasures().is_some();
     let session = match held {
         Held::Unpacked(session) => session,
         Held::Packed(tenant, packed) => {

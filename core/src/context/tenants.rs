@@ -46,6 +46,19 @@ impl Context {
         tenant.set_retained(message.topic(), retained);
     }
 
+    /// Whether a QoS 0 message is stored, for clients or only in a stream's history.
+    #[inline(always)]
+    pub(crate) fn stores_qos0(&self, tenant: TenantId, topic: &str) -> bool {
+        self.queues_qos0(tenant, topic) || self.policies.of(tenant).history_qos0.matches(topic)
+    }
+
+    /// Whether a filter asks for a QoS 0 message to be queued for clients.
+    #[inline(always)]
+    pub(crate) fn queues_qos0(&self, tenant: TenantId, topic: &str) -> bool {
+        self.clients.settings.queued_qos0.matches(topic)
+            || self.policies.of(tenant).queued_qos0.matches(topic)
+    }
+
     /// Whether the node serves this tenant. Clients of other tenants are refused.
     pub(crate) fn serves(&self, id: TenantId) -> bool {
         self.tenancy.registry.name(id).is_some()

@@ -17,9 +17,8 @@ use crate::pending::timer::Timer;
 use crate::persistence::Persistence;
 use crate::session::Session;
 use crate::session::table::Held;
-use crate::store::port::{LogEntry, ReadResult};
 use crate::store::position::{EMBEDDED, Position, Seq};
-use crate::store::reads::{self, Page};
+use crate::store::read::{LogEntry, LogPage, ReadResult};
 use crate::sys::Drop;
 use crate::sys::drops::{Lost, Role};
 use crate::time::Wall;
@@ -137,7 +136,7 @@ impl ExpirySweep {
     ) {
         let now = cx.clients.now.wall;
         let offline = cx.clients.session(id).filter(|s| s.epoch() == epoch && s.conn().is_none());
-        let again = match (offline, reads::page(result)) {
+        let again = match (offline, result.into_page()) {
             (Some(_), Some(page)) => self.skip_expired(cx, persistence, id, &page),
             (Some(session), _) => {
                 self.schedule(session.tenant(), now);
@@ -155,7 +154,7 @@ impl ExpirySweep {
         cx: &mut Context,
         persistence: &mut Persistence,
         id: SessionId,
-        page: &Page,
+        page: &LogPage,
     ) -> bool {
         let now = cx.clients.now.wall;
         let clustered = cx.is_clustered();
@@ -164,7 +163,7 @@ impl ExpirySweep {
             return false;
         };
         // Do not skip over damaged messages, or a gap that the store remembers. They are counted when the client returns.
-        let has_gap = if clustered { page.trimmed > 0 } else { page.uncounted.extends_past(after) };
+        let has_gap = if clustered { page.trimmed > 0 } else { page.may_have_lost_after(after) };
         if has_gap || !page.lost.is_empty() || cx.clients.session(id).is_some_and(|s| s.feed().is_reading()) {
             return false;
         }

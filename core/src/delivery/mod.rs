@@ -12,5 +12,4 @@ pub(crate) mod qos;
 pub(crate) mod receipt_commits;
 pub(crate) mod receipts;
 pub(crate) mod restored_shares;
-pub(crate) mod scope;
 pub(crate) mod sharing;

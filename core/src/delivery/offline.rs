@@ -18,10 +18,8 @@ use crate::pending::timer::Timer;
 use crate::quota::Quotas;
 use crate::session::{Session, Sub, SubKey, Target};
 use crate::settings::{Settings, WhenFull};
-use crate::store::partitioned::{Measured, Measurement};
-use crate::store::port::ReadResult;
 use crate::store::position::Seq;
-use crate::store::reads;
+use crate::store::read::{Measured, Measurement, ReadResult};
 use crate::tenant::mount::TenantTopic;
 use crate::tenant_state::{FullSession, Tenants};
 use alloc::boxed::Box;
@@ -89,7 +87,7 @@ pub(crate) fn unwatch_backlog(cx: &mut Context, id: SessionId) {
 /// Starts, stops or repeats the counting of backlogs after a change of settings.
 pub(crate) fn offline_limits_changed(cx: &mut Context) {
     if refuses_new(&cx.clients.settings) || cx.tenants.iter().any(|tenant| !tenant.away.is_empty()) {
-        *cx.backlog_review = Some(0);
+        cx.backlog_review = Some(0);
         review_backlogs(cx);
     }
 }
@@ -99,7 +97,7 @@ pub(crate) fn review_backlogs(cx: &mut Context) {
     let Some(from) = cx.backlog_review.take() else { return };
     let end = from + REVIEW_STEP;
     if end < cx.clients.sessions.end() {
-        *cx.backlog_review = Some(end);
+        cx.backlog_review = Some(end);
         cx.arm_once(Timer::BacklogReview, REVIEW_PAUSE_MS);
     }
     let refuses = refuses_new(&cx.clients.settings);
@@ -121,7 +119,7 @@ fn measure_backlog(cx: &mut Context, id: SessionId) {
         return;
     }
     let Some(read) = pages::log_read(&mut cx.clients, id).debug_expect("the session exists") else { return };
-    let read = read.bound(Measurement::Limit { max_count: u64::MAX, max_bytes: u64::MAX });
+    let read = read.bound(Measurement::Size);
     let op = cx.read(Op::Backlog { session: id }, read);
     if let Some(backlog) = cx.clients.session(id).and_then(Session::backlog_mut) {
         backlog.begin_measurement(op);
@@ -140,7 +138,7 @@ pub(crate) fn backlog_read(
     let limits = quotas.offline_limits(&cx.clients, id);
     let again = cx.clients.now.mono.after_millis(MEASURE_INTERVAL_MS);
     let Some(backlog) = cx.clients.session(id).and_then(Session::backlog_mut) else { return };
-    let measured = reads::measured(result);
+    let measured = result.into_measured();
     if !backlog.end_measurement(op, measured.as_ref()) {
         return;
     }

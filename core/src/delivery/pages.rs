@@ -21,10 +21,10 @@ use crate::session::outgoing::Grant;
 use crate::session::window::{Inflight, Stage};
 use crate::session::{SubKey, Subscription};
 use crate::settings::WhenFull;
-use crate::store::partitioned::{Measured, Measurement};
-use crate::store::port::{Append, CommitResult, Durability, LogRead, ReadResult, Write};
+use crate::store::port::{Append, CommitResult, Durability, Write};
 use crate::store::position::{EMBEDDED, Partition, Seq};
-use crate::store::reads::{self, Page, Reader};
+use crate::store::read::{BacklogScope, LogPage, LogRead, Measured, Measurement, ReadResult};
+use crate::store::reader::Reader;
 use crate::sys::Drop;
 use crate::sys::drops::{Lost, Role};
 use crate::topic;
@@ -70,7 +70,7 @@ pub(crate) fn resume_flow(cx: &mut Context, quotas: &Quotas, id: SessionId) {
 }
 
 /// Reads the in-flight messages that are not in memory, if there are any.
-pub(crate) fn missing_bodies_read(clients: &mut Clients, id: SessionId) -> Option<crate::store::port::Read> {
+pub(crate) fn missing_bodies_read(clients: &mut Clients, id: SessionId) -> Option<crate::store::read::Read> {
     let inflight = clients.session(id)?.window().inflight().iter();
     let missing = inflight.filter(|entry| entry.message.is_none() && entry.stage == Stage::Sent);
     let mut seqs: Vec<Seq> = missing.filter_map(|entry| entry.pos.map(|(_, seq)| seq)).collect();
@@ -100,7 +100,7 @@ pub(crate) fn bodies_read(cx: &mut Context, quotas: &Quotas, op: OpId, id: Sessi
     }
     let retry_at = cx.clients.now.mono.after_millis(RETRY_MS);
     let Some(session) = cx.clients.live_session(id) else { return };
-    let Some(page) = reads::page(result) else {
+    let Some(page) = result.into_page() else {
         // The session stays marked as reloading, so the retry starts the reload again.
         cx.set_timer(retry_at, Timer::Retry(id));
         return;
@@ -167,7 +167,7 @@ pub(crate) fn bound_read(cx: &mut Context, quotas: &mut Quotas, op: OpId, id: Se
     }
     if subscribed_since(&mut cx.clients, id) {
         check_bound(cx, quotas, id);
-    } else if let Some(Measured { floor, dropped, kept, kept_bytes, .. }) = reads::measured(result)
+    } else if let Some(Measured { floor, dropped, kept, kept_bytes, .. }) = result.into_measured()
         && let Some(session) = cx.clients.session(id)
     {
         session.feed_mut().skip_to(&floor);
@@ -189,7 +189,6 @@ pub(crate) fn bound_read(cx: &mut Context, quotas: &mut Quotas, op: OpId, id: Se
 /// queue. `None` if the session has ended.
 pub(crate) fn log_read(clients: &mut Clients, id: SessionId) -> Option<Reader> {
     let now = clients.now.wall;
-    let partitioned = clients.head.is_partitioned();
     let settings = &clients.settings;
     let max_messages = settings.queue_messages;
     let max_bytes = settings.queue_bytes;
@@ -202,13 +201,12 @@ pub(crate) fn log_read(clients: &mut Clients, id: SessionId) -> Option<Reader> {
         tenant: session.tenant(),
         filters,
         spill_of: Some(session.uid()),
-        partition: EMBEDDED,
-        after: session.feed().read_pos().get(EMBEDDED),
+        after: session.feed().read_pos().clone(),
         max_entries: room as u32,
         max_bytes: bytes as u32,
         now,
     };
-    Some(Reader::new(read, session.feed().read_pos(), partitioned, session.is_persistent()))
+    Some(Reader::new(read, BacklogScope::of_session(session.client_id()), session.is_persistent()))
 }
 
 /// Requests the next page if the session is behind and its queue has room.
@@ -243,7 +241,7 @@ pub(crate) fn page_read(cx: &mut Context, quotas: &Quotas, op: OpId, id: Session
     if !take_read(&mut cx.clients, op, id) || cx.clients.session(id).is_some_and(|s| s.window().is_closed()) {
         return;
     }
-    let Some(page) = reads::page(result) else {
+    let Some(page) = result.into_page() else {
         let retry_at = cx.clients.now.mono.after_millis(RETRY_MS);
         cx.set_timer(retry_at, Timer::Retry(id));
         return;
@@ -267,13 +265,13 @@ pub(crate) fn page_read(cx: &mut Context, quotas: &Quotas, op: OpId, id: Session
 pub(crate) fn take_page(
     cx: &mut Context,
     id: SessionId,
-    page: Page,
+    page: LogPage,
     mut take: impl FnMut(&mut Context, Queued),
 ) {
     cx.clients.dropped_of(id, Role::Receiver, Drop::LogTrimmed, &Lost::unseen(page.trimmed, None));
     let Some(session) = cx.clients.live_session(id) else { return };
     let after = session.feed().read_pos().get(EMBEDDED);
-    if page.uncounted.extends_past(after)
+    if page.may_have_lost_after(after)
         && session.is_persistent()
         && !session.only_shares()
         && !cx.is_clustered()

@@ -33,12 +33,12 @@ pub(crate) fn resolve(
 ) -> Option<Box<Principal>> {
     let mut policy = cx.tenancy.rules.of_client(tenant, claims);
     // Without rules, the service decides whatever the credential's ACL omits.
-    policy.allow_otherwise |= policy.is_open() && cx.options.service(tenant).is_some();
+    policy.allow_otherwise |= policy.is_open() && cx.policies.of(tenant).service.is_some();
     let name = cx.tenants.get(tenant.0 as usize).map_or("", |t| &*t.name);
     let client_id = crate::identity::publisher_of(client_id);
     let client_id = client_id.strip_prefix(HTTP_CLIENT_PREFIX).unwrap_or(client_id);
     let mut principal = policy.resolve(&Who { tenant: name, user, client_id, claims });
-    if let Some(erasures) = cx.options.erasures(tenant) {
+    if let Some(erasures) = cx.policies.of(tenant).erasures() {
         principal.withhold(erasures.clone());
     }
     if let Some(mount_point) = claims.mount_point() {

@@ -9,9 +9,8 @@ use crate::message::QoS;
 use crate::pending::ops::Op;
 use crate::session::Session;
 use crate::session::presence::is_unescaped;
-use crate::store::port::{LogEntry, ReadResult};
 use crate::store::position::{Partition, Position, Seq};
-use crate::store::reads::{self, Page};
+use crate::store::read::{LogEntry, LogPage, ReadResult};
 use alloc::boxed::Box;
 use alloc::collections::BTreeSet;
 
@@ -73,7 +72,7 @@ pub(crate) fn page_read(
     if cx.clients.session(id).is_none_or(|session| session.conn() != Some(conn)) {
         return;
     }
-    let Some(page) = reads::page(result) else { return send_empty_page(cx, conn, from) };
+    let Some(page) = result.into_page() else { return send_empty_page(cx, conn, from) };
     send_mark(cx, conn, &PreviewMark::Start);
     let end = send_messages(cx, conn, id, from, max_bytes, page);
     send_mark(cx, conn, &PreviewMark::End(end));
@@ -85,7 +84,7 @@ fn send_messages(
     id: SessionId,
     from: Position,
     mut room: usize,
-    page: Page,
+    page: LogPage,
 ) -> PageEnd {
     let head = cx.clients.head.clone();
     let mut upto = from.clone();

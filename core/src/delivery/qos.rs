@@ -51,7 +51,7 @@ pub(crate) fn pubacks(
         if entry.qos != QoS::AtLeastOnce {
             wrong_type(entry)?;
         } else if entry.stage == Stage::Sent {
-            if (*entry.is_command || !entry.sent) && receipts::acknowledged(cx, id, index, code) {
+            if (entry.is_command || !entry.sent) && receipts::acknowledged(cx, id, index, code) {
                 continue;
             }
             forget_inflight(&mut cx.clients, id, index);

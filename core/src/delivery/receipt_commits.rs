@@ -103,7 +103,7 @@ impl Receipts {
     pub fn retry(&mut self, cx: &mut Context, persistence: &mut Persistence) {
         for _ in 0..MAX_RETRIES {
             let Some(receipt) = self.retries.pop() else { return };
-            if cx.clients.session(receipt.session).is_none() || cx.options.is_erased(&receipt.message) {
+            if cx.clients.session(receipt.session).is_none() || cx.policies.is_erased(&receipt.message) {
                 count_lost(cx, &receipt);
                 finish_command(cx, persistence, &receipt);
             } else {

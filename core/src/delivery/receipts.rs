@@ -6,7 +6,7 @@ use crate::context::Context;
 use crate::identity::CONNECTOR_PREFIX;
 use crate::ids::SessionId;
 use crate::message::{Message, QoS};
-use crate::options::ShardOptions;
+use crate::policy::TenantPolicies;
 use crate::receipt::{self, Receipt, Status};
 use crate::session::Session;
 use crate::session::will::cap_expiry;
@@ -21,8 +21,8 @@ const MAX_CLIENT_ID_BYTES: usize = 255;
 const RECEIPT_WORK: usize = 8;
 
 /// The broker's own clients only pass a command on, so their acknowledgements confirm nothing.
-fn has_receipts(options: &ShardOptions, session: &Session) -> bool {
-    options.sends_receipts(session.tenant())
+fn has_receipts(policies: &TenantPolicies, session: &Session) -> bool {
+    policies.of(session.tenant()).receipts
         && !session.client_id().starts_with(CONNECTOR_PREFIX)
         && session.client_id().len() <= MAX_CLIENT_ID_BYTES
 }
@@ -32,7 +32,7 @@ fn has_receipts(options: &ShardOptions, session: &Session) -> bool {
 pub(super) fn acknowledged(cx: &mut Context, id: SessionId, index: usize, code: Reason) -> bool {
     let Some(session) = cx.clients.sessions.get(id.idx, id.generation) else { return false };
     let Some(entry) = session.window().inflight().get(index) else { return false };
-    if !has_receipts(&cx.options, &session) || !entry.may_be_command() {
+    if !has_receipts(&cx.policies, &session) || !entry.may_be_command() {
         return false;
     }
     if !entry.sent {
@@ -73,7 +73,7 @@ fn build(
     reason: Option<&str>,
 ) -> Option<Receipt> {
     let session = cx.clients.sessions.get(id.idx, id.generation)?;
-    if !has_receipts(&cx.options, &session) || cx.options.is_erased(command) {
+    if !has_receipts(&cx.policies, &session) || cx.policies.is_erased(command) {
         return None;
     }
     let payload = receipt::payload(status, receipt::id_of(command)?, cx.clients.system_now.wall, reason);

@@ -28,7 +28,7 @@ pub(crate) fn claim(cx: &mut Context, id: SessionId, filter: &str, group: GroupR
     let member = MemberRef { shard: cx.me, session: id, uid: session.uid() };
     let positions = Vec::from_iter(session.window().inflight().iter().filter_map(unlinked_position));
     cx.meter.charge(positions.len());
-    if !positions.is_empty() && is_ordered(&cx.options, session.tenant(), filter) {
+    if !positions.is_empty() && is_ordered(&cx.policies, session.tenant(), filter) {
         // A cursor lists only the deliveries from before the group had an order. Claiming another group's would break it.
         cx.meter.charge(session.subscriptions().len());
         if session.subscriptions().keys().any(|other| **other != *filter && other.starts_with("$share/")) {
@@ -77,7 +77,7 @@ pub(super) fn link(
     {
         entry.source = Source::Group { group, delivery };
         let body = entry.message.get_or_insert_with(|| Arc::clone(message));
-        if let Some(erasures) = cx.options.erasures(message.tenant) {
+        if let Some(erasures) = cx.policies.of(message.tenant).erasures() {
             crate::erasure::erase_in_group(erasures, body);
         }
         return true;

@@ -96,7 +96,7 @@ pub(crate) fn deliver(
     }
     // Last, so that a message that the session would have skipped anyway is not counted as a drop.
     // Erased history is not a drop either, or each replay would count it again.
-    let is_erased_history = is_history && cx.options.is_erased(&message);
+    let is_erased_history = is_history && cx.policies.is_erased(&message);
     if is_erased_history || !permissions::may_receive(&mut cx.clients, id, &message, qos) {
         cx.send(group.leader, Outcome::Done.encode(group, delivery, member));
         return;

@@ -15,9 +15,7 @@ use crate::ids::{OpId, TenantId};
 use crate::message::QoS;
 use crate::pending::ops::{GroupRead, Op};
 use crate::session::feed::Queued;
-use crate::store::partitioned::{Measured, Measurement, SeekResult};
-use crate::store::port::ReadResult;
-use crate::store::reads;
+use crate::store::read::{Measured, Measurement, ReadResult};
 use crate::sys::Drop;
 use crate::sys::discards::Cause;
 use crate::sys::drops::{Lost, Party, Role};
@@ -307,9 +305,9 @@ impl Groups {
         purpose: GroupRead,
         result: ReadResult,
     ) {
-        let failed = Answer::read_failed();
+        let failed = Answer::ReadFailed;
         let Some(group) = self.get(id) else {
-            let count = reads::measured(result).map_or(0, |measured| measured.dropped + measured.kept);
+            let count = result.into_measured().map_or(0, |measured| measured.dropped + measured.kept);
             match purpose {
                 GroupRead::Purge(token) | GroupRead::Peek(token) | GroupRead::Rewind(token, _) => {
                     cx.effects.push(Effect::Answer { token, answer: Answer::Missing });
@@ -330,14 +328,14 @@ impl Groups {
                 let arrived = group.replace_estimate(Estimate::default());
                 if is_current
                     && !cx.draining
-                    && let Some(measured) = reads::measured(result)
+                    && let Some(measured) = result.into_measured()
                 {
                     group.limits_measured(cx, &measured, &arrived);
                     group.look_up_keys(cx, id);
                     group.cursor.request_flush(cx);
                 }
             }
-            GroupRead::Purge(token) => match reads::measured(result) {
+            GroupRead::Purge(token) => match result.into_measured() {
                 Some(measured) if is_current => {
                     let purged = group.purge_measured(cx, &measured);
                     group.look_up_keys(cx, id);
@@ -345,7 +343,7 @@ impl Groups {
                 }
                 _ => cx.effects.push(Effect::Answer { token, answer: failed }),
             },
-            GroupRead::Rewind(token, since) => match SeekResult::decode(result) {
+            GroupRead::Rewind(token, since) => match result.into_seek() {
                 Some(found) => {
                     group.rewind(cx, &found.position, since);
                     self.confirm(cx, id, token, Change::Rewind);
@@ -357,7 +355,7 @@ impl Groups {
             }
             GroupRead::Keys(positions) => group.keys_read(&positions, result),
             GroupRead::Peek(token) => {
-                let answer = reads::page(result).map_or(failed, |page| group.oldest(cx, &page.entries));
+                let answer = result.into_page().map_or(failed, |page| group.oldest(cx, &page.entries));
                 cx.effects.push(Effect::Answer { token, answer });
             }
         }
@@ -371,7 +369,7 @@ mod tests {
     use crate::context::fixture::{TENANT, message};
     use crate::declared::GroupPolicy;
     use crate::group::tests::group;
-    use crate::options::ShardOptions;
+    use crate::policy::TenantPolicies;
     use crate::session::outgoing::Outgoing;
 
     #[test]
@@ -383,14 +381,12 @@ mod tests {
             groups.offer(&mut cx, id, &mut Outgoing::shared(&message("a"), None));
         }
         let max_bytes = message("a").size() as u64 + 100;
-        let mut options = ShardOptions::default();
-        options.declare_group(
-            TENANT,
-            "g",
-            GroupPolicy { max_messages: 3, max_bytes, ..GroupPolicy::new("#") },
-        );
+        let mut policies = TenantPolicies::default();
+        policies
+            .entry(TENANT)
+            .declare_group("g", GroupPolicy { max_messages: 3, max_bytes, ..GroupPolicy::new("#") });
         let group = groups.get(id).expect("the group exists");
-        group.follow(&options, 0);
+        group.follow(&policies, 0);
         assert!(!group.exceeds_limits((2, 100)));
         assert!(group.exceeds_limits((3, 100)));
         assert!(group.exceeds_limits((2, 101)));

@@ -104,7 +104,7 @@ impl Group {
             keys.hold(&queued.message, to.uid);
         }
         let mut message = Arc::clone(&queued.message);
-        if let Some(erasures) = cx.options.erasures(self.tenant) {
+        if let Some(erasures) = cx.policies.of(self.tenant).erasures() {
             crate::erasure::erase_in_group(erasures, &mut message);
         }
         let seq = queued.pos;

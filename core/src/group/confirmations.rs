@@ -4,7 +4,6 @@
 use crate::ask::Answer;
 use crate::ask::inspect::Inspected;
 use crate::effect::Effect;
-use crate::field::Added;
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
 
@@ -36,7 +35,7 @@ pub(crate) struct Confirmations {
     /// The number of cursor writes that began before the latest drop, until a later one has ended.
     dropped_after: Option<u64>,
     /// The same for the latest denial. Nothing can overtake that message until the members or their permissions change.
-    denied_after: Added<Option<u64>>,
+    denied_after: Option<u64>,
 }
 
 crate::field::fields! { Request { token, change, after } Confirmations { begun, ended, waiting, denied_after, dropped_after } }
@@ -58,12 +57,12 @@ impl Confirmations {
     }
 
     pub(super) fn note_denial(&mut self) {
-        *self.denied_after = Some(self.begun);
+        self.denied_after = Some(self.begun);
     }
 
     /// Treats an unstored denial like any other drop from now on.
     pub(super) fn await_denials(&mut self) {
-        self.dropped_after = self.dropped_after.max(*self.denied_after);
+        self.dropped_after = self.dropped_after.max(self.denied_after);
     }
 
     pub(super) const fn has_unstored_drop(&self) -> bool {

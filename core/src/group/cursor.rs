@@ -3,7 +3,6 @@
 
 use super::first_cursor::HeldJoin;
 use crate::context::Context;
-use crate::field::{Field, Sink, Source};
 use crate::peer::MemberRef;
 use alloc::vec::Vec;
 
@@ -121,37 +120,18 @@ impl Cursor {
             FirstWrite::Done => Vec::new(),
         }
     }
+}
 
-    /// Writes the state to a snapshot, which has [`Cursor::is_flush_due`] in another place.
-    pub fn encode(&self, out: &mut Sink) {
-        self.is_stored().put(out);
-        out.number(self.held_joins().len() as u64);
-        for join in self.held_joins() {
-            join.put(out);
-        }
-        self.is_needed().put(out);
-    }
-
-    pub fn decode(from: &mut Source<'_>, is_flush_due: bool) -> Option<Cursor> {
-        let is_stored: bool = Field::take(from)?;
-        let held: Vec<HeldJoin> = Field::take(from)?;
-        let is_needed: bool = Field::take(from)?;
-        let state = match (is_needed, is_flush_due) {
-            (false, false) => State::Unneeded,
-            (false, true) => State::UnneededFlushDue,
-            (true, false) => State::Current,
-            (true, true) => State::Changed,
-        };
-        let first_write = if is_stored { FirstWrite::Done } else { FirstWrite::Pending(held) };
-        Some(Cursor { state, first_write })
-    }
+crate::field::fields! { Cursor { state, first_write } }
+crate::field::variants! {
+    State { 0 Unneeded, 1 UnneededFlushDue, 2 Current, 3 Changed }
+    FirstWrite { 0 Pending(joins), 1 Done }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::context::fixture::context;
-    use crate::field::encoded;
 
     #[test]
     fn an_unneeded_cursor_ignores_moves_but_gets_a_requested_flush() {
@@ -163,20 +143,5 @@ mod tests {
         assert!(cursor.is_flush_due() && !cursor.is_changed());
         cursor.begin_flush();
         assert_eq!(cursor.state, State::Unneeded);
-    }
-
-    #[test]
-    fn each_cursor_state_keeps_its_released_encoding() {
-        for state in [State::Unneeded, State::UnneededFlushDue, State::Current, State::Changed] {
-            for is_stored in [false, true] {
-                let cursor = Cursor { state, ..Cursor::new(is_stored) };
-                let mut out = Sink::default();
-                cursor.encode(&mut out);
-                assert_eq!(out.bytes, encoded(&(is_stored, Vec::<HeldJoin>::new(), cursor.is_needed())));
-                let decoded = Cursor::decode(&mut Source::new(&out.bytes), cursor.is_flush_due());
-                let decoded = decoded.expect("a valid state");
-                assert_eq!((decoded.state, decoded.is_stored()), (state, is_stored));
-            }
-        }
     }
 }

@@ -10,7 +10,6 @@ use super::managed::arm_check;
 use super::memberships::Place;
 use crate::context::Context;
 use crate::delivery::sharing;
-use crate::field::{Field, Sink, Source};
 use crate::ids::{SessionId, TenantId};
 use crate::message::QoS;
 use crate::peer::{GroupRef, MemberRef, PeerMsg};
@@ -35,22 +34,7 @@ crate::field::fields! { Departure { member, group, unfinished } }
 #[derive(Debug, Default)]
 pub(super) struct Departures(BTreeMap<SessionId, BTreeMap<Box<str>, Departure>>);
 
-/// In a snapshot, it precedes the departures. No count starts with it, so released snapshots can be read.
-const MARKER: [u8; 2] = [0x80, 0];
-
-/// A count has to follow it.
-impl Field for Departures {
-    fn put(&self, out: &mut Sink) {
-        if !self.0.is_empty() {
-            out.raw(&MARKER);
-            self.0.put(out);
-        }
-    }
-
-    fn take(from: &mut Source<'_>) -> Option<Departures> {
-        if from.skip(&MARKER) { Field::take(from).map(Departures) } else { Some(Departures::default()) }
-    }
-}
+crate::field::newtypes!(Departures);
 
 impl Departures {
     fn insert(&mut self, filter: Box<str>, departure: Departure) {

@@ -268,7 +268,7 @@ impl Groups {
         let settled = membership.is_stable(now, cx.clients.settings.gate_deadline_ms);
         let last = membership.first_grace_end().is_none();
 
-        let is_gone = |node| membership.is_gone(node) && !cx.options.is_loader(node);
+        let is_gone = |node| membership.is_gone(node) && !cx.loaders.contains(&node);
         let known = self.leadership.records().filter(|(_, known)| is_gone(known.leader()));
         let names: Vec<GroupName> = known.map(|(name, _)| name.clone()).collect();
         self.drop_lost_members(cx, quotas);

@@ -8,7 +8,7 @@ use crate::ids::SessionUid;
 use crate::peer::GroupName;
 use crate::pending::ops::{GroupRead, Op};
 use crate::session::feed::Queued;
-use crate::store::port::LogEntry;
+use crate::store::read::LogEntry;
 use crate::time::Wall;
 use alloc::collections::BTreeMap;
 use alloc::sync::Arc;

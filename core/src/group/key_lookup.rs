@@ -10,9 +10,8 @@ use crate::context::Context;
 use crate::pending::ops::{GroupRead, Op};
 use crate::session::feed::Feed;
 use crate::session::record::GroupCursor;
-use crate::store::port::ReadResult;
 use crate::store::position::{Partition, Position, Seq};
-use crate::store::reads;
+use crate::store::read::ReadResult;
 use crate::topic;
 use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
@@ -93,7 +92,7 @@ impl Group {
     /// Holds the keys of the messages that were found. A message that the log has lost holds no key.
     pub(super) fn keys_read(&mut self, positions: &[(Partition, Seq)], result: ReadResult) {
         self.key_lookup.is_reading = false;
-        let Some(page) = reads::page(result) else { return };
+        let Some(page) = result.into_page() else { return };
         for at in positions {
             self.key_lookup.wanted.remove(at);
         }

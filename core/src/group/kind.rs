@@ -3,12 +3,8 @@
 use super::backlog::Estimate;
 use super::order::Keys;
 use crate::declared::GroupPolicy;
-use crate::field::{Field, Sink, Source};
 use crate::time::{Mono, Wall};
 use alloc::boxed::Box;
-
-/// In a snapshot, the marker of an added field and the tag of `Some`. A `bool` follows otherwise.
-const MANAGED_PREFIX: [u8; 2] = [2, 1];
 
 /// The state of a declared group or a replay.
 #[derive(Debug)]
@@ -103,82 +99,8 @@ impl Kind {
         debug_assert!(matches!(self.0, State::Shared), "only a new group becomes a replay");
         self.0 = State::Replay { since, managed: Box::new(managed) };
     }
-
-    /// Writes the kind to a snapshot, which has [`Kind::was_declared`] in another place.
-    pub fn encode(&self, out: &mut Sink) {
-        let Some(Managed { policy, keys, backlog, refreshed }) = self.managed() else { return };
-        out.bytes.extend_from_slice(&MANAGED_PREFIX);
-        policy.put(out);
-        self.replay_since().put(out);
-        keys.put(out);
-        backlog.put(out);
-        refreshed.put(out);
-    }
-
-    /// The inverse of [`Kind::encode`]. [`Kind::decode_was_declared`] completes the result.
-    pub fn decode(from: &mut Source<'_>) -> Option<Kind> {
-        if !from.skip(&MANAGED_PREFIX) {
-            return Some(Kind(State::Shared));
-        }
-        let policy = Field::take(from)?;
-        let replay_since: Option<Wall> = Field::take(from)?;
-        let keys = Field::take(from)?;
-        let backlog = Field::take(from)?;
-        let refreshed = Field::take(from)?;
-        let managed = Box::new(Managed { policy, keys, backlog, refreshed });
-        Some(Kind(match replay_since {
-            Some(since) => State::Replay { since, managed },
-            None => State::Declared(managed),
-        }))
-    }
-
-    pub fn decode_was_declared(&mut self, from: &mut Source<'_>) -> Option<()> {
-        let was_declared: bool = Field::take(from)?;
-        if was_declared && !self.is_managed() {
-            self.0 = State::DeclarationDeleted;
-        }
-        Some(())
-    }
 }
 
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::field::{Added, encoded};
-    use alloc::vec::Vec;
-
-    fn managed() -> Managed {
-        Managed::new(GroupPolicy::new("#"), None)
-    }
-
-    /// Checks that a kind decodes to the same state, and returns its encoding.
-    fn round_trip(kind: &Kind) -> Vec<u8> {
-        let mut out = Sink::default();
-        kind.encode(&mut out);
-        kind.was_declared().put(&mut out);
-        let mut from = Source::new(&out.bytes);
-        let mut decoded = Kind::decode(&mut from).expect("a valid kind");
-        decoded.decode_was_declared(&mut from).expect("a valid flag");
-        assert_eq!(core::mem::discriminant(&decoded.0), core::mem::discriminant(&kind.0));
-        assert_eq!(decoded.replay_since(), kind.replay_since());
-        assert!(from.rest.is_empty());
-        out.bytes
-    }
-
-    #[test]
-    fn each_kind_keeps_its_released_encoding() {
-        let mut kind = Kind::default();
-        assert_eq!(round_trip(&kind), encoded(&false));
-
-        kind.declare(managed());
-        let policy: Added<Option<GroupPolicy>> = Added::new(Some(GroupPolicy::new("#")));
-        assert!(round_trip(&kind).starts_with(&encoded(&policy)));
-
-        kind.delete_declaration();
-        assert_eq!(round_trip(&kind), encoded(&true));
-
-        let mut replay = Kind::default();
-        replay.begin_replay(Wall(7), managed());
-        assert!(round_trip(&replay).starts_with(&encoded(&(policy, Some(Wall(7))))));
-    }
-}
+crate::field::newtypes!(Kind);
+crate::field::fields! { Managed { policy, keys, backlog, refreshed } }
+crate::field::variants! { State { 0 Shared, 1 Declared(managed), 2 Replay { since, managed }, 3 DeclarationDeleted } }

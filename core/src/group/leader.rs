@@ -262,10 +262,10 @@ impl Groups {
         } else if let Some(replay) = Replay::of_group(&join.group) {
             let mut from = replay.position();
             if from == Position::start() {
-                from = cx.options.history_start(join.tenant, &join.filter);
+                from = cx.policies.of(join.tenant).history_start(&join.filter);
                 // A replay whose stream was replaced or deleted is owed only what followed its SUBSCRIBE.
                 if let Some(subscribed) = &join.start {
-                    if cx.options.is_in_stream(join.tenant, &join.filter) {
+                    if cx.policies.of(join.tenant).is_in_stream(&join.filter) {
                         from.lower_to(subscribed);
                     } else {
                         from.clone_from(subscribed);
@@ -303,7 +303,7 @@ impl Groups {
             reservation: Default::default(),
             key_lookup: key_lookup.into(),
         };
-        group.follow(&cx.options, cx.hash_seed);
+        group.follow(&cx.policies, cx.hash_seed);
         if group.kind.is_managed() {
             managed::arm_check(cx);
         }
@@ -588,18 +588,15 @@ impl Groups {
             }
             return self.read_next(cx, id);
         }
-        let strategy = cx.clients.settings.share_strategy;
         let wall = cx.clients.now.wall;
         loop {
-            let random =
-                if strategy == crate::settings::ShareStrategy::Random { cx.rng.next_u64() } else { 0 };
             let Some(group) = self.slab.get_mut(id.0, id.1) else { return };
             let Some(first) = group.feed.pending().front() else { break };
             if first.message.is_expired(wall) {
                 group.drop_front(cx, Drop::Expired);
                 continue;
             }
-            let Some(chosen) = group.choose(strategy, first, random) else {
+            let Some(chosen) = group.choose(first) else {
                 let may_withhold = cx.restrictions.of(group.tenant).is_none();
                 let is_live_only =
                     first.qos == QoS::AtMostOnce && first.pos.is_none() && !group.is_declared();
@@ -715,7 +712,7 @@ impl Group {
         }
         let mut message = Arc::clone(&queued.message);
         // The erasure may have ended by the time that the member's shard receives the message.
-        if let Some(erasures) = cx.options.erasures(self.tenant) {
+        if let Some(erasures) = cx.policies.of(self.tenant).erasures() {
             crate::erasure::erase_in_group(erasures, &mut message);
         }
         // A backlog would flood a member with QoS 0 unless its window applied.

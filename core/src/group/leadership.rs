@@ -17,7 +17,6 @@
 //! writes. docs/adr/0013-streams-and-declared-groups.md lists the transitions and times, under "Leadership" and "A change of
 //! leader".
 
-use crate::field::{Field, Sink, Source};
 use crate::ids::{NodeId, ShardIx, TenantId};
 use crate::peer::{GroupJoin, GroupName};
 use crate::session::record::{GroupCursor, GroupRecord};
@@ -254,27 +253,9 @@ impl Leadership {
         self.candidacies.retain(|name, _| name.0 != tenant);
         self.resigning.retain(|name| name.0 != tenant);
     }
-
-    /// Writes the groups led here to a snapshot. [`Leadership::encode_elections`] writes the rest.
-    pub fn encode_led(&self, out: &mut Sink) {
-        self.led.put(out);
-    }
-
-    pub fn encode_elections(&self, out: &mut Sink) {
-        let Leadership { led: _, records, candidacies, resigning } = self;
-        records.put(out);
-        candidacies.put(out);
-        resigning.put(out);
-    }
-
-    /// Reads what [`Leadership::encode_elections`] has written.
-    pub fn decode(from: &mut Source<'_>, led: BTreeMap<GroupName, (u32, u32)>) -> Option<Leadership> {
-        let records = Field::take(from)?;
-        let candidacies = Field::take(from)?;
-        let resigning = Field::take(from)?;
-        Some(Leadership { led, records, candidacies, resigning })
-    }
 }
+
+crate::field::fields! { Leadership { led, records, candidacies, resigning } }
 
 #[cfg(test)]
 mod tests {

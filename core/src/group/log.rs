@@ -17,12 +17,12 @@ use crate::session::feed::{Queued, Source};
 use crate::session::record::{GroupCursor, UnfinishedDelivery};
 use crate::session::rewinds::Rewinds;
 use crate::store::key::Space;
-use crate::store::partitioned::{HistoryReader, Measurement};
-use crate::store::port::{
-    Append, CommitResult, Durability, Expect, LogEntry, LogFilter, LogRead, Read, ReadResult, Write,
-};
+use crate::store::port::{Append, CommitResult, Durability, Expect, Write};
 use crate::store::position::{EMBEDDED, Position, Seq};
-use crate::store::reads::{self, Reader};
+use crate::store::read::{
+    BacklogScope, HistoryReader, LogEntry, LogFilter, LogRead, Measurement, Read, ReadResult,
+};
+use crate::store::reader::Reader;
 use crate::sys::Drop;
 use crate::sys::drops::Lost;
 use alloc::sync::Arc;
@@ -43,12 +43,12 @@ impl Finished {
     ) -> bool {
         let is_unfinished = self.unfinished.binary_search(&entry.seq).is_ok();
         if self.contains(entry.seq)
-            || rewinds.skip(entry.seq, &entry.message, entry.spilled, is_unfinished, cx.options.timeline())
+            || rewinds.skip(entry.seq, &entry.message, entry.spilled, is_unfinished, &cx.timeline)
         {
             return false;
         }
         // The history has lost it, and it was not waiting, so it is not a drop.
-        if !is_unfinished && rewinds.had_passed(entry.seq) && cx.options.is_erased(&entry.message) {
+        if !is_unfinished && rewinds.had_passed(entry.seq) && cx.policies.is_erased(&entry.message) {
             return false;
         }
         if !entry.spilled && uid.is_of_restored_group() {
@@ -98,18 +98,17 @@ impl Group {
             tenant: self.tenant,
             filters: Arc::from(filters),
             spill_of: Some(self.uid),
-            partition: EMBEDDED,
-            after: from.get(EMBEDDED),
+            after: from.clone(),
             max_entries: (max_messages.saturating_sub(feed.pending().len())).clamp(1, PAGE_MESSAGES) as u32,
             max_bytes: (256 * 1024u32).min(max_bytes.max(1) as u32),
             now,
         };
-        Reader::new(read, from, clients.head.is_partitioned(), false)
+        Reader::new(read, BacklogScope::All, false)
     }
 
     /// The rewinds for the cursor. The messages that no member has are read again after a restart.
-    fn storable_rewinds(&self, cx: &Context) -> Rewinds {
-        let mut rewinds = self.rewinds.storable(!cx.is_clustered() || cx.options.has_cursor_fields());
+    fn storable_rewinds(&self) -> Rewinds {
+        let mut rewinds = self.rewinds.storable();
         if !rewinds.is_empty() {
             for queued in self.parked().chain(self.feed.pending()) {
                 rewinds.note_unread(&queued.message);
@@ -132,7 +131,7 @@ impl Group {
     pub(super) fn next_page(&self, cx: &Context) -> Read {
         let reader = self.reader(&cx.clients);
         if self.kind.is_replay()
-            || (self.kind.is_declared() && cx.options.is_in_stream(self.tenant, &self.filter))
+            || (self.kind.is_declared() && cx.policies.of(self.tenant).is_in_stream(&self.filter))
         {
             reader.history(self.kind.replay_since(), HistoryReader::Group)
         } else {
@@ -168,7 +167,7 @@ impl Groups {
     ) {
         let awaits_claims = self.awaits_claims(cx);
         let is_overtaken = |group: &Group| {
-            let is_rereading = group.kind.is_managed() && cx.options.is_in_stream(tenant, &group.filter);
+            let is_rereading = group.kind.is_managed() && cx.policies.of(tenant).is_in_stream(&group.filter);
             group.tenant == tenant
                 && filter.is_none_or(|filter| *filter == *group.filter)
                 && group.feed.is_behind()
@@ -236,7 +235,7 @@ impl Groups {
         if !group.feed.end_read(op) {
             return;
         }
-        let Some(mut page) = reads::page(result) else {
+        let Some(mut page) = result.into_page() else {
             // The next flush retries the read.
             group.cursor.request_flush(cx);
             return;
@@ -253,11 +252,12 @@ impl Groups {
             |group: &Group, seq: Seq| group.finished.contains(seq) || known.binary_search(&seq).is_ok();
         // The store counts all messages in a gap. A group that rereads below its cursor has finished most of them.
         let from = group.feed.read_pos().get(EMBEDDED);
-        let is_gap = !cx.is_partitioned() && page.trimmed > 0;
+        let is_gap = !cx.is_clustered() && page.trimmed > 0;
         if is_gap && from < group.finished.base.get(EMBEDDED) {
             page.upto.lower_to(&group.finished.base);
             let gap = Seq(from.0 + 1)..=page.upto.get(EMBEDDED);
             page.entries.retain(|entry| gap.contains(&entry.seq));
+            page.lost.retain(|seq| gap.contains(seq));
             let is_missing = |seq: &&Seq| page.entries.binary_search_by_key(*seq, |entry| entry.seq).is_err();
             let unfinished = group.finished.unfinished.iter().filter(is_missing);
             let mut trimmed =
@@ -267,7 +267,7 @@ impl Groups {
         }
         let lost = page.lost.iter().filter(|seq| !is_known(group, **seq)).count();
         let mut queued_keys = QueuedKeys::default();
-        for entry in page.entries {
+        for entry in core::mem::take(&mut page.entries) {
             let is_owed = group.finished.admit(cx, group.uid, &mut group.rewinds, &entry);
             if !is_owed || is_known(group, entry.seq) {
                 group.inherit((entry.seq.partition(), entry.seq), &entry.message);
@@ -291,7 +291,7 @@ impl Groups {
         }
         // A single node's store reports only that its limits have trimmed past the group's position.
         let has_gap =
-            group.kind.is_managed() && page.uncounted.extends_past(group.feed.read_pos().get(EMBEDDED));
+            group.kind.is_managed() && page.may_have_lost_after(group.feed.read_pos().get(EMBEDDED));
         // A page lacks the expired messages, which their members still complete [MQTT-4.3.3-7].
         group.want_skipped_keys(&page.upto);
         group.look_up_keys(cx, id);
@@ -379,7 +379,7 @@ impl Groups {
             group.rewinds.advance(&floor);
         }
         let restored_uid = group.uid.is_of_restored_group().then_some(group.uid);
-        let record = GroupCursor { restored_uid, base, unfinished, rewinds: group.storable_rewinds(cx) };
+        let record = GroupCursor { restored_uid, base, unfinished, rewinds: group.storable_rewinds() };
         // A lost cursor only repeats messages, unless it has a rewind or purge that is about to be confirmed.
         let durability = if group.confirmations.is_empty() { Durability::Stored } else { Durability::Synced };
         if cx.is_clustered() {

@@ -9,10 +9,10 @@ use crate::group::order::{Keys, Next};
 use crate::group::{Group, Groups, Member};
 use crate::history::Replay;
 use crate::message::{Message, QoS};
-use crate::options::ShardOptions;
 use crate::peer::PeerMsg;
 use crate::peer::delivery::Recall;
 use crate::pending::timer::Timer;
+use crate::policy::TenantPolicies;
 use crate::session::feed::Queued;
 
 use crate::store::position::{Partition, Seq};
@@ -92,9 +92,10 @@ impl Group {
     }
 
     /// Adopts the current declaration of this group, or its absence.
-    pub(super) fn follow(&mut self, options: &ShardOptions, seed: u64) {
+    pub(super) fn follow(&mut self, policies: &TenantPolicies, seed: u64) {
         let replay_since = Replay::of_group(&self.name).map(|replay| replay.since);
-        let declared = options.declared(self.tenant).and_then(|declared| declared.groups.get(&self.name));
+        let declared =
+            policies.of(self.tenant).declared().and_then(|declared| declared.groups.get(&self.name));
         let policy = match replay_since {
             Some(_) => Some(GroupPolicy { single_active: true, ..GroupPolicy::new(&self.filter) }),
             None => declared.filter(|policy| policy.filter == self.filter).cloned(),
@@ -216,9 +217,11 @@ impl Groups {
     /// Applies changed declarations.
     pub(crate) fn follow_declarations(&mut self, cx: &mut Context) {
         self.check_departures(cx);
-        for id in self.ids(|group| group.kind.is_managed() || cx.options.declared(group.tenant).is_some()) {
+        for id in
+            self.ids(|group| group.kind.is_managed() || cx.policies.of(group.tenant).declared().is_some())
+        {
             let Some(group) = self.live(id) else { continue };
-            group.follow(&cx.options, cx.hash_seed);
+            group.follow(&cx.policies, cx.hash_seed);
             group.look_up_keys(cx, id);
             arm_check(cx);
             self.assign(cx, id);
@@ -271,8 +274,8 @@ impl Groups {
             !ids.is_empty()
         };
         if has_to_wait {
-            *cx.drain_ends = cx.clients.now.mono.after_millis(DRAIN_MS);
-            cx.set_timer(*cx.drain_ends, Timer::GroupCheck);
+            cx.drain_ends = cx.clients.now.mono.after_millis(DRAIN_MS);
+            cx.set_timer(cx.drain_ends, Timer::GroupCheck);
         }
     }
 
@@ -287,6 +290,6 @@ impl Groups {
             };
             has_unsettled || group.cursor.is_changed()
         };
-        cx.clients.now.mono < *cx.drain_ends && self.slab.iter().any(|(_, _, group)| is_awaited(group))
+        cx.clients.now.mono < cx.drain_ends && self.slab.iter().any(|(_, _, group)| is_awaited(group))
     }
 }

@@ -33,18 +33,15 @@ mod rejoin;
 mod replacement;
 mod requeue;
 mod reservation;
-mod snapshot;
 
 use crate::context::Context;
 use crate::erasure::{Erasure, erase_in_group};
-use crate::field::Added;
 use crate::ids::{NodeId, SessionId, SessionUid, ShardIx, TenantId};
 use crate::invariant::DebugExpect;
 use crate::message::QoS;
 use crate::peer::{GroupJoin, GroupName, MemberRef, PeerMsg};
 use crate::session::feed::{Feed, Queued};
 use crate::session::record::GroupCursor;
-use crate::settings::ShareStrategy;
 use crate::slab::Slab;
 use crate::store::needs::LogNeeds;
 use crate::store::position::EMBEDDED;
@@ -77,7 +74,7 @@ pub(crate) struct Member {
     /// The log positions of the QoS 2 messages that its session had in flight when it joined. They must not
     /// be assigned again.
     pub holds: Vec<(Partition, Seq)>,
-    pub progress: Added<managed::Progress>,
+    pub progress: managed::Progress,
     /// Forgotten when it goes offline or its permissions change.
     pub refused: refusals::RefusedTopics,
 }
@@ -149,12 +146,20 @@ pub(crate) struct Group {
     /// Covers every message that was assigned to a member or dropped.
     pub assigned: Position,
     pub withheld: refusals::Withheld,
-    pub claims: Added<claims::Claims>,
+    pub claims: claims::Claims,
     pub leavers: leavers::Leavers,
     pub rewinds: crate::session::rewinds::Rewinds,
     pub confirmations: confirmations::Confirmations,
-    pub reservation: Added<reservation::Reservation, 3>,
-    key_lookup: Added<key_lookup::KeyLookup, 4>,
+    pub reservation: reservation::Reservation,
+    key_lookup: key_lookup::KeyLookup,
+}
+
+crate::field::fields! {
+    Group {
+        tenant, name, filter, uid, members, feed, outstanding, next_delivery, turn, kind, durable, finished, inherited, cursor,
+        assigned, withheld, leavers, rewinds, confirmations, key_lookup, reservation, claims,
+    }
+    Groups { slab, leadership, waiting, restored, rejoining, joins, orphans, departures }
 }
 
 impl Group {
@@ -188,20 +193,13 @@ impl Group {
     }
 
     /// The member that gets the next message, if one has room.
-    pub fn choose(&self, strategy: ShareStrategy, queued: &Queued, random: u64) -> Option<usize> {
+    pub fn choose(&self, queued: &Queued) -> Option<usize> {
         let n = self.members.len();
         if n == 0 {
             return None;
         }
-        let first = match strategy {
-            ShareStrategy::RoundRobin => self.turn.wrapping_add(1),
-            ShareStrategy::Sticky => self.turn,
-            ShareStrategy::Random => random as usize,
-            ShareStrategy::HashClient => mix(queued.message.publisher.0),
-            ShareStrategy::HashTopic => mix(hash(queued.message.topic().as_bytes())),
-        };
-        // Starting at the strategy's choice, skip members that are full or offline.
-        let first = first % n;
+        // Members take turns. Those that are full or offline are skipped.
+        let first = self.turn.wrapping_add(1) % n;
         (first..n).chain(0..first).find(|i| self.members[*i].takes(&queued.message))
     }
 
@@ -261,14 +259,6 @@ impl Group {
         self.members.retain(|m| !gone.contains(&m.at.uid));
         self.resolve(cx, |o| o.unsure && gone.contains(&o.to.uid));
     }
-}
-
-fn mix(hash: u64) -> usize {
-    (hash.wrapping_mul(0x9E37_79B9_7F4A_7C15) >> 33) as usize
-}
-
-fn hash(bytes: &[u8]) -> u64 {
-    bytes.iter().fold(0xcbf2_9ce4_8422_2325, |h, b| (h ^ u64::from(*b)).wrapping_mul(0x0100_0000_01b3))
 }
 
 /// A join whose response waits for the other shards to apply its interest, or for the group's first cursor write.

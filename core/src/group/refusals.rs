@@ -1,7 +1,7 @@
 //! Members whose permissions differ. The leader knows no member's rules, so it learns from the deliveries that a member
 //! *refuses*. A message that no connected member may receive is *withheld*, and later ones pass it.
 
-use super::{Group, Groups, Member, hash};
+use super::{Group, Groups, Member};
 use crate::context::Context;
 use crate::erasure::{Erasure, erase, erase_in_group};
 use crate::message::{Message, QoS};
@@ -21,6 +21,10 @@ const MAX_TOPICS: usize = 2 * super::order::MAX_PARKED.0;
 pub(crate) struct RefusedTopics(BTreeMap<u64, bool>);
 
 crate::field::newtypes!(RefusedTopics);
+
+fn hash(bytes: &[u8]) -> u64 {
+    bytes.iter().fold(0xcbf2_9ce4_8422_2325, |h, b| (h ^ u64::from(*b)).wrapping_mul(0x0100_0000_01b3))
+}
 
 impl RefusedTopics {
     pub(super) fn insert(&mut self, message: &Message, is_denied_to_all: bool) {
@@ -144,7 +148,7 @@ impl Groups {
             && let Some(member) = group.members.iter_mut().find(|member| member.at.uid == by.uid)
         {
             member.refused.insert(&message, is_denied_to_all);
-            if let Some(erasures) = cx.options.erasures(group.tenant) {
+            if let Some(erasures) = cx.policies.of(group.tenant).erasures() {
                 erase_in_group(erasures, &mut message);
             }
             let source = if pos.is_some() { Source::Log } else { Source::Live };

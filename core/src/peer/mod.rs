@@ -6,10 +6,10 @@
 //! a shared subscription, and its *leader* is the shard that assigns its messages to the member sessions.
 
 pub(crate) mod batch;
-pub(crate) mod cast;
+pub mod cast;
 pub(crate) mod delivery;
 pub(crate) mod quota;
-pub(crate) mod sequenced;
+pub mod sequenced;
 
 use crate::ids::{ConnId, NodeId, SessionId, SessionUid, ShardIx, TenantId};
 use crate::message::{Message, QoS};

@@ -2,7 +2,6 @@
 //! without a response.
 
 use crate::conn::handshake::Admission;
-use crate::field::Added;
 use crate::ids::{ConnId, NodeId, OpId, SessionId, TenantId};
 use crate::message::Message;
 use crate::peer::GroupName;
@@ -11,8 +10,8 @@ use crate::receipt::Receipt;
 use crate::session::ClientKey;
 use crate::session::will::Will;
 use crate::slab::Slab;
-use crate::store::port::LogEntry;
 use crate::store::position::{Partition, Position, Seq};
+use crate::store::read::LogEntry;
 use crate::time::Mono;
 use alloc::boxed::Box;
 use alloc::string::String;
@@ -25,10 +24,10 @@ pub(crate) struct Connecting {
     pub conn: ConnId,
     pub session: SessionId,
     /// The record is stored even for a clean session, so that a crash does not lose its disconnect event.
-    pub owes_event: Added<bool>,
+    pub owes_event: bool,
     pub present: bool,
     pub admission: Box<Admission>,
-    pub fallback: Added<Fallback>,
+    pub fallback: Fallback,
     /// The will that was pending before this CONNECT. It is restored if the CONNECT fails.
     pub previous: Option<Box<Will>>,
 }
@@ -67,7 +66,7 @@ pub(crate) enum Op {
         number: Option<u64>,
         key: u64,
         /// The message, if connected subscribers get it even from a full store.
-        live: Added<Option<Arc<Message>>>,
+        live: Option<Arc<Message>>,
         inbound: Option<InboundId>,
         retained: Option<RetainReservation>,
     },
@@ -119,7 +118,7 @@ pub(crate) enum Op {
     RewriteFilters { session: SessionId, filters: Vec<Box<str>> },
     /// Deletes an ended session's records and publishes its will.
     End {
-        fallback: Added<Fallback>,
+        fallback: Fallback,
         /// Published by this commit or not at all.
         will: Option<Arc<Message>>,
     },
@@ -129,7 +128,7 @@ pub(crate) enum Op {
         session: SessionId,
         will: Box<Will>,
         /// See [`Op::Publish`].
-        live: Added<Option<Arc<Message>>>,
+        live: Option<Arc<Message>>,
         again: bool,
     },
     /// Appends a spilled message for a group.
@@ -212,17 +211,6 @@ impl Ops {
                 _ => None,
             })
             .collect()
-    }
-
-    pub fn get(&self, id: OpId) -> Option<&Op> {
-        self.slab.get(id.idx, id.generation).map(|(_, op)| op)
-    }
-
-    pub fn is_authorization(&self, id: OpId) -> bool {
-        matches!(
-            self.slab.get(id.idx, id.generation),
-            Some((_, Op::Authorize { .. } | Op::AuthorizeWill { .. }))
-        )
     }
 
     /// Removes and returns an operation; `None` if it has already timed out.

@@ -16,7 +16,6 @@ pub(crate) mod started;
 use crate::clients::Followup;
 use crate::codec::{AckKind, Reason};
 use crate::context::Context;
-use crate::field::Added;
 use crate::ids::SessionId;
 use crate::message::QoS;
 use crate::pending::ops::Op;
@@ -29,7 +28,6 @@ use crate::session::window::{Inflight, Stage};
 use crate::store::key::{Key, Space};
 use crate::store::port::{CommitResult, Durability, Expect, Refusal, Write};
 use crate::store::position::{EMBEDDED, Position, Seq};
-use crate::tenant::registry::OWN;
 use alloc::boxed::Box;
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
@@ -70,7 +68,7 @@ pub(crate) struct Persistence {
     /// Sessions whose cursor has moved since the last flush began.
     moved: Vec<SessionId>,
     flushing: Flushing,
-    pages: Added<CursorPages>,
+    pages: CursorPages,
     /// The last watermark written.
     watermark: Option<Position>,
 }
@@ -168,7 +166,7 @@ impl Persistence {
                 let version = cx.clients.session(id).map_or(0, |s| s.stored().version());
                 self.flushing.todo.push((id, version));
             }
-            if cx.options.has_cursor_pages() {
+            if cx.is_clustered() {
                 self.flushing.todo.sort_by_key(|(id, _)| id.idx);
             }
             on_start(cx);
@@ -250,8 +248,8 @@ impl Persistence {
     fn write_watermark(&mut self, cx: &mut Context) {
         let Flushing { pending, deferred, failed, todo, .. } = &self.flushing;
         let waits = *pending > 0 || *failed || !deferred.is_empty() || !todo.is_empty();
-        // A partitioned store is read by subject, so an old cursor costs nothing.
-        if waits || cx.is_partitioned() || self.watermark.as_ref() == Some(&self.flushing.position) {
+        // A cluster's store is read by subject, so an old cursor costs nothing.
+        if waits || cx.is_clustered() || self.watermark.as_ref() == Some(&self.flushing.position) {
             return;
         }
         if is_planted(Planted::CursorPastWatermark) {
@@ -259,14 +257,6 @@ impl Persistence {
         }
         self.watermark = Some(self.flushing.position.clone());
         let value = encode_watermark(cx.hash_seed | 1, &self.flushing.position);
-        if cx.is_clustered() {
-            // One watermark covers all tenants, because every node receives the write.
-            let run = (cx.hash_seed | 1).to_be_bytes();
-            let key = crate::store::key::Key::new(Space::Watermark, OWN, &[&run]);
-            let put = Write::Put { key, value, expect: Expect::Any };
-            cx.commit(Op::Watermark, alloc::vec![put], Durability::Stored);
-            return;
-        }
         let me = cx.me.0.to_be_bytes();
         let writes: Vec<Write> = cx
             .tenants
@@ -314,6 +304,7 @@ impl Persistence {
 }
 
 fn cursor_record(cx: &mut Context, id: SessionId) -> Option<CursorRecord> {
+    let has_pages = cx.is_clustered();
     let head = cx.clients.head.clone();
     // Identifies this run of the shard, as in the watermark. It is never 0, which marks a session that is not
     // caught up.
@@ -352,7 +343,7 @@ fn cursor_record(cx: &mut Context, id: SessionId) -> Option<CursorRecord> {
             })
         })
         .collect();
-    let stamp = if cx.options.has_cursor_pages() {
+    let stamp = if has_pages {
         Stamp::versioned(session.stored().version())
     } else if session.feed().is_idle() {
         Stamp::idle_in(run)
@@ -409,9 +400,7 @@ pub(crate) fn extra_cursor_write(cx: &mut Context, id: SessionId) -> Option<Writ
 /// The cursor that has to accompany a write of the record after the write at the disconnect has failed. An offline session's
 /// record vouches for its cursor, and any write of the record voids the entry in its page.
 pub(crate) fn unsaved_cursor_write(cx: &mut Context, id: SessionId) -> Option<Write> {
-    let stored = cx.clients.session(id)?.stored();
-    let is_needed = stored.is_leaving() && (stored.names_page() || cx.options.stores_cursors_with_records());
-    if is_needed { extra_cursor_write(cx, id) } else { None }
+    if cx.clients.session(id)?.stored().is_leaving() { extra_cursor_write(cx, id) } else { None }
 }
 
 /// Writes a cursor that a packet is waiting for: now, or directly after the write in flight.
@@ -548,16 +537,17 @@ pub(crate) fn commit_for(cx: &mut Context, session: SessionId, op: Op, mut write
 /// Builds the write of a session's current record.
 pub(crate) fn session_write(cx: &mut Context, id: SessionId) -> Write {
     let (owner, node) = (cx.me, cx.node().unwrap_or_default());
-    let absent = if cx.is_clustered() { Expect::Absent } else { Expect::Any };
+    let is_clustered = cx.is_clustered();
+    let absent = if is_clustered { Expect::Absent } else { Expect::Any };
     let Some(session) = cx.clients.live_session(id) else {
         return Write::Check { key: Key::new(Space::Session, "-", &[]), expect: Expect::Any };
     };
     let mut record = session.to_record(owner, node);
-    if cx.options.has_cursor_pages() && record.persistent && record.away_since.is_none() {
-        *record.cursor_page = Some(cursor_pages::number_of(id));
+    if is_clustered && record.persistent && record.away_since.is_none() {
+        record.cursor_page = Some(cursor_pages::number_of(id));
         session.stored_mut().name_page();
     }
-    if cx.options.has_cursor_pages() && session.stored().uncertain_filters().next().is_none() {
+    if is_clustered && session.stored().uncertain_filters().next().is_none() {
         let has_groups = session.subscriptions().keys().any(|filter| filter.starts_with("$share/"));
         crate::cluster::custody::mark_dormant(&mut record, session.client_id(), has_groups);
     }

@@ -5,7 +5,7 @@ use crate::context::Context;
 use crate::history::STORED_PREFIX;
 use crate::ids::{SessionId, TenantId};
 use crate::message::QoS;
-use crate::options::ShardOptions;
+use crate::policy::TenantPolicies;
 use crate::session::feed::Source;
 use crate::store::position::{Partition, Seq};
 use crate::topic;
@@ -40,7 +40,7 @@ pub(crate) fn started_group_deliveries(
 /// The number of QoS 2 messages with which a session holds keys in the group of `filter`; 0 if that has no order.
 pub(crate) fn key_holding_deliveries(cx: &mut Context, id: SessionId, filter: &str) -> usize {
     let Some(session) = cx.clients.session(id) else { return 0 };
-    if !is_ordered(&cx.options, session.tenant(), filter) {
+    if !is_ordered(&cx.policies, session.tenant(), filter) {
         return 0;
     }
     cx.meter.charge(session.window().inflight().len());
@@ -48,8 +48,8 @@ pub(crate) fn key_holding_deliveries(cx: &mut Context, id: SessionId, filter: &s
 }
 
 /// Whether a subscription belongs to a declared group with an order.
-pub(crate) fn is_ordered(options: &ShardOptions, tenant: TenantId, filter: &str) -> bool {
+pub(crate) fn is_ordered(policies: &TenantPolicies, tenant: TenantId, filter: &str) -> bool {
     let Ok(Some(shared)) = topic::split_share(filter) else { return false };
-    let policy = options.declared(tenant).and_then(|declared| declared.groups.get(shared.group));
+    let policy = policies.of(tenant).declared().and_then(|declared| declared.groups.get(shared.group));
     policy.is_some_and(|policy| *policy.filter == *shared.filter && policy.is_ordered())
 }

@@ -229,7 +229,7 @@ impl Quotas {
     fn answered(&mut self, cx: &mut Context, answer: &Answer) -> Option<Unblocked> {
         let request = self.pending.remove(&answer.token)?;
         // Grants from an earlier era are no longer accounted for.
-        let current = self.quota(answer.tenant).is_some_and(|quota| answer.era >= *quota.first_era);
+        let current = self.quota(answer.tenant).is_some_and(|quota| answer.era >= quota.first_era);
         let granted = answer.refused.is_none() && current;
         match request {
             PendingRequest::Connect { conn, admission } => {

@@ -19,7 +19,6 @@ use crate::clients::Clients;
 use crate::codec::Reason;
 use crate::conn::handshake::Admission;
 use crate::context::Context;
-use crate::field::Added;
 use crate::ids::{ConnId, ShardIx, TenantId};
 use crate::peer::quota::QuotaMsg;
 use crate::peer::{GroupJoin, PeerMsg};
@@ -57,7 +56,7 @@ pub(crate) struct Quota {
     /// The number of topics and bytes that `retaining` adds.
     pub retaining_total: (u64, u64),
     /// Responses to requests from before this era are outdated, because the shard has since reported its full usage.
-    pub first_era: Added<u64>,
+    pub first_era: u64,
     /// At least one limit applies to individual client packets.
     pub packets: bool,
 }
@@ -76,7 +75,7 @@ impl Quota {
             nodes: nodes::Nodes::default(),
             retaining: BTreeMap::new(),
             retaining_total: (0, 0),
-            first_era: Added::default(),
+            first_era: Default::default(),
             packets: false,
         }
     }
@@ -225,7 +224,7 @@ impl Quotas {
             let quota = self.tenants.get_or_insert_with(id, Quota::new);
             quota.take_limits(limits, leased, now);
             if !self.pending.is_empty() {
-                *quota.first_era = cx.rules_version;
+                quota.first_era = cx.rules_version;
             }
             self.report_usage(cx, id);
             // Recheck waiting work: the limit may have been changed or removed.

@@ -9,8 +9,7 @@
 //! by what several nodes admit within that time, and a rate only until the nodes have received each other's
 //! reports.
 
-// Released path.
-pub use crate::peer::quota::Used;
+use crate::peer::quota::Used;
 
 use crate::context::Context;
 use crate::effect::Effect;

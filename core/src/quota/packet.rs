@@ -86,7 +86,7 @@ impl Quotas {
     fn awaits_retained_quota(&mut self, cx: &mut Context, id: ConnId, frame: &codec::Frame<'_>) -> bool {
         let Some(conn) = cx.clients.conn(id) else { return false };
         let (tenant, version) = (conn.tenant(), conn.version());
-        let may_retain = frame.first & 1 != 0 || cx.options.keeps_births(tenant);
+        let may_retain = frame.first & 1 != 0 || cx.policies.of(tenant).sparkplug;
         if !may_retain || !self.limits_retained(tenant) || cx.home(tenant) == cx.me {
             return false;
         }

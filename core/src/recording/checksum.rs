@@ -7,7 +7,6 @@ use crate::conn::outbuf::OutBuf;
 use crate::effect::Effect;
 use crate::field::{Field, Sink};
 use crate::ids::ConnId;
-use crate::recording::authorization::encode_request;
 use crate::recording::types::put_value;
 use crate::redaction::parser::{Part, Stream, Streams};
 use crate::shard::Shard;
@@ -45,31 +44,23 @@ impl OutputChecksum {
     }
 
     /// Adds the output of one poll and returns the short checksum; `None` if there was no output.
-    pub fn polled(&mut self, shard: &Shard, out: &Outbox, step: Step) -> Option<u16> {
+    pub fn polled(&mut self, out: &Outbox, step: Step) -> Option<u16> {
         let wake = match step {
             Step::More => 1,
             Step::Idle { wake } => wake.map_or(2, |at| at.0 << 2 | 3),
         };
         self.sum.add(wake << 1 | u64::from(out.drained));
-        if out.dirty.is_empty() && out.effects.is_empty() && shard.cx.requests.is_empty() {
+        if out.dirty.is_empty() && out.effects.is_empty() {
             return None;
         }
         for conn in &out.dirty {
             self.sum.add(u64::from(conn.generation) << 32 | u64::from(conn.idx));
         }
-        let mut add = |effect: &Effect| {
+        for effect in &out.effects {
             self.scratch.bytes.clear();
             put_effect(effect, &mut self.scratch);
             self.sum.bytes(&self.scratch.bytes);
-        };
-        let mut effects = out.effects.iter().enumerate().peekable();
-        for (place, request) in &shard.cx.requests {
-            while let Some((_, effect)) = effects.next_if(|(index, _)| index < place) {
-                add(effect);
-            }
-            add(&encode_request(request));
         }
-        effects.for_each(|(_, effect)| add(effect));
         Some(self.sum.short())
     }
 
@@ -180,6 +171,16 @@ fn put_effect(effect: &Effect, out: &mut Sink) {
             out.u8(10);
             token.put(out);
             put_answer(answer, out);
+        }
+        Effect::Authorize { op, conn, request } => {
+            out.u8(11);
+            op.put(out);
+            conn.put(out);
+            request.put(out);
+        }
+        Effect::CheckOwner(check) => {
+            out.u8(12);
+            check.put(out);
         }
         // Log events are rare and contain no message content.
         Effect::Log(event) => out.raw(format!("{event:?}").as_bytes()),

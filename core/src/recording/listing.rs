@@ -1,27 +1,32 @@
-//! Lists the inputs of a recording whose snapshot only another build can read.
+//! Lists the inputs of a recording that this build cannot replay.
 
-use super::End;
 use super::player::{Played, Seen, take_sum};
-use super::steps::{kind, take_conn, take_event, take_kind};
+use super::steps::{kind, name_of, take_conn, take_input, take_kind};
+use super::{End, FORMAT, format};
 use crate::field::{Field, Source};
-use crate::shard::event::Event;
 use crate::time::{Mono, Now};
 use alloc::vec::Vec;
 
 /// Like [`Player`](super::Player) without a shard, so it has no output to show or compare.
 #[derive(Debug)]
 pub struct Listing {
+    format: u32,
     now: Now,
     steps: u64,
 }
 
 impl Listing {
-    /// Starts after a snapshot, of which only the time is read.
-    #[must_use]
-    pub fn after(snapshot: &[u8]) -> Option<Listing> {
+    /// Consumes the first step of a recording in `format`. A snapshot fills its block, and only its time is read. `None`
+    /// if the step is malformed, or if a [`Player`](super::Player) is the way to read it.
+    pub fn new(format: u32, first_block: &mut &[u8]) -> Option<Listing> {
+        let mut from = Source::new(first_block);
         let mut now = Now::default();
-        (take_kind(&mut now, &mut Source::new(snapshot))? == kind::SNAPSHOT)
-            .then_some(Listing { now, steps: 0 })
+        *first_block = match take_kind(&mut now, &mut from)? {
+            kind::SNAPSHOT => &[],
+            kind::START if format < FORMAT => format::skip(kind::START, &mut from).map(|_| from.rest)?,
+            _ => return None,
+        };
+        Some(Listing { format, now, steps: 0 })
     }
 
     /// The time of the last step.
@@ -49,6 +54,8 @@ impl Listing {
         if now.mono > until {
             return Some(Played::Later);
         }
+        // The formats agree on these, so a trace can decode the packets.
+        let is_traffic = matches!(kind, kind::ADMIT | kind::RECEIVED | kind::ENDED | kind::CLOSED);
         let mut played = Played::Step;
         match kind {
             kind::POLL | kind::POLL_EFFECTS => {}
@@ -59,17 +66,10 @@ impl Listing {
                 take_sum(&mut from)?;
             }
             kind::END => played = Played::End(<(End, u64, u64)>::take(&mut from)?.0),
-            _ => match take_event(kind, &mut from, &mut Vec::new())? {
-                Event::Input(input) => see(now, Seen::Input(&input)),
-                Event::Unread { conn, unread } => see(now, Seen::Unread { conn, unread }),
-                Event::Options(_)
-                | Event::Restrict(_)
-                | Event::Notices(_)
-                | Event::Decided(..)
-                | Event::Lockout { .. }
-                | Event::ListedUser(_)
-                | Event::OwnerChecked { .. } => {}
-            },
+            _ if is_traffic || self.format == FORMAT => {
+                see(now, Seen::Input(&take_input(kind, &mut from, &mut Vec::new())?));
+            }
+            _ => see(now, Seen::Skipped(name_of(format::skip(kind, &mut from)?))),
         }
         self.now = now;
         self.steps += u64::from(kind != kind::CHECKSUM);

@@ -6,8 +6,8 @@
 //! stored admin records. Message payloads are included only on request; otherwise each is replaced by filler
 //! of the same length.
 
-mod authorization;
 mod checksum;
+mod format;
 mod listing;
 mod player;
 mod state;
@@ -17,16 +17,16 @@ mod types;
 pub use crate::field::Payloads;
 pub use listing::Listing;
 pub use player::{Difference, Played, Player, Present, Seen};
+pub use steps::input_name;
 
+use crate::config::{ShardConfig, ShardIdentity};
 use crate::conn::outbuf::OutBuf;
-use crate::context::ShardConfig;
 use crate::field::{Field, Sink, Source, variants};
 use crate::ids::ConnId;
 use crate::recording::checksum::OutputChecksum;
 use crate::recording::steps::{kind, kind_of, put_input, put_kind};
 use crate::redaction::parser::{Stream, Streams};
 use crate::shard::Shard;
-use crate::shard::event::{DriverRequest, Event};
 use crate::shard::input::{Input, Outbox, Step};
 use crate::time::Now;
 use alloc::boxed::Box;
@@ -34,8 +34,8 @@ use alloc::vec::Vec;
 use core::ops::Deref;
 
 /// The recording format. It changes whenever the encoding of a step changes, except for a new variant with a
-/// new number. A release reads only its own format.
-pub const FORMAT: u32 = 1;
+/// new number. A build replays only its own format; a [`Listing`] shows the inputs of the earlier one.
+pub const FORMAT: u32 = 2;
 
 /// Why a recording ends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -77,8 +77,9 @@ pub struct Recorder {
 
 impl Recorder {
     /// Starts a recording of a new shard.
-    fn new(config: &ShardConfig, now: Now, payloads: Payloads) -> Recorder {
+    fn new(identity: &ShardIdentity, config: &ShardConfig, now: Now, payloads: Payloads) -> Recorder {
         let mut recorder = Recorder::begin(kind::START, now, payloads);
+        identity.put(&mut recorder.out);
         config.put(&mut recorder.out);
         recorder
     }
@@ -159,8 +160,8 @@ impl Recorder {
         self.checksum.observe_input(input);
     }
 
-    fn polled(&mut self, shard: &Shard, out: &Outbox, step: Step) {
-        if let Some(sum) = self.checksum.polled(shard, out, step) {
+    fn polled(&mut self, out: &Outbox, step: Step) {
+        if let Some(sum) = self.checksum.polled(out, step) {
             self.out.u8(kind::CHECKSUM);
             self.out.bytes.extend_from_slice(&sum.to_le_bytes());
         }
@@ -172,43 +173,6 @@ impl Recorder {
         n.put(&mut self.out);
         let sum = self.checksum.wrote(conn, out, n);
         self.out.bytes.extend_from_slice(&sum.to_le_bytes());
-    }
-
-    fn event(&mut self, now: Now, event: &Event<'_>) {
-        match event {
-            Event::Input(input) => self.input(now, input),
-            Event::Notices(notices) => self.input(now, &Input::Committed(notices.encode())),
-            &Event::Decided(op, decision) => {
-                self.input(now, &Input::AuthDone { op, answer: authorization::encode_decision(decision) })
-            }
-            Event::Options(options) => {
-                self.step(kind::OPTIONS, now);
-                options.put(&mut self.out);
-            }
-            Event::Restrict(restrictions) => {
-                self.step(kind::RESTRICT, now);
-                restrictions.put(&mut self.out);
-            }
-            Event::Lockout { token, request } => {
-                self.step(kind::LOCKOUT, now);
-                token.put(&mut self.out);
-                request.put(&mut self.out);
-            }
-            Event::ListedUser(conn) => {
-                self.step(kind::LISTED_USER, now);
-                conn.put(&mut self.out);
-            }
-            Event::OwnerChecked { conn, status } => {
-                self.step(kind::OWNER_CHECKED, now);
-                conn.put(&mut self.out);
-                status.put(&mut self.out);
-            }
-            Event::Unread { conn, unread } => {
-                self.step(kind::UNREAD, now);
-                conn.put(&mut self.out);
-                unread.put(&mut self.out);
-            }
-        }
     }
 }
 
@@ -222,17 +186,14 @@ pub struct Recorded {
 impl Recorded {
     /// Creates a shard, and records it from the start if `payloads` is set.
     #[must_use]
-    pub fn new(config: ShardConfig, now: Now, payloads: Option<Payloads>) -> Recorded {
-        let recorder = payloads.map(|payloads| Box::new(Recorder::new(&config, now, payloads)));
-        Recorded { shard: Shard::new(config, now), recorder }
-    }
-
-    /// See [`Shard::apply`].
-    pub fn apply(&mut self, now: Now, event: Event<'_>) {
-        if let Some(recorder) = &mut self.recorder {
-            recorder.event(now, &event);
-        }
-        self.shard.apply(now, event);
+    pub fn new(
+        identity: ShardIdentity,
+        config: ShardConfig,
+        now: Now,
+        payloads: Option<Payloads>,
+    ) -> Recorded {
+        let recorder = payloads.map(|payloads| Box::new(Recorder::new(&identity, &config, now, payloads)));
+        Recorded { shard: Shard::new(identity, config, now), recorder }
     }
 
     /// See [`Shard::handle`].
@@ -261,7 +222,7 @@ impl Recorded {
         // Record the step first, so that the recording includes a poll that never returns.
         recorder.step(kind::POLL, now);
         let step = self.shard.poll(now, out);
-        recorder.polled(&self.shard, out, step);
+        recorder.polled(out, step);
         step
     }
 
@@ -270,14 +231,8 @@ impl Recorded {
         let Some(recorder) = &mut self.recorder else { return self.shard.poll_effects(now, out) };
         recorder.step(kind::POLL_EFFECTS, now);
         let step = self.shard.poll_effects(now, out);
-        recorder.polled(&self.shard, out, step);
+        recorder.polled(out, step);
         step
-    }
-
-    /// See [`Shard::take_requests`].
-    #[inline]
-    pub fn take_requests(&mut self) -> impl Iterator<Item = DriverRequest> + use<> {
-        self.shard.take_requests()
     }
 
     /// See [`Shard::wrote`].
@@ -330,7 +285,7 @@ impl Recorded {
     /// # Errors
     /// Effects have not been polled; nothing was changed.
     pub fn begin_recording(&mut self, now: Now, payloads: Payloads) -> Result<Option<Vec<u8>>, NotWritten> {
-        if !self.shard.cx.effects.is_empty() || !self.shard.cx.requests.is_empty() {
+        if !self.shard.cx.effects.is_empty() {
             return Err(NotWritten::Busy);
         }
         let last = self.end_recording(End::Next);
@@ -344,7 +299,7 @@ impl Recorded {
     /// # Errors
     /// The shard is as it was.
     pub fn reread(&mut self) -> Result<(), NotWritten> {
-        if !self.shard.cx.effects.is_empty() || !self.shard.cx.requests.is_empty() {
+        if !self.shard.cx.effects.is_empty() {
             return Err(NotWritten::Busy);
         }
         let mut out = Sink::whole();

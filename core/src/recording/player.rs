@@ -1,17 +1,15 @@
 //! Replays a recording.
 
 use crate::codec::Version;
+use crate::config::{ShardConfig, ShardIdentity};
 use crate::conn::outbuf::OutBuf;
-use crate::context::ShardConfig;
 use crate::effect::Effect;
 use crate::field::{Field, Source};
 use crate::ids::ConnId;
 use crate::recording::End;
-use crate::recording::authorization::{decode_decision, encode_request};
 use crate::recording::checksum::OutputChecksum;
-use crate::recording::steps::{kind, take_conn, take_event, take_kind};
+use crate::recording::steps::{kind, take_conn, take_input, take_kind};
 use crate::shard::Shard;
-use crate::shard::event::Event;
 use crate::shard::input::{Input, Outbox};
 use crate::time::{Mono, Now};
 use alloc::vec::Vec;
@@ -32,13 +30,8 @@ pub enum Seen<'a> {
         /// Number of bytes written.
         n: usize,
     },
-    /// The driver stopped or resumed reading a connection.
-    Unread {
-        /// The affected connection.
-        conn: ConnId,
-        /// True if reading stopped.
-        unread: bool,
-    },
+    /// The shard received an input with this [name](super::input_name), in a format that this build only skips.
+    Skipped(&'static str),
 }
 
 /// The result of [`Player::step`].
@@ -102,7 +95,7 @@ impl Player {
     pub fn new(rest: &mut &[u8]) -> Option<Player> {
         let (mut from, mut now) = (Source::new(rest), Now::default());
         let shard = match take_kind(&mut now, &mut from)? {
-            kind::START => Shard::new(ShardConfig::take(&mut from)?, now),
+            kind::START => Shard::new(ShardIdentity::take(&mut from)?, ShardConfig::take(&mut from)?, now),
             kind::SNAPSHOT => from.moment()?,
             _ => return None,
         };
@@ -178,10 +171,7 @@ impl Player {
                 let poll = if kind == kind::POLL { Shard::poll } else { Shard::poll_effects };
                 let step = poll(&mut self.shard, now, &mut self.out);
                 self.out.effects.iter().for_each(|effect| see(now, Seen::Effect(effect)));
-                self.expected_sum = self.checksum.polled(&self.shard, &self.out, step);
-                for request in self.shard.take_requests() {
-                    see(now, Seen::Effect(&encode_request(&request)));
-                }
+                self.expected_sum = self.checksum.polled(&self.out, step);
                 self.out.effects.clear();
                 self.out.dirty.clear();
             }
@@ -205,30 +195,10 @@ impl Player {
             }
             _ => {
                 let mut block = core::mem::take(&mut self.block);
-                let event = take_event(kind, &mut from, &mut block)?;
-                match &event {
-                    Event::Input(input) => {
-                        see(now, Seen::Input(input));
-                        self.checksum.observe_input(input);
-                    }
-                    &Event::Unread { conn, unread } => see(now, Seen::Unread { conn, unread }),
-                    Event::Options(_)
-                    | Event::Restrict(_)
-                    | Event::Notices(_)
-                    | Event::Decided(..)
-                    | Event::Lockout { .. }
-                    | Event::ListedUser(_)
-                    | Event::OwnerChecked { .. } => {}
-                }
-                let event = match event {
-                    Event::Input(Input::AuthDone { op, answer })
-                        if self.shard.cx.ops.is_authorization(op) =>
-                    {
-                        Event::Decided(op, decode_decision(&answer))
-                    }
-                    other => other,
-                };
-                self.shard.apply(now, event);
+                let input = take_input(kind, &mut from, &mut block)?;
+                see(now, Seen::Input(&input));
+                self.checksum.observe_input(&input);
+                self.shard.handle(now, input);
                 self.block = block;
             }
         }

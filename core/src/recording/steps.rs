@@ -6,7 +6,6 @@ use crate::field::{BLANK, Field, Sink, Source};
 use crate::ids::ConnId;
 use crate::redaction::parser::Stream;
 use crate::redaction::{put_stream, take_stream};
-use crate::shard::event::Event;
 use crate::shard::input::Input;
 use crate::time::{Mono, Now, Wall};
 use alloc::boxed::Box;
@@ -28,7 +27,6 @@ pub(super) mod kind {
     pub const POLL_EFFECTS: u8 = 7;
     pub const LISTED_USER: u8 = 12;
     pub const OWNER_CHECKED: u8 = 13;
-    pub const OPTIONS: u8 = 14;
     pub const RESTRICT: u8 = 15;
     pub const ADMIT: u8 = 16;
     pub const RECEIVED: u8 = 17;
@@ -48,7 +46,9 @@ pub(super) mod kind {
     pub const RELIEVE: u8 = 31;
     pub const MOVE: u8 = 32;
     pub const DRAIN: u8 = 33;
-    pub const LOCKOUT: u8 = 34;
+    pub const NOTICES: u8 = 35;
+    pub const DECIDED: u8 = 36;
+    pub const TIMELINE: u8 = 37;
     /// Flag: clock deltas follow.
     pub const TIMED: u8 = 0x80;
 }
@@ -88,11 +88,53 @@ pub(super) const fn kind_of(input: &Input<'_>) -> u8 {
         Input::Cast { .. } => kind::CAST,
         Input::Letter { .. } => kind::LETTER,
         Input::Tick => kind::TICK,
-        Input::Reconfigure { .. } => kind::RECONFIGURE,
+        Input::Reconfigure(_) => kind::RECONFIGURE,
+        Input::ListedUser(_) => kind::LISTED_USER,
+        Input::Unread { .. } => kind::UNREAD,
+        Input::Notices(_) => kind::NOTICES,
+        Input::Decided { .. } => kind::DECIDED,
+        Input::OwnerChecked { .. } => kind::OWNER_CHECKED,
+        Input::Timeline(_) => kind::TIMELINE,
+        Input::Restrict(_) => kind::RESTRICT,
         Input::Ask { .. } => kind::ASK,
         Input::Relieve => kind::RELIEVE,
         Input::Move(_) => kind::MOVE,
         Input::Drain { .. } => kind::DRAIN,
+    }
+}
+
+/// What a recording's summary calls the inputs of this kind.
+#[must_use]
+pub const fn input_name(input: &Input<'_>) -> &'static str {
+    name_of(kind_of(input))
+}
+
+pub(super) const fn name_of(kind: u8) -> &'static str {
+    match kind {
+        kind::ADMIT => "connections",
+        kind::RECEIVED => "received",
+        kind::UNREAD => "pauses",
+        kind::ENDED => "ended",
+        kind::CLOSED => "closed",
+        kind::PEER => "from shards",
+        kind::COMMITTED => "committed",
+        kind::NOTICES => "store notices",
+        kind::COMMIT_DONE => "commits",
+        kind::READ_DONE => "reads",
+        kind::AUTH_DONE => "authentications",
+        kind::DECIDED => "authorizations",
+        kind::LISTED_USER | kind::OWNER_CHECKED => "user lookups",
+        kind::RESTORE => "restored",
+        kind::CAST | kind::LETTER => "from nodes",
+        kind::TICK => "ticks",
+        kind::TIMELINE => "timelines",
+        kind::RECONFIGURE => "configurations",
+        kind::RESTRICT => "restrictions",
+        kind::ASK => "questions",
+        kind::RELIEVE => "short of memory",
+        kind::MOVE => "moves",
+        kind::DRAIN => "drains",
+        _ => "other",
     }
 }
 
@@ -107,7 +149,7 @@ pub(super) fn put_input(input: &Input<'_>, stream: Option<&mut Stream>, out: &mu
             conn.put(out);
             put_stream(bytes, stream, out);
         }
-        Input::Ended { conn } | Input::Closed { conn } => conn.put(out),
+        Input::Ended { conn } | Input::Closed { conn } | Input::ListedUser(conn) => conn.put(out),
         Input::Peer { from, msg } => {
             from.put(out);
             msg.put(out);
@@ -136,10 +178,13 @@ pub(super) fn put_input(input: &Input<'_>, stream: Option<&mut Stream>, out: &mu
             letter.put(out);
         }
         Input::Tick | Input::Relieve => {}
-        Input::Reconfigure { settings, tenancy } => {
-            settings.put(out);
-            tenancy.put(out);
-        }
+        Input::Reconfigure(config) => config.put(out),
+        Input::Unread { conn, unread } => (*conn, *unread).put(out),
+        Input::Notices(notices) => notices.put(out),
+        Input::Decided { op, decision } => (*op, *decision).put(out),
+        Input::OwnerChecked { conn, status } => (*conn, *status).put(out),
+        Input::Timeline(timeline) => timeline.put(out),
+        Input::Restrict(restrictions) => restrictions.put(out),
         Input::Ask { token, ask } => {
             token.put(out);
             ask.put(out);
@@ -149,20 +194,8 @@ pub(super) fn put_input(input: &Input<'_>, stream: Option<&mut Stream>, out: &mu
     }
 }
 
-/// Reads an event of this kind; received bytes are put into `block`.
-pub(super) fn take_event<'b>(kind: u8, from: &mut Source<'_>, block: &'b mut Vec<u8>) -> Option<Event<'b>> {
-    Some(match kind {
-        kind::OPTIONS => Event::Options(Field::take(from)?),
-        kind::LOCKOUT => Event::Lockout { token: Field::take(from)?, request: Field::take(from)? },
-        kind::LISTED_USER => Event::ListedUser(take_conn(from)?),
-        kind::OWNER_CHECKED => Event::OwnerChecked { conn: take_conn(from)?, status: Field::take(from)? },
-        kind::RESTRICT => Event::Restrict(Field::take(from)?),
-        kind::UNREAD => Event::Unread { conn: take_conn(from)?, unread: Field::take(from)? },
-        _ => Event::Input(take_input(kind, from, block)?),
-    })
-}
-
-fn take_input<'b>(kind: u8, from: &mut Source<'_>, block: &'b mut Vec<u8>) -> Option<Input<'b>> {
+/// Reads an input of this kind; received bytes are put into `block`.
+pub(super) fn take_input<'b>(kind: u8, from: &mut Source<'_>, block: &'b mut Vec<u8>) -> Option<Input<'b>> {
     Some(match kind {
         kind::ADMIT => {
             Input::Admit { conn: take_conn(from)?, admission: Box::new(take_admission(from, block)?) }
@@ -186,7 +219,14 @@ fn take_input<'b>(kind: u8, from: &mut Source<'_>, block: &'b mut Vec<u8>) -> Op
             Input::Letter { from: node, shard, letter: Field::take(from)? }
         }
         kind::TICK => Input::Tick,
-        kind::RECONFIGURE => Input::Reconfigure { settings: Field::take(from)?, tenancy: Field::take(from)? },
+        kind::RECONFIGURE => Input::Reconfigure(Field::take(from)?),
+        kind::LISTED_USER => Input::ListedUser(take_conn(from)?),
+        kind::UNREAD => Input::Unread { conn: take_conn(from)?, unread: Field::take(from)? },
+        kind::NOTICES => Input::Notices(Field::take(from)?),
+        kind::DECIDED => Input::Decided { op: Field::take(from)?, decision: Field::take(from)? },
+        kind::OWNER_CHECKED => Input::OwnerChecked { conn: take_conn(from)?, status: Field::take(from)? },
+        kind::TIMELINE => Input::Timeline(Field::take(from)?),
+        kind::RESTRICT => Input::Restrict(Field::take(from)?),
         kind::ASK => Input::Ask { token: Field::take(from)?, ask: Field::take(from)? },
         kind::RELIEVE => Input::Relieve,
         kind::MOVE => Input::Move(Field::take(from)?),

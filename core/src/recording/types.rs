@@ -10,7 +10,6 @@ use crate::authz::{
 use crate::cluster::ClusterConfig;
 use crate::cluster::moving::MoveOrder;
 use crate::codec::{Reason, Version};
-use crate::context::ShardConfig;
 use crate::field::{Field, Sink, Source, fields, named_fields, newtypes, variants};
 use crate::identity::{Claims, Identity};
 use crate::ids::{ConnId, NodeId, OpId, SessionId, SessionUid, ShardIx, TenantId};
@@ -20,13 +19,16 @@ use crate::peer::quota::{Answer as QuotaAnswer, Ask as QuotaAsk, QuotaMsg, Used,
 use crate::peer::sequenced::Letter;
 use crate::peer::{GroupJoin, GroupRef, InterestChange, InterestKind, MemberRef, PeerMsg, Settled};
 use crate::session::record::SessionRecord;
-use crate::settings::{OfflineLimits, Settings, ShareStrategy, WhenFull};
+use crate::settings::{OfflineLimits, Settings, WhenFull};
 use crate::store::key::{Key, Space};
 use crate::store::port::{
-    Append, CommitResult, Committed, CommittedEntry, CommittedRecord, Durability, Expect, LogEntry,
-    LogFilter, LogPage, LogRead, Read, ReadResult, Refusal, Restored,
+    Append, CommitResult, Committed, CommittedEntry, CommittedRecord, Durability, Expect, Refusal, Restored,
 };
 use crate::store::position::{Partition, Position, Seq};
+use crate::store::read::{
+    BacklogScope, Continuation, HistoryReader, LogEntry, LogFilter, LogPage, LogRead, Measured, Measurement,
+    Read, ReadResult, SeekResult, Since,
+};
 use crate::sys::TenantCounters;
 use crate::tenant::Tenancy;
 use crate::tenant::limits::{Limit, Row, TenantLimits};
@@ -44,7 +46,6 @@ fields! {
     SessionId { idx, generation }
     OpId { idx, generation }
     ClusterConfig { node, lease_ms, grace_ms }
-    ShardConfig { shard, shards, seed, interest_seed, settings, tenancy, cluster }
     Tenancy { registry, rules, limits }
     Identity { tenant, principal, expires, claims }
     Claims { superuser, attributes, groups, source }
@@ -62,8 +63,11 @@ fields! {
     Committed { partition, entries, records, upto }
     CommittedEntry { seq, append }
     LogEntry { seq, message, spilled }
-    LogPage { entries, lost, upto, first }
-    LogRead { tenant, filters, spill_of, partition, after, max_entries, max_bytes, now }
+    LogPage { entries, lost, upto, trimmed, uncounted_upto }
+    Measured { floor, dropped, kept, kept_bytes, upto }
+    SeekResult { position, has_gap }
+    Continuation { place, is_current }
+    LogRead { tenant, filters, spill_of, after, max_entries, max_bytes, now }
     LogFilter { filter, start }
     OrderedRule { name, origin, effect, action, topics, conditions, qos, retain }
     Conditions { tenants, users, client_ids, groups, sources, attributes }
@@ -81,9 +85,9 @@ named_fields! {
         max_user_properties, max_user_property_bytes, out_high_water, queue_messages, queue_bytes, stall_ms,
         gate_deadline_ms, cursor_flush_ms, durability, offline, keep_qos0, application_max_bytes,
         application_clients, max_will_size, will_delay_max,
-        packet_timeout_ms, payload_format_check, share_strategy, share_absence_ms, max_group_members,
-        step_budget, sys_interval_ms, explain_denials, denials_kept, keep_alive_strict, client_events,
-        max_inflight_clean, retained_memory,
+        packet_timeout_ms, payload_format_check, share_absence_ms, max_group_members,
+        step_budget, sys_interval_ms, explain_denials, denials_kept, keep_alive_strict, queued_qos0,
+        max_inflight_clean, retained_memory, emqx_prefixes, show_usernames,
     }
     TopicLimits { max_bytes, max_levels, max_plus }
     TenantCounters {
@@ -97,17 +101,30 @@ variants! {
     QoS { 0 AtMostOnce, 1 AtLeastOnce, 2 ExactlyOnce }
     Version { 3 V31, 4 V311, 5 V5 }
     Durability { 0 Memory, 1 Stored, 2 Synced }
-    ShareStrategy { 0 RoundRobin, 1 Random, 2 Sticky, 3 HashClient, 4 HashTopic }
     WhenFull { 0 DropOldest, 1 RefuseNew }
     InterestKind { 0 Live, 1 Durable }
     Settled { 0 Done, 1 Returned, 2 Unsure }
     Expect { 0 Any, 1 Absent, 2 Revision(revision) }
     CommitResult { 0 Done { last }, 1 Refused(why), 2 Unknown }
     Refusal { 0 Conflict { part, current }, 1 Full, 2 Unavailable, 3 TooLarge }
+    BacklogScope { 0 Queued, 1 All }
+    Measurement { 0 Count, 1 Size, 2 Purge, 3 Limit { max_count, max_bytes } }
+    Since { 0 Start, 1 Time(time) }
+    HistoryReader { 0 Group, 1 Admin }
     Read {
-        0 Log(read), 1 At { partition, seqs }, 2 Bound { read, max_count, max_bytes },
-        3 Client { tenant, client, at_least }, 4 Barrier,
-        5 Partitioned(query)
+        0 Log { read, scope, stored },
+        1 At { read, seqs },
+        2 Bound { read, scope, measurement },
+        3 Client { tenant, client, at_least },
+        4 Barrier,
+        5 History { read, since, reader },
+        6 Seek { read, since },
+        7 Payloads { tenant, wanted },
+        8 Session { tenant, client },
+        9 Owned { node, after },
+        10 Retained { tenant, filter, after },
+        11 LowWater { request, floors },
+        12 FilterBarrier { tenant, filters }
     }
     Cast { 0 Route(message), 1 Claim { tenant, client, principal, at }, 2 Used(usage) }
     PeerMsg {
@@ -166,7 +183,8 @@ variants! {
         16 ForgetTenant { tenant },
         17 SessionWithBacklog { tenant, client },
         18 Orphans,
-        19 Inspect(inspection)
+        19 Inspect(inspection),
+        20 Lockout(lockout)
     }
     RuleEffect { 0 Allow, 1 Deny }
     Action { 0 Publish, 1 Subscribe, 2 Receive, 3 All, 4 SubscribePattern, 5 SubscribeLiteral }
@@ -385,9 +403,9 @@ impl Field for ReadResult {
                 out.u8(0);
                 page.put(out);
             }
-            ReadResult::Bound { floor, dropped, dropped_bytes, kept, kept_bytes, upto } => {
+            ReadResult::Bound(measured) => {
                 out.u8(1);
-                [floor.0, *dropped, *dropped_bytes, *kept, *kept_bytes, upto.0].put(out);
+                measured.put(out);
             }
             ReadResult::Client { records } => {
                 out.u8(2);
@@ -402,10 +420,26 @@ impl Field for ReadResult {
                 out.u8(3);
                 at.put(out);
             }
-            ReadResult::Partitioned(response) => {
+            ReadResult::Seek(found) => {
                 out.u8(5);
-                response.put(out);
+                found.put(out);
             }
+            ReadResult::Session { at, stored } => {
+                out.u8(6);
+                at.put(out);
+                stored.put(out);
+            }
+            ReadResult::Owned { sessions, next } => {
+                out.u8(7);
+                sessions.put(out);
+                next.put(out);
+            }
+            ReadResult::Retained { entries, next } => {
+                out.u8(8);
+                entries.put(out);
+                next.put(out);
+            }
+            ReadResult::LowWater => out.u8(9),
             ReadResult::Failed(why) => {
                 out.u8(4);
                 why.put(out);
@@ -415,11 +449,7 @@ impl Field for ReadResult {
     fn take(from: &mut Source<'_>) -> Option<ReadResult> {
         Some(match from.u8()? {
             0 => ReadResult::Page(Field::take(from)?),
-            1 => {
-                let [floor, dropped, dropped_bytes, kept, kept_bytes, upto] = Field::take(from)?;
-                let (floor, upto) = (Seq(floor), Seq(upto));
-                ReadResult::Bound { floor, dropped, dropped_bytes, kept, kept_bytes, upto }
-            }
+            1 => ReadResult::Bound(Field::take(from)?),
             2 => {
                 let mut records = Vec::new();
                 for _ in 0..from.number()? {
@@ -430,7 +460,11 @@ impl Field for ReadResult {
             }
             3 => ReadResult::Barrier { at: Field::take(from)? },
             4 => ReadResult::Failed(Field::take(from)?),
-            5 => ReadResult::Partitioned(Field::take(from)?),
+            5 => ReadResult::Seek(Field::take(from)?),
+            6 => ReadResult::Session { at: Field::take(from)?, stored: Field::take(from)? },
+            7 => ReadResult::Owned { sessions: Field::take(from)?, next: Field::take(from)? },
+            8 => ReadResult::Retained { entries: Field::take(from)?, next: Field::take(from)? },
+            9 => ReadResult::LowWater,
             _ => return None,
         })
     }

@@ -46,7 +46,7 @@ impl ClientEvent {
         }
     }
 
-    /// Its bit in [`crate::settings::Settings::client_events`].
+    /// Its bit in [`crate::policy::TenantPolicy::client_events`].
     #[must_use]
     pub const fn bit(self) -> u8 {
         1 << self as u8
@@ -55,8 +55,7 @@ impl ClientEvent {
 
 /// Whether a connector of the tenant wants this kind of event about a client.
 pub(crate) fn is_wanted(cx: &Context, (tenant, client_id): (TenantId, &str), event: ClientEvent) -> bool {
-    let kinds = cx.clients.settings.client_events.get(&tenant);
-    kinds.is_some_and(|kinds| kinds & event.bit() != 0) && !client_id.starts_with(CONNECTOR_PREFIX)
+    cx.policies.of(tenant).client_events & event.bit() != 0 && !client_id.starts_with(CONNECTOR_PREFIX)
 }
 
 /// The connection that an event is about.

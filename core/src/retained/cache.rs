@@ -2,7 +2,7 @@
 //! the log keeps them current. A tenant with a retained limit is cached whole, so that its usage is exact.
 
 use crate::context::Context;
-use crate::field::{Added, Field, Sink, Source};
+use crate::field::{Field, Sink, Source};
 use crate::ids::{ConnId, ShardIx, TenantId};
 use crate::invariant::DebugExpect;
 use crate::message::Message;
@@ -11,9 +11,9 @@ use crate::pending::ops::Op;
 use crate::quota::Quotas;
 use crate::retained::early::CurrentTopics;
 use crate::retained::read_queue::ReadQueue;
-use crate::store::partitioned::{ALL_TOPICS, Continuation, Query, Response};
-use crate::store::port::ReadResult;
+use crate::store::partitioned::ALL_TOPICS;
 use crate::store::position::Seq;
+use crate::store::read::{Read, ReadResult};
 use crate::sys::is_local;
 use crate::tenant_state::{Refs, Retained, Tenants};
 use crate::time::Mono;
@@ -51,10 +51,10 @@ impl Waiter {
 #[derive(Debug)]
 pub(super) struct Load {
     token: u64,
-    current: Added<CurrentTopics>,
+    current: CurrentTopics,
     after: Option<Seq>,
     /// It waits for its turn in the [`ReadQueue`].
-    is_queued: Added<bool>,
+    is_queued: bool,
     reading: bool,
     /// The store has responded, or failed to.
     started: bool,
@@ -98,7 +98,7 @@ impl Field for TenantCache {
         for (filter, load) in &loads {
             if load.reading {
                 reads.start(load.token, filter);
-            } else if *load.is_queued {
+            } else if load.is_queued {
                 reads.push(load.token, filter);
             }
         }
@@ -122,9 +122,9 @@ impl Load {
     }
 
     fn read(&mut self, cx: &mut Context, tenant: TenantId, filter: &str) {
-        (self.reading, *self.is_queued) = (true, false);
-        let query = Query::Retained { tenant, filter: filter.into(), after: self.after };
-        cx.read(Op::Retained { tenant, filter: filter.into(), token: self.token }, query.into());
+        (self.reading, self.is_queued) = (true, false);
+        let query = Read::Retained { tenant, filter: filter.into(), after: self.after };
+        cx.read(Op::Retained { tenant, filter: filter.into(), token: self.token }, query);
     }
 }
 
@@ -189,7 +189,7 @@ impl TenantCache {
 impl RetainedCache {
     /// Marks a filter as used and starts loading it if necessary. Returns its load until that is complete.
     pub(super) fn require(&mut self, cx: &mut Context, tenant: TenantId, filter: &str) -> Option<&mut Load> {
-        if !cx.is_partitioned() || is_local(filter) || !cx.serves(tenant) {
+        if !cx.is_clustered() || is_local(filter) || !cx.serves(tenant) {
             return None;
         }
         let cache = self.tenants.entry(tenant).or_insert_with(|| {
@@ -206,14 +206,14 @@ impl RetainedCache {
             }
             let mut load = Load {
                 token: cx.new_token(),
-                current: Added::default(),
+                current: Default::default(),
                 after: None,
-                is_queued: Added::default(),
+                is_queued: Default::default(),
                 reading: false,
                 started: false,
                 waiters: Vec::new(),
             };
-            *load.is_queued = true;
+            load.is_queued = true;
             cache.reads.push(load.token, filter);
             cache.loads.insert(filter.into(), load);
             cache.start_reads(cx, tenant);
@@ -257,8 +257,7 @@ impl RetainedCache {
             self.ready.append(&mut load.waiters);
         }
         // A page that its tenant has no memory for is read again later, like one that failed.
-        let response = result.into_response().filter(|_| !lacks_memory(cx, tenant));
-        let Some(Response::Retained { entries, next }) = response else {
+        let (ReadResult::Retained { entries, next }, false) = (result, lacks_memory(cx, tenant)) else {
             load.reading = false;
             // A shard holds all retained updates while it waits for a page, so it gets an empty one and asks again.
             for waiter in core::mem::take(&mut load.waiters) {
@@ -274,14 +273,14 @@ impl RetainedCache {
             cache.start_reads(cx, tenant);
             return cx.arm_retry();
         };
-        load.after = next;
+        load.after = next.map(|next| next.place);
         if next.is_some() {
             load.read(cx, tenant, &filter);
         }
         for entry in &entries {
             cache.apply(&mut cx.tenants, entry.seq, &entry.message);
         }
-        if next.is_some_and(|next| Continuation::decode(next).is_current)
+        if next.is_some_and(|next| next.is_current)
             && *filter != *ALL_TOPICS
             && let Some((load, state)) = cache.loads.get_mut(&filter).zip(cx.tenants.state_mut(tenant))
         {
@@ -308,9 +307,9 @@ impl RetainedCache {
     /// Repeats the reads that failed.
     pub fn retry(&mut self, cx: &mut Context) {
         for (tenant, cache) in &mut self.tenants {
-            for (filter, load) in cache.loads.iter_mut().filter(|(_, load)| !load.reading && !*load.is_queued)
+            for (filter, load) in cache.loads.iter_mut().filter(|(_, load)| !load.reading && !load.is_queued)
             {
-                *load.is_queued = true;
+                load.is_queued = true;
                 cache.reads.push(load.token, filter);
             }
             cache.start_reads(cx, *tenant);

@@ -2,7 +2,7 @@
 //!
 //! A scan runs in topic order, but the store returns messages in write order, so the ordered scan can start only once the
 //! whole filter is cached. Until then the home shard serves *early pages*: the topics of the store's
-//! [current pages](crate::store::partitioned::CURRENT_PAGE), in order of arrival. The subscriber's shard remembers what
+//! [current pages](crate::store::read::Continuation::is_current), in order of arrival. The subscriber's shard remembers what
 //! it has sent and leaves that out of all later pages. Nothing is therefore lost or repeated if a load starts again.
 
 use crate::store::position::Seq;

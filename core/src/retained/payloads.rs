@@ -8,9 +8,8 @@ use crate::message::Message;
 use crate::peer::PeerMsg;
 use crate::pending::ops::Op;
 use crate::pending::retained_page::{Entries, Page, Receiver};
-use crate::store::partitioned::{Query, Response};
-use crate::store::port::ReadResult;
 use crate::store::position::Seq;
+use crate::store::read::{Read, ReadResult};
 use alloc::boxed::Box;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
@@ -26,16 +25,16 @@ pub(crate) fn send(cx: &mut Context, tenant: TenantId, entries: Entries, receive
 }
 
 fn read_missing(cx: &mut Context, page: Box<Page>) {
-    let query = Query::Payloads { tenant: page.tenant, wanted: page.entries.missing().to_vec() };
-    cx.read(Op::Payloads(page), query.into());
+    let query = Read::Payloads { tenant: page.tenant, wanted: page.entries.missing().to_vec() };
+    cx.read(Op::Payloads(page), query);
 }
 
 /// Handles the store's response. Returns the page if the read has to be retried.
 pub(super) fn read_done(cx: &mut Context, page: Page, result: ReadResult) -> Option<Page> {
-    if let Some(Response::Retained { entries, .. }) = result.into_response() {
+    if let ReadResult::Retained { entries, .. } = result {
         finish(cx, page, entries.into_iter().map(|entry| (entry.seq, entry.message)).collect());
     } else if let Receiver::Admin { token, .. } = page.receiver {
-        cx.effects.push(Effect::Answer { token, answer: Answer::read_failed() });
+        cx.effects.push(Effect::Answer { token, answer: Answer::ReadFailed });
     } else if cx.serves(page.tenant) {
         cx.arm_retry();
         return Some(page);

@@ -5,7 +5,6 @@
 use crate::clients::{Clients, Followup};
 use crate::context::Context;
 use crate::delivery::permissions;
-use crate::field::Added;
 use crate::ids::{SessionId, ShardIx, TenantId};
 use crate::invariant::DebugExpect;
 use crate::message::{Message, QoS};
@@ -18,8 +17,9 @@ use crate::retained::payloads;
 use crate::retained::updates::RacingUpdates;
 use crate::session::feed::{Queued, Source};
 use crate::session::replays::ReplayPart;
-use crate::store::port::{Committed, ReadResult};
+use crate::store::port::Committed;
 use crate::store::position::{EMBEDDED, Partition, Position, Seq};
+use crate::store::read::ReadResult;
 use crate::tenant_state::{Retained, Tenants};
 use crate::topic::{EarlyPages, RetainedCursor, ScanStep};
 use alloc::boxed::Box;
@@ -58,7 +58,7 @@ struct Scan {
     session: SessionId,
     request: ScanRequest,
     /// The messages that were sent from early pages.
-    sent: Added<SentMessages>,
+    sent: SentMessages,
     /// The scan's position. `None` while a page request carries it.
     cursor: Option<Box<RetainedCursor>>,
     /// Messages retained after this position are skipped, because the subscription receives them live.
@@ -113,9 +113,9 @@ pub(crate) struct Scans {
     cache: RetainedCache,
     /// Pages whose messages the store failed to read.
     unread: Vec<Page>,
-    queues: Added<Queues, 3>,
+    queues: Queues,
     /// The total size of the scans' `sent`.
-    sent_words: Added<usize>,
+    sent_words: usize,
     /// The end of the last announcement, apart from partition 0 of a partitioned store. All shards receive those in the same order.
     last_announced: Option<(Partition, Seq)>,
     /// The tenant and topic at which the expiry sweep continues.
@@ -135,9 +135,9 @@ impl Scans {
     }
 
     /// The store announced commits, which may outdate pages in transit.
-    pub fn announced(&mut self, batch: &Committed, is_partitioned: bool) {
+    pub fn announced(&mut self, batch: &Committed, is_clustered: bool) {
         self.racing.announced(batch);
-        if batch.partition != EMBEDDED || !is_partitioned {
+        if batch.partition != EMBEDDED || !is_clustered {
             self.last_announced = Some((batch.partition, batch.upto));
         }
     }
@@ -168,7 +168,7 @@ impl Scans {
     /// Ends a scan.
     fn remove(&mut self, token: u64) {
         let Some(scan) = self.scans.remove(&token) else { return };
-        *self.sent_words -= scan.sent.words();
+        self.sent_words -= scan.sent.words();
         self.ready.remove(&token);
         self.racing.end(token);
         if let Some(parked) = self.parked.get_mut(&scan.session) {
@@ -278,7 +278,7 @@ impl Scans {
     ) {
         let cursor = Some(Box::new(cursor));
         let token = cx.new_token();
-        self.start(token, Scan { session, request, sent: Added::default(), cursor, fence });
+        self.start(token, Scan { session, request, sent: Default::default(), cursor, fence });
         self.count_scans(&mut cx.clients, session);
     }
 
@@ -434,8 +434,7 @@ impl Scans {
         let is_early = matches!(cursor.early(), EarlyPages::Reading { .. });
         if !is_early {
             entries.retain(|(seq, _)| !scan.sent.contains(*seq));
-        } else if *self.sent_words >= MAX_SENT_WORDS
-            || (request.replay > 0 && request.qos == QoS::ExactlyOnce)
+        } else if self.sent_words >= MAX_SENT_WORDS || (request.replay > 0 && request.qos == QoS::ExactlyOnce)
         {
             // A replay that resumes repeats its early pages, which QoS 2 does not allow.
             cursor.set_early(EarlyPages::Declined);
@@ -443,7 +442,7 @@ impl Scans {
         } else {
             let before = scan.sent.words();
             entries.retain(|(seq, _)| scan.sent.insert(*seq));
-            *self.sent_words += scan.sent.words() - before;
+            self.sent_words += scan.sent.words() - before;
         }
         scan.cursor = Some(cursor);
         self.racing.remove_stale(&mut entries);

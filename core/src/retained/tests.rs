@@ -10,16 +10,16 @@ use crate::message::{Message, MessageParts, QoS};
 use crate::peer::PeerMsg;
 use crate::pending::ops::Op;
 use crate::session::Subscription;
-use crate::store::partitioned::{CURRENT_PAGE, Response};
-use crate::store::port::{LogEntry, ReadResult, Refusal};
+use crate::store::port::Refusal;
 use crate::store::position::{Partition, Seq};
+use crate::store::read::{Continuation, LogEntry, ReadResult};
 use alloc::string::String;
 use alloc::vec::Vec;
 
 const LOG: Partition = Partition(1);
-const CURRENT: Option<Seq> = Some(Seq(CURRENT_PAGE));
-const UNCHECKED: Option<Seq> = Some(Seq(1));
-const LAST: Option<Seq> = None;
+const CURRENT: Option<Continuation> = Some(Continuation { place: Seq(0), is_current: true });
+const UNCHECKED: Option<Continuation> = Some(Continuation { place: Seq(1), is_current: false });
+const LAST: Option<Continuation> = None;
 
 /// A home shard with one persistent subscriber of `#`.
 struct Rig {
@@ -80,7 +80,7 @@ impl Rig {
     }
 
     /// Responds to the latest read with `topic=payload` entries. Returns what the subscriber gets as a result.
-    fn page(&mut self, entries: &[(u64, &str)], next: Option<Seq>) -> Vec<String> {
+    fn page(&mut self, entries: &[(u64, &str)], next: Option<Continuation>) -> Vec<String> {
         let reads = core::mem::take(&mut self.cx.effects).into_iter().rev();
         let op = reads
             .filter_map(|effect| if let Effect::Read { op, .. } = effect { Some(op) } else { None })
@@ -93,7 +93,7 @@ impl Rig {
             &mut self.cx,
             (tenant, filter),
             token,
-            Response::Retained { entries, next }.into(),
+            ReadResult::Retained { entries, next },
         );
         self.run();
         let state = self.cx.clients.session(self.session).unwrap();
@@ -174,7 +174,7 @@ fn a_load_pauses_while_its_tenant_lacks_memory() {
     rig.cx.restrictions.insert(TENANT, restriction);
     assert_eq!(rig.page(&[(1, "a=1")], CURRENT), [""; 0]);
     assert!(rig.cx.tenants[0].retained.is_empty());
-    *rig.cx.restrictions = Default::default();
+    rig.cx.restrictions = Default::default();
     rig.scans.retry(&mut rig.cx);
     assert_eq!(rig.page(&[(1, "a=1")], LAST), ["a=1"]);
 }
@@ -197,7 +197,7 @@ fn a_tenant_reads_a_limited_number_of_filters_at_once_and_all_of_them_in_the_end
                 // The first reads fail.
                 let result = match round {
                     0 => ReadResult::Failed(Refusal::Unavailable),
-                    _ => Response::Retained { entries: Vec::new(), next: None }.into(),
+                    _ => ReadResult::Retained { entries: Vec::new(), next: None },
                 };
                 cache.page_read(&mut cx, (tenant, filter), token, result);
             }

@@ -5,8 +5,8 @@
 
 use crate::ids::OpId;
 use crate::settings::OfflineLimits;
-use crate::store::partitioned::Measured;
 use crate::store::position::{Position, Seq};
+use crate::store::read::Measured;
 use crate::time::Mono;
 
 /// The size of an offline session's backlog in the log.

@@ -8,7 +8,6 @@
 //! only, which then reads it in turn.
 
 use crate::erasure::{Erasure, erase};
-use crate::field::Added;
 use crate::ids::OpId;
 use crate::message::{Message, QoS};
 use crate::peer::GroupRef;
@@ -84,12 +83,12 @@ struct Queue {
     bytes: usize,
     /// Number of QoS 0 messages. Live QoS 0 messages must not overtake them.
     qos0: u32,
-    qos0_backlog: Added<Qos0Backlog>,
+    qos0_backlog: Qos0Backlog,
 }
 
 impl Empty for Queue {
     const EMPTY: &'static Queue =
-        &Queue { messages: VecDeque::new(), bytes: 0, qos0: 0, qos0_backlog: Added::new(Qos0Backlog::NONE) };
+        &Queue { messages: VecDeque::new(), bytes: 0, qos0: 0, qos0_backlog: Qos0Backlog::NONE };
 }
 
 impl Queue {
@@ -282,7 +281,7 @@ impl Feed {
     }
 
     pub fn qos0_backlog(&self) -> Qos0Backlog {
-        *self.queue.qos0_backlog
+        self.queue.qos0_backlog
     }
 
     /// The messages and bytes in the queue, apart from the QoS 0 backlog.

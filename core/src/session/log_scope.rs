@@ -2,8 +2,8 @@
 
 use crate::field::{Field, Sink, Source};
 use crate::sparse::Empty;
-use crate::store::port::LogFilter;
 use crate::store::position::{Partition, Position, Seq};
+use crate::store::read::LogFilter;
 use alloc::sync::Arc;
 
 #[derive(Debug, Default)]

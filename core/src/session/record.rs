@@ -13,7 +13,6 @@ mod filter;
 pub(crate) use cursor::{CursorRecord, GroupCursor, Stamp, StoredInflight, StoredReplay, UnfinishedDelivery};
 pub(crate) use filter::{FilterRecord, RawFilter, StoredFilter};
 
-use crate::field::Added;
 use crate::identity::Claims;
 use crate::ids::{NodeId, SessionUid, ShardIx};
 use crate::message::QoS;
@@ -90,7 +89,7 @@ pub(crate) struct SessionRecord {
     /// The node that serves the session; 0 on a single node.
     pub node: NodeId,
     /// The number of its [cursor page](crate::cluster::cursor_page), while it is connected to a cluster of level 5.
-    pub cursor_page: Added<Option<u32>>,
+    pub cursor_page: Option<u32>,
     pub persistent: bool,
     pub expiry_secs: u32,
     /// When it went offline; `None` while connected.
@@ -205,7 +204,7 @@ impl SessionRecord {
         if claims {
             out.claims(&self.claims);
         }
-        if let Some(page) = *self.cursor_page {
+        if let Some(page) = self.cursor_page {
             out.u32(page);
         }
         Bytes::from(out.0)
@@ -228,7 +227,7 @@ impl SessionRecord {
             let delay_secs = input.u32()?;
             let expiry = input.u32()?;
             Some(Will {
-                was_routed: Added::default(),
+                was_routed: Default::default(),
                 qos: QoS::from_bits(bits & 3)?,
                 retain: bits & 4 != 0,
                 delay_secs,
@@ -243,7 +242,7 @@ impl SessionRecord {
         let persistent = bits & 1 != 0;
         let moved = bits & 16 != 0;
         let claims = if format != FORMAT { input.claims()? } else { Claims::default() };
-        let cursor_page = Added::from(if bits & 32 != 0 { Some(input.u32()?) } else { None });
+        let cursor_page = if bits & 32 != 0 { Some(input.u32()?) } else { None };
         input.end(SessionRecord {
             cursor_page,
             uid,
@@ -334,7 +333,7 @@ mod tests {
                 source: Some(core::net::IpAddr::from([192, 0, 2, 7])),
             },
             will: Some(Will {
-                was_routed: Added::default(),
+                was_routed: Default::default(),
                 qos: QoS::ExactlyOnce,
                 retain: true,
                 delay_secs: 5,

@@ -5,7 +5,6 @@
 //! if it has read the same message from the history, which may lack any of them.
 
 use super::reread::Reread;
-use crate::field::Added;
 use crate::history::is_since;
 use crate::message::Message;
 use crate::store::position::{Position, Seq};
@@ -22,7 +21,7 @@ pub(crate) struct Rewinds {
     ranges: Vec<(Position, Wall)>,
     /// The end of the log at the latest rewind.
     head: Position,
-    reread: Added<Reread, 64>,
+    reread: Reread,
 }
 
 // The number of ranges never reaches the marker.
@@ -114,10 +113,9 @@ impl Rewinds {
         })
     }
 
-    /// The part that a cursor stores. The reread messages need an optional field.
-    pub fn storable(&self, has_cursor_fields: bool) -> Rewinds {
-        let reread = if has_cursor_fields { self.reread.storable() } else { Reread::default() };
-        Rewinds::from_parts(self.ranges.clone(), self.head.clone(), reread)
+    /// The part that a cursor stores.
+    pub fn storable(&self) -> Rewinds {
+        Rewinds::from_parts(self.ranges.clone(), self.head.clone(), self.reread.storable())
     }
 
     /// The ranges and the head, for storage.
@@ -130,7 +128,7 @@ impl Rewinds {
     }
 
     pub(super) const fn from_parts(ranges: Vec<(Position, Wall)>, head: Position, reread: Reread) -> Rewinds {
-        Rewinds { ranges, head, reread: Added::new(reread) }
+        Rewinds { ranges, head, reread: reread }
     }
 }
 
@@ -189,12 +187,9 @@ mod tests {
     }
 
     #[test]
-    fn only_a_cursor_with_optional_fields_keeps_the_reread_messages() {
-        let stored = |has_fields: bool| {
-            let cursor = GroupCursor { rewinds: under_way().storable(has_fields), ..GroupCursor::default() };
-            GroupCursor::decode(&cursor.encode()).expect("a valid cursor").rewinds
-        };
-        assert_eq!(skipped_copies(&stored(true)), [1, 64]);
-        assert!(skipped_copies(&stored(false)).is_empty());
+    fn a_cursor_keeps_the_reread_messages() {
+        let cursor = GroupCursor { rewinds: under_way().storable(), ..GroupCursor::default() };
+        let stored = GroupCursor::decode(&cursor.encode()).expect("a valid cursor").rewinds;
+        assert_eq!(skipped_copies(&stored), [1, 64]);
     }
 }

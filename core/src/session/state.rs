@@ -15,7 +15,6 @@ use super::shared_index::SharedIndex;
 use crate::authz::{Principal, Request};
 use crate::conn::disconnected::Disconnected;
 use crate::conn::handshake::Admission;
-use crate::field::Added;
 use crate::field::{put_skipped, take_default};
 use crate::identity::{Claims, ClientType};
 use crate::ids::{ConnId, NodeId, SessionUid, ShardIx, TenantId};
@@ -57,14 +56,14 @@ pub(crate) struct Session {
     feed: Feed,
     /// The outbound QoS 1 and 2 messages whose exchanges have not finished.
     window: DeliveryWindow,
-    maybe_sent: Added<MaybeSent>,
+    maybe_sent: MaybeSent,
     /// The session outlives its connection.
     persistent: bool,
     client_id: Box<str>,
     /// The user that owns the session; `None` if anonymous.
     principal: Option<Box<str>>,
     /// See [`SessionFlags::has_listed_owner`].
-    has_listed_owner: Added<bool>,
+    has_listed_owner: bool,
     /// Claims from the credential of its last connection.
     claims: Claims,
     /// Its permissions; `None` if everything is allowed.
@@ -85,7 +84,7 @@ pub(crate) struct Session {
     will: Option<Box<Will>>,
     /// Set while the session is offline.
     away: Option<Box<OfflinePeriod>>,
-    presence: Added<Presence>,
+    presence: Presence,
     /// The client was redirected to another node, and its will is held back while it reconnects there.
     redirected: bool,
     /// Size of the offline backlog. Tracked only if a full backlog refuses new messages.
@@ -169,7 +168,7 @@ impl Session {
     }
 
     pub fn presence(&self) -> Presence {
-        *self.presence
+        self.presence
     }
 
     pub fn presence_mut(&mut self) -> &mut Presence {
@@ -295,8 +294,8 @@ impl Session {
             mount,
             uid,
             feed: Feed::default(),
-            maybe_sent: Added::default(),
-            has_listed_owner: Added::default(),
+            maybe_sent: Default::default(),
+            has_listed_owner: Default::default(),
             window: DeliveryWindow::default(),
             persistent: false,
             client_id,
@@ -312,7 +311,7 @@ impl Session {
             inbound: Sparse::default(),
             will: None,
             away: None,
-            presence: Added::default(),
+            presence: Default::default(),
             redirected: false,
             backlog: None,
             reloading: false,
@@ -345,7 +344,7 @@ impl Session {
             ..Session::new(mount, record.uid, client_id, record.principal)
         };
         session.stored.confirm_revision(Some(revision));
-        *session.presence = Presence::new(record.flags.owes_presence);
+        session.presence = Presence::new(record.flags.owes_presence);
         session
     }
 
@@ -354,7 +353,7 @@ impl Session {
         let flags = SessionFlags {
             owes_presence: self.presence.is_owed(),
             has_unlisted_deliveries: self.has_unlisted_deliveries(),
-            has_listed_owner: *self.has_listed_owner,
+            has_listed_owner: self.has_listed_owner,
             ..SessionFlags::default()
         };
         SessionRecord {
@@ -377,7 +376,7 @@ impl Session {
     /// Notes that the client may have received any message up to `head`, and those of the unfinished retained replays.
     pub fn assume_sent_up_to(&mut self, head: Position) {
         let last_replay = self.replays.iter().map(|replay| replay.number).max().unwrap_or(0);
-        *self.maybe_sent = MaybeSent::up_to(head, last_replay);
+        self.maybe_sent = MaybeSent::up_to(head, last_replay);
     }
 
     /// Whether the client may have received messages that are still in its backlog.
@@ -444,7 +443,7 @@ impl Session {
         self.expiry_secs = 0;
         self.busy = false;
         self.stored.confirm_revision(None);
-        *self.presence = Presence::default();
+        self.presence = Presence::default();
         self.shared_index = SharedIndex::default();
         if !self.persistent {
             return Vec::new();
@@ -456,11 +455,11 @@ impl Session {
 /// Connecting and disconnecting.
 impl Session {
     pub fn has_listed_owner(&self) -> bool {
-        *self.has_listed_owner
+        self.has_listed_owner
     }
 
     pub fn set_owner(&mut self, principal: Option<&str>, is_listed: bool) {
-        *self.has_listed_owner = is_listed;
+        self.has_listed_owner = is_listed;
         if self.principal() != principal {
             self.principal = principal.map(Box::from);
         }
@@ -507,7 +506,7 @@ impl Session {
         let unsent = self.feed.drop_qos0_backlog() as u64;
         if !self.feed.is_behind() && self.feed.pending().is_empty() && self.replays.iter().next().is_none() {
             // Whatever is still unacknowledged is in the window now.
-            *self.maybe_sent = MaybeSent::default();
+            self.maybe_sent = MaybeSent::default();
         }
         self.end_downgrades(head);
         self.replays.park();

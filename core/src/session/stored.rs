@@ -7,7 +7,6 @@
 //! 2 packet has to wait for it; these writes are numbered by a *version*. Each subscription has a *filter*
 //! record, which becomes *uncertain* if a write of it times out.
 
-use crate::field::Added;
 use crate::invariant::DebugExpect;
 use crate::session::drop_barrier::DropBarrier;
 use crate::sparse::Empty;
@@ -28,14 +27,14 @@ pub(crate) struct Stored {
     /// The revision of a deletion of the record that the session has yet to act on, or 0.
     deleted_at: Seq,
     /// The record names a cursor page, or has done so since the session was loaded.
-    names_page: Added<bool>,
+    names_page: bool,
     /// A write of the record timed out, so the actual revision may be newer than `revision`.
     unsure: bool,
     /// Number of cursor writes issued. A packet that needs durable state waits for the next one.
     version: u64,
     /// The latest `version` that is known to be stored.
     reached: u64,
-    barrier: Added<DropBarrier>,
+    barrier: DropBarrier,
     /// A packet is waiting for the next cursor write.
     wanted: bool,
     /// A cursor write is in flight.
@@ -58,11 +57,11 @@ impl Empty for Stored {
         revision: None,
         since: Seq(0),
         deleted_at: Seq(0),
-        names_page: Added::new(false),
+        names_page: false,
         unsure: false,
         version: 0,
         reached: 0,
-        barrier: Added::new(DropBarrier::NONE),
+        barrier: DropBarrier::NONE,
         wanted: false,
         writing: false,
         moved: false,
@@ -109,11 +108,11 @@ impl Stored {
     }
 
     pub fn names_page(&self) -> bool {
-        *self.names_page
+        self.names_page
     }
 
     pub fn name_page(&mut self) {
-        *self.names_page = true;
+        self.names_page = true;
     }
 
     pub const fn is_unsure(&self) -> bool {
@@ -213,7 +212,7 @@ impl Stored {
     }
 
     pub(super) fn barrier(&self) -> DropBarrier {
-        *self.barrier
+        self.barrier
     }
 
     pub(super) fn barrier_mut(&mut self) -> &mut DropBarrier {

@@ -2,13 +2,12 @@
 //! confirmed it.
 
 use crate::codec::SubOptions;
-use crate::field::Added;
 use crate::message::QoS;
 use crate::peer::GroupRef;
 use crate::session::downgrade::Downgrade;
 use crate::session::record::FilterRecord;
-use crate::store::port::LogEntry;
 use crate::store::position::{Partition, Position, Seq};
+use crate::store::read::LogEntry;
 use alloc::boxed::Box;
 
 /// One subscription of a session. Its options and start are fixed; a SUBSCRIBE that changes them replaces it.
@@ -29,7 +28,7 @@ struct State {
     /// excluded.
     own_from: Option<Box<Position>>,
     /// Set while it is owed messages from before it was lowered to QoS 0.
-    downgrade: Added<Option<Box<Downgrade>>>,
+    downgrade: Option<Box<Downgrade>>,
     /// Set for a `$share` filter once the group's leader has responded.
     group: Option<GroupRef>,
     /// For a replay of a stream: the session has accepted its messages up to here.
@@ -37,15 +36,15 @@ struct State {
     /// Identifies the SUBSCRIBE that last changed it, so that a late failure of an earlier one is ignored.
     serial: u64,
     /// It has had every delivery of its ordered group since one that started a new run.
-    is_in_order: Added<bool>,
+    is_in_order: bool,
     /// It has been granted at least once, so a failed change does not remove it.
     confirmed: bool,
     /// The store is known to hold it with its current options and identifier.
-    is_saved: Added<bool>,
+    is_saved: bool,
     /// The commit of an UNSUBSCRIBE for it is in flight.
     leaving: bool,
     /// The session's permissions would have refused it when they were last checked.
-    is_denied: Added<bool>,
+    is_denied: bool,
     /// A write of it timed out, so the store may hold it even though it was not granted.
     doubtful: bool,
 }
@@ -71,7 +70,7 @@ impl Subscription {
             Some(e) if options.qos == QoS::AtMostOnce && e.is_durable() => {
                 Some(Box::new(Downgrade::new(e.state.options.qos, head)))
             }
-            Some(e) if options.qos == QoS::AtMostOnce => (*e.state.downgrade).clone(),
+            Some(e) if options.qos == QoS::AtMostOnce => e.state.downgrade.clone(),
             Some(_) | None => None,
         };
         let own_from = match existing {
@@ -91,10 +90,10 @@ impl Subscription {
             is_in_order: existing.map(|e| e.state.is_in_order.clone()).unwrap_or_default(),
             confirmed: !stored || existing.is_some_and(|e| e.state.confirmed),
             is_saved: existing
-                .is_some_and(|e| *e.state.is_saved && e.state.options == options && e.state.id == id)
+                .is_some_and(|e| e.state.is_saved && e.state.options == options && e.state.id == id)
                 .into(),
             leaving: false,
-            is_denied: Added::default(),
+            is_denied: Default::default(),
             doubtful: existing.is_some_and(|e| e.state.doubtful),
         };
         Subscription { state: Box::new(state) }
@@ -112,11 +111,11 @@ impl Subscription {
             group: None,
             received: None,
             serial: 0,
-            is_in_order: Added::default(),
+            is_in_order: Default::default(),
             confirmed: true,
             is_saved: true.into(),
             leaving: false,
-            is_denied: Added::default(),
+            is_denied: Default::default(),
             doubtful: false,
         };
         Subscription { state: Box::new(state) }
@@ -164,7 +163,7 @@ impl Subscription {
     }
 
     pub fn is_saved(&self) -> bool {
-        *self.state.is_saved
+        self.state.is_saved
     }
 
     pub const fn is_leaving(&self) -> bool {
@@ -172,11 +171,11 @@ impl Subscription {
     }
 
     pub fn is_denied(&self) -> bool {
-        *self.state.is_denied
+        self.state.is_denied
     }
 
     pub fn set_denied(&mut self, is_denied: bool) {
-        *self.state.is_denied = is_denied;
+        self.state.is_denied = is_denied;
     }
 
     pub const fn is_doubtful(&self) -> bool {
@@ -227,7 +226,7 @@ impl Subscription {
 
     /// Records that the SUBSCRIBE with this serial number has been stored.
     pub fn confirm(&mut self, serial: u64) {
-        *self.state.is_saved |= serial == self.state.serial && !self.state.leaving;
+        self.state.is_saved |= serial == self.state.serial && !self.state.leaving;
         self.state.confirmed = true;
     }
 
@@ -264,13 +263,13 @@ impl Subscription {
 
     /// Records that deliveries may have been returned or lost, so that later ones would overtake them.
     pub fn interrupt_order(&mut self) {
-        *self.state.is_in_order = false;
+        self.state.is_in_order = false;
     }
 
     /// Whether a delivery of its ordered group may be accepted. With `starts_run`, no earlier one is unsettled.
     pub fn continues_order(&mut self, starts_run: bool) -> bool {
-        *self.state.is_in_order |= starts_run;
-        *self.state.is_in_order
+        self.state.is_in_order |= starts_run;
+        self.state.is_in_order
     }
 
     /// Forgets the group's location, without telling its leader.
@@ -280,7 +279,7 @@ impl Subscription {
 
     /// Records that an UNSUBSCRIBE is being stored. Returns the serial number of the SUBSCRIBE that it ends.
     pub fn begin_leaving(&mut self) -> u64 {
-        *self.state.is_saved = false;
+        self.state.is_saved = false;
         self.state.leaving = true;
         self.state.serial
     }

@@ -1,7 +1,6 @@
 //! A session's will message.
 
 use crate::codec::Will as WillPacket;
-use crate::field::Added;
 use crate::ids::SessionUid;
 use crate::message::{Message, QoS};
 use crate::settings::Settings;
@@ -16,7 +15,7 @@ use alloc::vec::Vec;
 pub(crate) struct Will {
     pub qos: QoS,
     /// Connected subscribers have got it although the store was full. This is not stored.
-    pub was_routed: Added<bool>,
+    pub was_routed: bool,
     pub retain: bool,
     pub delay_secs: u32,
     pub expiry_secs: Option<u32>,
@@ -33,7 +32,7 @@ impl Will {
         will.props.forwardable(&mut props);
         Will {
             qos: will.qos,
-            was_routed: Added::default(),
+            was_routed: Default::default(),
             retain: will.retain,
             delay_secs: will.props.will_delay().unwrap_or(0).min(settings.will_delay_max),
             expiry_secs: cap_expiry(will.props.message_expiry(), settings),

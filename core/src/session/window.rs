@@ -1,6 +1,5 @@
 //! The outbound window of a session: its unfinished QoS 1 and 2 deliveries and their packet IDs, in order.
 
-use crate::field::Added;
 use crate::message::{Message, QoS};
 use crate::origin;
 use crate::planted::{Planted, is_planted};
@@ -42,7 +41,7 @@ pub(crate) struct Inflight {
     pub sub_ids: SmallVec<u32, 1>,
     pub stage: Stage,
     /// It was sent as a command. This spares every other PUBACK a look at the body.
-    pub is_command: Added<bool>,
+    pub is_command: bool,
     /// Sent on the current connection.
     pub sent: bool,
     /// In the `Reserving` and `Releasing` stages, the number of the cursor write that must be stored before

@@ -1,13 +1,14 @@
 //! Executes admin requests: dispatches the queries, and runs the commands that change sessions or retained messages.
 
-use crate::admin::{inspect, read};
+use crate::admin::{inspect, lockout, read};
+use crate::ask::lockout::{Lockout, LockoutAction};
 use crate::ask::{Answer, Ask};
 use crate::codec::Reason;
 use crate::effect::Effect;
 use crate::ids::{OpId, TenantId};
 use crate::pending::ops::{AdminCommit, Op};
 use crate::retained::cache::Waiter;
-use crate::shard::{Shard, delete_tenant};
+use crate::shard::{Shard, delayed, delete_tenant};
 use crate::store::partitioned::ALL_TOPICS;
 use crate::store::port::{CommitResult, Durability, Write};
 use crate::sys::discards::Cause;
@@ -25,6 +26,19 @@ impl Shard {
                 self.work.push(tenant, super::fanout::Work::Admin { token, ask: Box::new(ask) }, false);
             }
             ask => self.handle_admin(token, ask),
+        }
+    }
+
+    fn lock_out(&mut self, token: u64, request: &Lockout) {
+        if let LockoutAction::RefuseConnect(conn) = request.action
+            && self.is_still_connecting(conn)
+            && self.client_on(conn).is_none()
+        {
+            self.refuse_admission(conn, Reason::BANNED);
+        }
+        lockout::run(&mut self.cx, token, request);
+        if let Some(id) = self.cx.tenants.client(request.tenant, &request.client) {
+            delayed::end_if_empty(self, id);
         }
     }
 
@@ -46,6 +60,7 @@ impl Shard {
 
         let answer = match ask {
             Ask::Fence => Some(Answer::Done),
+            Ask::Lockout(request) => return self.lock_out(token, &request),
             Ask::Inspect(inspection) => {
                 inspect::run(&mut self.cx, &mut self.groups, &mut self.persistence, token, inspection)
             }
@@ -177,7 +192,7 @@ impl Shard {
             return Some(Answer::Missing);
         }
         let mut write = delete_tenant::retained_delete(Mount::new(tenant).mount(topic));
-        if let Some(active) = self.cx.options.erasures(tenant) {
+        if let Some(active) = self.cx.policies.of(tenant).erasures() {
             write.message =
                 crate::erasure::retained_deletion(tenant, topic, self.cx.clients.system_now.wall, active);
         }

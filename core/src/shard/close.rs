@@ -340,7 +340,7 @@ impl Shard {
             AckState::Ready(reason) => self.cx.put_ack(id, kind, packet_id, reason),
             AckState::Refused(refused) => self.put_quota_ack(id, kind, packet_id, refused.why()),
             AckState::StoreFull => {
-                let why = if self.cx.is_partitioned() {
+                let why = if self.cx.is_clustered() {
                     "the tenant has used its share of the store (cluster.max_bytes), or the store's write queue is full"
                 } else {
                     "the tenant has used its share of the store (store.max_bytes or the disk), or the store's write queue is full"

@@ -20,8 +20,8 @@ use crate::retained::scan::PageRequest;
 use crate::session::outgoing::Outgoing;
 use crate::shard::Shard;
 use crate::shard::{delayed, service_checks, unstored};
-use crate::store::partitioned::Response;
-use crate::store::port::{CommitResult, ReadResult, Refusal};
+use crate::store::port::{CommitResult, Refusal};
+use crate::store::read::ReadResult;
 use crate::sys::Drop;
 use crate::sys::drops::{Lost, Party, Role};
 use crate::tenant_state::RemoteInterest;
@@ -77,7 +77,7 @@ impl Shard {
         match op {
             Op::Connect(connecting) => self.connect_stored(*connecting, &result),
             Op::Publish { conn, number, key, live, inbound, retained } => {
-                if is_full && let Some(message) = &*live {
+                if is_full && let Some(message) = &live {
                     unstored::route(self, message);
                 }
                 self.publish_stored(conn, number, key, inbound, retained, &result)
@@ -109,9 +109,9 @@ impl Shard {
                 self.groups.cursor_stored(&mut self.cx, (idx, generation), &result)
             }
             Op::Will { tenant, session, mut will, live, again } => {
-                if is_full && let Some(message) = &*live {
+                if is_full && let Some(message) = &live {
                     unstored::route(self, message);
-                    *will.was_routed = true;
+                    will.was_routed = true;
                 }
                 self.will_stored(tenant, session, will, again, &result)
             }
@@ -124,7 +124,7 @@ impl Shard {
                 self.receipts.commit_done(&mut self.cx, &mut self.persistence, receipt, &result)
             }
             Op::End { mut fallback, .. } if fallback.applies_to(&result) => {
-                self.end_without_messages(core::mem::take(&mut *fallback));
+                self.end_without_messages(core::mem::take(&mut fallback));
             }
             Op::End { will, .. } => {
                 if !matches!(result, CommitResult::Done { .. })
@@ -264,10 +264,8 @@ impl Shard {
             Op::ConnectBarrier { conn, admission } => {
                 let found = match result {
                     ReadResult::Barrier { at } => Some((at, false)),
-                    other => match other.into_response() {
-                        Some(Response::Session { at, stored }) => Some((at, stored)),
-                        _ => None,
-                    },
+                    ReadResult::Session { at, stored } => Some((at, stored)),
+                    _ => None,
                 };
                 self.connect_barrier_done(conn, admission, found);
             }

@@ -10,6 +10,7 @@ use crate::authz::{Access, Request};
 use crate::codec::{ConnAck, Connect, Packet, Property, Props, PropsBuf, Reason, Version};
 use crate::conn::alias::{AliasesIn, AliasesOut};
 use crate::conn::handshake::{Admission, put_refusal};
+use crate::conn::owner::OwnerStatus;
 use crate::conn::{Conn, Terms};
 use crate::delivery::permissions::{self, Requester};
 use crate::effect::{Effect, LogEvent};
@@ -25,7 +26,7 @@ use crate::session::presence::Presence;
 use crate::session::will::Will;
 use crate::session::{Login, Session};
 use crate::shard::close::for_each_qos0;
-use crate::shard::owner_checks::{self, OwnerStatus};
+use crate::shard::owner_checks;
 use crate::shard::presence;
 use crate::shard::{Shard, successors, timeouts};
 use crate::store::port::{CommitResult, Refusal, Write};
@@ -98,7 +99,7 @@ impl Shard {
             out_high_water: settings.out_high_water,
         };
         conn.negotiate(connect, admission, terms);
-        *conn.origin_mut() = crate::conn::origin::ConnOrigin::of(connect, &self.cx.options);
+        *conn.origin_mut() = crate::conn::origin::ConnOrigin::of(connect, &self.cx.clients.settings);
         let limits_deliveries =
             self.cx.clients.rates.get(tenant).is_some() && !is_exempt_session(&admission.client_id);
         conn.quota_mut().apply_limits(self.quotas.limits_packets(tenant), limits_deliveries);
@@ -138,7 +139,7 @@ impl Shard {
             let Some(session) = self.cx.clients.live_session(old) else { return };
             // A service is not asked again about a session's subscriptions, and never about a superuser's.
             let needs_service =
-                self.cx.options.service(mount.tenant()).is_some() && !identity.claims.superuser;
+                self.cx.policies.of(mount.tenant()).service.is_some() && !identity.claims.superuser;
             let has_unchecked_subscriptions =
                 session.claims().superuser || session.claims().has_deleted_user();
             let mut may_resume = !(needs_service && has_unchecked_subscriptions);
@@ -151,7 +152,7 @@ impl Shard {
                     }
                     // Rules apply to every subscription and delivery, but a service has allowed the subscriptions only for the former user.
                     OwnerStatus::Gone => {
-                        may_resume = user.is_some() && self.cx.options.service(mount.tenant()).is_none()
+                        may_resume = user.is_some() && self.cx.policies.of(mount.tenant()).service.is_none()
                     }
                     OwnerStatus::Renamed => {}
                     OwnerStatus::Displaced => may_resume = false,
@@ -276,13 +277,12 @@ impl Shard {
             permissions,
             will,
         };
-        let is_unverified = *self.cx.lacks_quorum
+        let is_unverified = self.cx.lacks_quorum
             && self
                 .cluster
                 .as_ref()
                 .is_some_and(|cluster| cluster.is_unverified(&(mount.tenant(), Box::from(&**client_id))));
-        let mut owes_event = crate::field::Added::default();
-        *owes_event = owes_presence
+        let owes_event = owes_presence
             || client_events::is_wanted(&self.cx, (mount.tenant(), client_id), ClientEvent::Disconnect);
         let Some(session) = self.cx.clients.live_session(session_id) else { return };
         let persists = !session.is_persistent() && expiry > 0;
@@ -294,7 +294,7 @@ impl Shard {
         // `store_will` writes the record once the quorum is back.
         let is_deferred =
             is_unverified && writes.is_empty() && !session.is_persistent() && !session.is_stored();
-        let must_store = (session.needs_record() || *owes_event) && !is_deferred;
+        let must_store = (session.needs_record() || owes_event) && !is_deferred;
         if must_store || !writes.is_empty() {
             session.begin_record_write();
         }
@@ -336,7 +336,7 @@ impl Shard {
 
     /// Repeats a CONNECT's commit after the store has refused the previous connection's messages.
     fn connect_without_messages(&mut self, mut connecting: Connecting, needs_record: bool) {
-        let fallback = core::mem::take(&mut *connecting.fallback);
+        let fallback = core::mem::take(&mut connecting.fallback);
         self.drop_messages(&fallback, &connecting.admission.client_id);
         connecting.previous = None;
         let mut writes = fallback.into_writes();
@@ -371,7 +371,7 @@ impl Shard {
         // Another node may have taken the session over during the write.
         let Some(session) = self.cx.clients.session(connecting.session) else { return };
         if connecting.fallback.applies_to(result) {
-            let needs_record = session.needs_record() || *connecting.owes_event;
+            let needs_record = session.needs_record() || connecting.owes_event;
             return self.connect_without_messages(connecting, needs_record);
         }
         if session.stored_mut().adopt_revision(result) {
@@ -383,7 +383,7 @@ impl Shard {
         self.cx.readmit.extend(session.end_record_write());
         match result {
             CommitResult::Done { last } => {
-                if session.needs_record() || *connecting.owes_event {
+                if session.needs_record() || connecting.owes_event {
                     session.stored_mut().confirm_revision(Some(*last));
                     if !self.still_owned(connecting.session, *last) {
                         return;

@@ -104,7 +104,7 @@ fn add_holder(
         publisher: &publisher_id,
         due: now.wall.after_secs(delay_secs.into()),
         serial: start,
-        erasure_number: shard.cx.options.erasure_number(tenant),
+        erasure_number: shard.cx.policies.of(tenant).erasure_number,
     };
     let client_id = name.client_id(shard.cx.rng.next_u64());
     let mut props = Vec::new();
@@ -153,7 +153,7 @@ pub(super) fn resume(shard: &mut Shard, id: SessionId) {
     let left = session.offline_millis_left(session.expiry_secs(), 0, now);
     let due = shard.delayed.next(now.mono).after_millis(left + MARGIN_MS);
     shard.deadlines.set_exactly(id, Due::End, due);
-    let erasures = shard.cx.options.erasures(tenant).cloned().unwrap_or_default();
+    let erasures = shard.cx.policies.of(tenant).erasures().cloned().unwrap_or_default();
     erase(shard, id, &erasures);
 }
 
@@ -197,7 +197,7 @@ pub(super) fn holder_stored(shard: &mut Shard, holder: SessionId, result: Commit
     }
     match result {
         // The commit began with the holder's entry in the owner index.
-        CommitResult::Refused(Refusal::Conflict { part, current }) if shard.cx.is_partitioned() => {
+        CommitResult::Refused(Refusal::Conflict { part, current }) if shard.cx.is_clustered() => {
             CommitResult::Refused(Refusal::Conflict { part: part.saturating_sub(1), current })
         }
         other => other,

@@ -35,7 +35,6 @@ pub(super) fn is_part_of_deletion(cx: &Context, append: &Append) -> bool {
     append.retain
         && !append.log
         && append.message.payload().is_empty()
-        && cx.options.hides_tenant_deletions()
         && cx.tenancy.registry.name(append.message.tenant).is_none()
 }
 

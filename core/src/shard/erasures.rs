@@ -2,13 +2,18 @@
 
 use crate::delivery::permissions;
 use crate::erasure::erase;
-use crate::options::ShardOptions;
+use crate::ids::TenantId;
+use crate::policy::TenantPolicies;
 use crate::shard::{Shard, delayed};
+use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 
 /// Runs when an erasure begins, and again when it ends, because messages are read from the store until it has blanked them.
-pub(super) fn follow_options(shard: &mut Shard, former: &ShardOptions) {
-    let changed = shard.cx.options.changed_erasures(former);
+pub(super) fn follow_policies(shard: &mut Shard, former: &TenantPolicies, tenants: &BTreeSet<TenantId>) {
+    let changes_of =
+        |tenant: &TenantId| (*tenant, shard.cx.policies.of(*tenant).changed_erasures(former.of(*tenant)));
+    let changed =
+        BTreeMap::from_iter(tenants.iter().map(changes_of).filter(|(_, erasures)| !erasures.is_empty()));
     if changed.is_empty() {
         return;
     }

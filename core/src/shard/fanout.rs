@@ -81,7 +81,7 @@ impl LocalRoute {
                 }
             }
             LocalRoute::Session(session, grant) => {
-                cx.clients.offer(*session, item, grant, &cx.restrictions, &cx.options);
+                cx.clients.offer(*session, item, grant, &cx.restrictions);
             }
         }
         cx.charge_rule_work();
@@ -321,7 +321,7 @@ impl Shard {
             && let Some(grant) =
                 grant_of(sub, &self.cx.clients.sessions, item.parts.publisher, item.parts.retain)
         {
-            self.cx.clients.offer(session, item, &grant, &self.cx.restrictions, &self.cx.options);
+            self.cx.clients.offer(session, item, &grant, &self.cx.restrictions);
             self.cx.charge_rule_work();
             return true;
         }
@@ -357,13 +357,7 @@ impl Shard {
                         let grant =
                             grant_of(sub, &self.cx.clients.sessions, item.parts.publisher, item.parts.retain);
                         if let Some(grant) = grant {
-                            self.cx.clients.offer(
-                                session,
-                                item,
-                                &grant,
-                                &self.cx.restrictions,
-                                &self.cx.options,
-                            );
+                            self.cx.clients.offer(session, item, &grant, &self.cx.restrictions);
                         } else {
                             self.cx.clients.skip_message(session, item);
                         }
@@ -411,9 +405,7 @@ impl Shard {
 
     fn deliver(&mut self, target: Target, item: &mut Outgoing<'_>, grant: &Grant) {
         match target {
-            Target::Session(session) => {
-                self.cx.clients.offer(session, item, grant, &self.cx.restrictions, &self.cx.options)
-            }
+            Target::Session(session) => self.cx.clients.offer(session, item, grant, &self.cx.restrictions),
             Target::Group { idx, generation } => self.groups.offer(&mut self.cx, (idx, generation), item),
         }
         self.cx.charge_rule_work();
@@ -534,11 +526,7 @@ impl Shard {
         // This runs for each message. The records are sorted, so a binary search avoids rescanning them.
         let first = batch.records.partition_point(|r| r.seq <= after);
         for record in batch.records[first..].iter().take_while(|r| r.seq < upto) {
-            // A released driver may pass notices among the records.
-            match StoreNotice::decode(record) {
-                Some(notice) => super::notices::handle(self, notice),
-                None => self.record_seen(record),
-            }
+            self.record_seen(record);
         }
     }
 
@@ -548,7 +536,7 @@ impl Shard {
         if self.cx.home(message.tenant) != self.cx.me {
             return;
         }
-        if self.cx.is_partitioned() {
+        if self.cx.is_clustered() {
             self.scans.cache().announced(&mut self.cx.tenants, seq, message);
             if !message.payload().is_empty() {
                 self.quotas.end_retain_reservation(&mut self.cx.tenants, message.tenant, message.topic());

@@ -8,12 +8,13 @@ use crate::field::{Field, Sink, Source};
 use crate::ids::TenantId;
 use crate::peer::{GroupJoin, MemberRef};
 use crate::pending::turns::TenantTurns;
-use crate::store::notice::Notices;
+use crate::store::notice::StoreNotice;
 use crate::store::port::Committed;
 use alloc::boxed::Box;
 use alloc::collections::btree_map::Entry;
 use alloc::collections::{BTreeMap, VecDeque};
 use alloc::sync::Arc;
+use alloc::vec::Vec;
 
 /// Unlogged messages are set aside while more entries than this wait.
 const MAX_AHEAD: usize = 64;
@@ -57,21 +58,14 @@ impl QueuedJoins {
     }
 }
 
-/// In a snapshot, it precedes the entries that are set aside. No count starts with it, so released snapshots can be read.
-const ASIDE_MARKER: [u8; 2] = [0x80, 0];
-
 impl Field for FanoutQueue {
     fn put(&self, out: &mut Sink) {
-        if !self.aside.is_empty() {
-            ASIDE_MARKER.into_iter().for_each(|byte| out.u8(byte));
-            self.aside.put(out);
-        }
+        self.aside.put(out);
         self.main.put(out);
     }
 
     fn take(from: &mut Source<'_>) -> Option<Self> {
-        let aside: TenantTurns<Work> =
-            if from.skip(&ASIDE_MARKER) { Field::take(from)? } else { TenantTurns::default() };
+        let aside: TenantTurns<Work> = Field::take(from)?;
         let main: VecDeque<Work> = Field::take(from)?;
         let mut joins = QueuedJoins::default();
         for work in main.iter().chain(aside.iter()) {
@@ -116,8 +110,8 @@ impl FanoutQueue {
         self.main.push_back(Work::Committed { batch, next: 0 });
     }
 
-    pub(super) fn push_notices(&mut self, notices: Notices) {
-        self.main.push_back(Work::Notices(notices.all));
+    pub(super) fn push_notices(&mut self, notices: Vec<StoreNotice>) {
+        self.main.push_back(Work::Notices(notices));
     }
 
     pub(super) fn pop(&mut self) -> Option<Work> {

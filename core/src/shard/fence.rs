@@ -21,9 +21,8 @@ use crate::peer::{GroupJoin, PeerMsg};
 use crate::pending::ops::Op;
 use crate::shard::Shard;
 use crate::shard::fanout::Work;
-use crate::store::partitioned::Query;
-use crate::store::port::Read;
 use crate::store::position::Seq;
+use crate::store::read::Read;
 use crate::topic;
 use alloc::borrow::Cow;
 use alloc::boxed::Box;
@@ -72,7 +71,7 @@ impl Shard {
         let shared = self.cx.is_clustered();
         // A node that is cut off cannot learn what other nodes have acknowledged, however long it waits. It may also only
         // have stalled, which `pass_fences` checks.
-        let cut_off = self.cx.is_cut_off() || *self.cx.lacks_quorum && !self.has_persistent_session(id);
+        let cut_off = self.cx.is_cut_off() || self.cx.lacks_quorum && !self.has_persistent_session(id);
         let all_delivered = self.commits.announced == self.commits.delivered;
         let Some(conn) = self.cx.clients.live_conn(id) else { return false };
         if conn.has_passed_fence() || (single_shard && all_delivered && !shared) {
@@ -84,7 +83,7 @@ impl Shard {
         let mut barrier = Read::Barrier;
         if shared {
             let filters = self.permitted_filters(id, frame);
-            let uses_log = !cut_off && self.cx.is_partitioned();
+            let uses_log = !cut_off && self.cx.is_clustered();
             let is_new = |(filter, ..): &(Cow<'_, str>, QoS, bool)| !self.cx.demand.covers(tenant, filter);
             if uses_log && !has_caught_up && filters.iter().any(is_new) {
                 self.catch_up(id);
@@ -93,7 +92,7 @@ impl Shard {
             self.want_filters(id, tenant, &filters, uses_log);
             if uses_log {
                 let filters = filters.into_iter().map(|(filter, ..)| filter.into()).collect();
-                barrier = Query::Barrier { tenant, filters }.into();
+                barrier = Read::FilterBarrier { tenant, filters };
             }
         }
         if shared && !cut_off {
@@ -145,7 +144,7 @@ impl Shard {
         for (filter, options) in
             packet.filters.iter().take(self.cx.clients.settings.max_filters_per_subscribe as usize)
         {
-            let standard = self.cx.options.standard_filter(filter);
+            let standard = self.cx.clients.settings.standard_filter(filter);
             // Both spellings end with the inner filter.
             let shared = topic::split_share(&standard)
                 .ok()
@@ -254,7 +253,7 @@ impl Shard {
         let delivered = self.commits.delivered;
         let mut waiting = core::mem::take(&mut self.commits.waiting);
         for (_, id) in waiting.extract_if(.., |(until, _)| *until <= delivered) {
-            let cut_off = self.cx.is_cut_off() || *self.cx.lacks_quorum;
+            let cut_off = self.cx.is_cut_off() || self.cx.lacks_quorum;
             let Some(conn) = self.cx.clients.conn(id).filter(|conn| conn.waits_at_fence()) else { continue };
             if conn.pass_fence(!cut_off) {
                 self.cx.resumable.push(id);

@@ -1,19 +1,22 @@
 //! A shard's inputs and outputs: the API used by the shell, the simulator, the fuzzers and the tests.
 
-// Released path.
-pub use crate::effect::{Effect, LogEvent};
-
 use crate::ask::Ask;
 use crate::cluster::moving::MoveOrder;
+use crate::config::ShardConfig;
 use crate::conn::handshake::{Admission, AuthAnswer};
+use crate::conn::owner::OwnerStatus;
+use crate::conn::service::Decision;
+use crate::effect::Effect;
 use crate::ids::{ConnId, NodeId, OpId, ShardIx, TenantId};
 use crate::peer::PeerMsg;
 use crate::peer::cast::Cast;
 use crate::peer::sequenced::Letter;
-use crate::settings::Settings;
-use crate::store::port::{CommitResult, Committed, ReadResult, Restored};
-use crate::tenant::Tenancy;
+use crate::store::notice::StoreNotice;
+use crate::store::port::{CommitResult, Committed, Restored};
+use crate::store::read::ReadResult;
+use crate::tenant::memory::Restrictions;
 use crate::time::Mono;
+use crate::timeline::Timeline;
 use crate::topic::Shapes;
 use alloc::boxed::Box;
 use alloc::sync::Arc;
@@ -22,6 +25,8 @@ use alloc::vec::Vec;
 /// One event for a shard.
 #[derive(Debug)]
 pub enum Input<'a> {
+    /// Precedes the admission of a connection whose user is in a password file or in the store.
+    ListedUser(ConnId),
     /// A connection whose CONNECT was admitted. The driver chooses `conn`, which must be a free slot.
     Admit {
         /// The connection's handle from now on.
@@ -35,6 +40,13 @@ pub enum Input<'a> {
         conn: ConnId,
         /// The next bytes of the MQTT stream. They may start or end inside a packet.
         bytes: &'a [u8],
+    },
+    /// The driver has stopped or resumed reading a connection. Keep alive is suspended meanwhile.
+    Unread {
+        /// The affected connection.
+        conn: ConnId,
+        /// True if reading stopped.
+        unread: bool,
     },
     /// The client's stream ended, and all its bytes were passed as [`Input::Received`]. The shard processes
     /// any buffered packets and then emits [`Effect::Close`].
@@ -56,6 +68,8 @@ pub enum Input<'a> {
     },
     /// Appends were committed. Batches must arrive in sequence order.
     Committed(Arc<Committed>),
+    /// Notices of the store, in order with [`Input::Committed`].
+    Notices(Vec<StoreNotice>),
     /// An [`Effect::Commit`] completed.
     CommitDone {
         /// The ID from the effect.
@@ -76,6 +90,20 @@ pub enum Input<'a> {
         op: OpId,
         /// The authenticator's response.
         answer: AuthAnswer,
+    },
+    /// An [`Effect::Authorize`] completed.
+    Decided {
+        /// The ID from the effect.
+        op: OpId,
+        /// The authorization service's response.
+        decision: Decision,
+    },
+    /// An [`Effect::CheckOwner`] completed.
+    OwnerChecked {
+        /// The connection that waits.
+        conn: ConnId,
+        /// What is known about the owner.
+        status: OwnerStatus,
     },
     /// A record loaded from the store at startup. These precede all connections and end with
     /// [`Restored::End`]. A running single node also accepts the keys of a tenant without sessions, if every shard gets
@@ -99,14 +127,13 @@ pub enum Input<'a> {
     },
     /// Advances time and runs the timers that are due.
     Tick,
-    /// Applies new settings, tenants and rules. Whatever was admitted under the old ones keeps them. Every
-    /// shard must learn of a new tenant before any shard admits one of its clients.
-    Reconfigure {
-        /// The new settings.
-        settings: Box<Settings>,
-        /// The tenants, with their rules and limits.
-        tenancy: Tenancy,
-    },
+    /// Replaces the steps of the node's clock, so that ages follow steady time. The first must precede all restored records.
+    Timeline(Timeline),
+    /// Applies a new configuration. Whatever was admitted under the old one keeps it. Every shard must learn of a new tenant
+    /// before any shard admits one of its clients.
+    Reconfigure(Box<ShardConfig>),
+    /// Replaces the measures against a shortage of memory.
+    Restrict(Restrictions),
     /// An admin request. The response is an [`Effect::Answer`] with the same token.
     Ask {
         /// Matches the response to this request.

@@ -276,7 +276,7 @@ impl Shard {
         // A clean session that is taken over by another node has already ended with its connection.
         let Some(mut session) = self.cx.clients.sessions.remove(id.idx, id.generation) else { return writes };
         self.deadlines.forget(id);
-        if session.is_persistent() && self.cx.options.erasures(session.tenant()).is_some() {
+        if session.is_persistent() && self.cx.policies.of(session.tenant()).erasures().is_some() {
             crate::context::survey::note_erasure(&mut self.cx);
         }
         self.groups.check_departures_of(&mut self.cx, id);

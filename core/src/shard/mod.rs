@@ -3,7 +3,6 @@
 //! Driver contract: one [`Shard::handle`], then [`Shard::poll`] until [`Step::Idle`], executing the
 //! effects and writing the dirty sockets in between; then wait for the wake-up time or an input.
 
-pub mod event;
 pub mod input;
 
 mod admin;
@@ -21,13 +20,14 @@ pub(crate) mod fence;
 mod lifecycle;
 mod log_needs;
 mod notices;
-pub mod owner_checks;
+mod owner_checks;
 mod parts;
 pub mod preflight;
 mod presence;
 mod publish;
 pub(crate) mod publish_checks;
 mod receive;
+mod reconfigure;
 mod refused_filters;
 mod repeats;
 mod replay;
@@ -43,15 +43,12 @@ mod timers;
 mod unstored;
 mod will;
 
-// Released path.
-pub use crate::context::ShardConfig;
-
 pub use crate::report::memory::MemorySweep;
 pub use schedule::FanoutBacklog;
 pub use stats::Census;
 
-use crate::ask::lockout::LockoutAction;
 use crate::cluster::moving::Redirects;
+use crate::config::{ShardConfig, ShardIdentity};
 use crate::conn::Conn;
 use crate::conn::applicant::Applicant;
 use crate::conn::outbuf::OutBuf;
@@ -59,24 +56,19 @@ use crate::context::Context;
 use crate::delivery::discards::Discards;
 use crate::delivery::expiry::ExpirySweep;
 use crate::delivery::receipt_commits::Receipts;
-use crate::delivery::{offline, permissions};
-use crate::field::Added;
 use crate::field::{put_skipped, take_default};
 use crate::group::Groups;
 use crate::group::ended_replays::EndedReplays;
 use crate::ids::ConnId;
-use crate::options::ShardOptions;
 use crate::pending::timer::Timer;
 use crate::persistence::Persistence;
 use crate::quota::Quotas;
 use crate::retained::scan::Scans;
 use crate::route_cache::{RouteCache, RouteTable};
 use crate::session::deadlines::Deadlines;
-use crate::settings::Settings;
 use crate::shard::cluster::Cluster;
 use crate::shard::cluster::claims::ClaimSweep;
 use crate::shard::cluster::takeover_turns::TakeoverTurns;
-use crate::shard::event::{DriverRequest, Event};
 use crate::shard::fence::Commits;
 use crate::shard::input::{Input, Outbox, Step};
 use crate::shard::parts::Parts;
@@ -84,17 +76,9 @@ use crate::shard::restore::Restoring;
 use crate::shard::schedule::{FanoutLoad, Kind, Schedule};
 use crate::shard::suback::PendingSubAck;
 use crate::slab::Slab;
-use crate::store::notice::Notices;
-use crate::tenant::memory::Restrictions;
 use crate::time::{Mono, Now};
 use alloc::boxed::Box;
 use alloc::vec::Vec;
-
-/// Messages between shards.
-pub mod peer {
-    // Released path.
-    pub use crate::peer::{GroupJoin, GroupRef, InterestChange, InterestKind, MemberRef, PeerMsg, Settled};
-}
 
 /// A gap of this many ms between calls means that the process stalled, because a timer fires every
 /// [`timers::FLOOR_MS`].
@@ -115,14 +99,14 @@ pub struct Shard {
     pub(crate) expiry: ExpirySweep,
     pub(crate) deadlines: Deadlines,
     pub(crate) redirects: Redirects,
-    successors: Added<successors::Successors, 10>,
-    delayed: Added<delayed::Sequence, 9>,
-    receipts: Added<Receipts, 8>,
-    discards: Added<Discards, 7>,
-    ended_replays: Added<EndedReplays, 3>,
-    owner_checks: Added<owner_checks::OwnerChecks, 6>,
-    claims: Added<ClaimSweep>,
-    takeover_turns: Added<TakeoverTurns, 5>,
+    successors: successors::Successors,
+    delayed: delayed::Sequence,
+    receipts: Receipts,
+    discards: Discards,
+    ended_replays: EndedReplays,
+    owner_checks: owner_checks::OwnerChecks,
+    claims: ClaimSweep,
+    takeover_turns: TakeoverTurns,
     /// `None` on a single node.
     pub(crate) cluster: Option<Box<Cluster>>,
     /// Pending SUBACKs and UNSUBACKs.
@@ -134,8 +118,8 @@ pub struct Shard {
     pub(crate) work: fanout_queue::FanoutQueue,
     pub(crate) commits: Commits,
     pub(crate) restored: Restoring,
-    parts: Added<Parts, 3>,
-    schedule: Added<Schedule>,
+    parts: Parts,
+    schedule: Schedule,
     fanout_load: FanoutLoad,
     repeats: repeats::Probe,
     /// The route cache of the connection whose PUBLISH is being handled.
@@ -158,8 +142,8 @@ crate::field::fields! {
 impl Shard {
     /// An empty shard. Its first inputs must be [`Input::Restore`], ending with `Restored::End`.
     #[must_use]
-    pub fn new(config: ShardConfig, now: Now) -> Shard {
-        let cx = Context::new(config, now);
+    pub fn new(identity: ShardIdentity, config: ShardConfig, now: Now) -> Shard {
+        let cx = Context::new(identity, config, now);
         let mut shard = Shard {
             quotas: Quotas::default(),
             groups: Groups::default(),
@@ -168,22 +152,22 @@ impl Shard {
             expiry: ExpirySweep::default(),
             deadlines: Deadlines::default(),
             redirects: Redirects::default(),
-            successors: Added::default(),
-            delayed: Added::default(),
-            receipts: Added::default(),
-            discards: Added::default(),
-            ended_replays: Added::default(),
-            owner_checks: Added::default(),
-            claims: Added::default(),
-            takeover_turns: Added::default(),
+            successors: Default::default(),
+            delayed: Default::default(),
+            receipts: Default::default(),
+            discards: Default::default(),
+            ended_replays: Default::default(),
+            owner_checks: Default::default(),
+            claims: Default::default(),
+            takeover_turns: Default::default(),
             cluster: cx.is_clustered().then(Box::default),
             pending_acks: Slab::default(),
             tokens: hashbrown::HashMap::with_hasher(foldhash::fast::FixedState::with_seed(cx.hash_seed)),
             work: fanout_queue::FanoutQueue::default(),
             commits: Commits::default(),
             restored: Restoring::default(),
-            parts: Added::default(),
-            schedule: Added::default(),
+            parts: Default::default(),
+            schedule: Default::default(),
             fanout_load: FanoutLoad::default(),
             repeats: repeats::Probe::default(),
             publisher_cache: None,
@@ -200,73 +184,12 @@ impl Shard {
     #[inline]
     fn set_time(&mut self, now: Now) {
         self.cx.clients.system_now = now;
-        let steady = Now { wall: self.cx.options.timeline().steady(now), ..now };
+        let steady = Now { wall: self.cx.timeline.steady(now), ..now };
         let before = core::mem::replace(&mut self.cx.clients.now, steady);
         if now.mono.micros_since(before.mono) > STALL_MS * 1000
             && let Some(membership) = &mut self.cx.membership
         {
             membership.resume(now.mono);
-        }
-    }
-
-    /// Processes one event. [`Shard::poll`] returns the resulting effects.
-    pub fn apply(&mut self, now: Now, event: Event<'_>) {
-        match event {
-            Event::Input(input) => self.handle(now, input),
-            Event::Options(options) => {
-                self.cx.clients.system_now = now;
-                let former = core::mem::replace(&mut *self.cx.options, options);
-                if !self.cx.options.has_same_sparkplug(&former)
-                    || !self.cx.options.has_same_presence(&former)
-                    || !self.cx.options.has_same_receipts(&former)
-                    || self.cx.options.has_emqx_prefixes() != former.has_emqx_prefixes()
-                {
-                    self.cx.rules_version += 1;
-                }
-                erasures::follow_options(self, &former);
-                service_checks::follow_options(&mut self.cx, &former);
-                self.follow_presence(&former);
-                self.adapt_lease();
-                self.follow_loaders(&former);
-                self.groups.follow_declarations(&mut self.cx);
-            }
-            Event::Notices(notices) => {
-                self.set_time(now);
-                self.commits.announced += 1;
-                self.work.push_notices(notices);
-                self.finish_input();
-            }
-            Event::Decided(op, decision) => {
-                self.set_time(now);
-                service_checks::decided(self, op, decision);
-                self.finish_input();
-            }
-            Event::Lockout { token, request } => {
-                self.set_time(now);
-                if let LockoutAction::RefuseConnect(conn) = request.action
-                    && self.is_still_connecting(conn)
-                    && self.client_on(conn).is_none()
-                {
-                    self.refuse_admission(conn, crate::codec::Reason::BANNED);
-                }
-                crate::admin::lockout::run(&mut self.cx, token, &request);
-                if let Some(id) = self.cx.tenants.client(request.tenant, &request.client) {
-                    delayed::end_if_empty(self, id);
-                }
-                self.finish_input();
-            }
-            Event::ListedUser(conn) => self.owner_checks.note_listed(conn),
-            Event::OwnerChecked { conn, status } => {
-                self.set_time(now);
-                owner_checks::finish(self, conn, status);
-                self.settle();
-            }
-            Event::Restrict(restrictions) => *self.cx.restrictions = restrictions,
-            Event::Unread { conn, unread } => {
-                if let Some(conn) = self.cx.clients.conn(conn) {
-                    conn.set_unread(unread, now.mono);
-                }
-            }
         }
     }
 
@@ -280,11 +203,8 @@ impl Shard {
             Input::Closed { conn } => self.handle_closed(conn),
             Input::Peer { from, msg } => self.handle_peer(from, msg),
             Input::Committed(batch) => {
-                if let Some(notices) = Notices::decode(&batch) {
-                    return self.apply(now, Event::Notices(notices));
-                }
                 self.commits.announced += 1;
-                self.scans.announced(&batch, self.cx.is_partitioned());
+                self.scans.announced(&batch, self.cx.is_clustered());
                 self.discards.announced(&batch);
                 self.fanout_load.announced(batch.entries.len());
                 self.work.push_committed(batch);
@@ -295,26 +215,29 @@ impl Shard {
             Input::Restore(record) => self.restore(&record),
             Input::Cast { from, cast } => self.handle_broadcast(from, cast),
             Input::Letter { from, shard, letter } => self.link_message(from, shard, letter),
+            Input::Notices(notices) => {
+                self.commits.announced += 1;
+                self.work.push_notices(notices);
+            }
+            Input::Decided { op, decision } => service_checks::decided(self, op, decision),
+            Input::OwnerChecked { conn, status } => owner_checks::finish(self, conn, status),
             Input::Tick => {}
-            Input::Reconfigure { settings, tenancy } => {
-                let backlog =
-                    |s: &Settings| (s.offline, s.application_max_bytes, s.application_clients.clone());
-                let changed = backlog(&settings) != backlog(&self.cx.clients.settings);
-                self.cx.clients.settings = settings;
-                self.cx.rules_version += 1;
-                let former = core::mem::take(&mut self.cx.tenancy);
-                let known = self.cx.tenants.len();
-                self.cx.set_tenancy(tenancy);
-                let tenants = self.cx.tenants_with_new_limits(&former);
-                // New tenants have no sessions yet.
-                let old = &tenants[..tenants.partition_point(|id| (id.0 as usize) < known)];
-                let limited = self.quotas.has_offline_limits(old);
-                self.quotas.apply_limits_of(&mut self.cx, &tenants);
-                self.scans.cache().load_if_limited(&mut self.cx, &self.quotas, tenants.iter().copied());
-                permissions::refresh(&mut self.cx, &former.rules);
-                if changed || limited || self.quotas.has_offline_limits(old) {
-                    offline::offline_limits_changed(&mut self.cx);
+            Input::Reconfigure(config) => reconfigure::apply(self, *config),
+            // These cause no work, so the driver need not poll after them.
+            Input::ListedUser(conn) => return self.owner_checks.note_listed(conn),
+            Input::Restrict(restrictions) => {
+                self.cx.restrictions = restrictions;
+                return;
+            }
+            Input::Timeline(timeline) => {
+                self.cx.timeline = timeline;
+                return self.set_time(now);
+            }
+            Input::Unread { conn, unread } => {
+                if let Some(conn) = self.cx.clients.conn(conn) {
+                    conn.set_unread(unread, now.mono);
                 }
+                return;
             }
             Input::Ask { token, ask } => self.admit_admin(token, ask),
             Input::Relieve => self.shed_load(),
@@ -398,18 +321,6 @@ impl Shard {
     /// nodes that the most expensive one visited. A driver can read less from such a tenant at a time.
     pub fn pop_expensive_tenant(&mut self) -> Option<(crate::ids::TenantId, usize)> {
         self.fanout_load.pop_expensive()
-    }
-
-    /// Takes the requests of the last poll.
-    #[inline]
-    pub fn take_requests(&mut self) -> impl Iterator<Item = DriverRequest> + use<> {
-        core::mem::take(&mut self.cx.requests).into_iter().map(|(_, request)| request)
-    }
-
-    /// The next request that the driver has yet to respond to with [`Event::OwnerChecked`].
-    #[must_use]
-    pub fn owner_check(&self) -> Option<owner_checks::OwnerCheck<'_>> {
-        self.owner_checks.first_waiting()
     }
 
     /// The connection that a CONNECT with this client ID would take over.
@@ -580,24 +491,5 @@ impl Shard {
         let tenant = conn.tenant();
         let session = conn.has_published().then(|| conn.session());
         Some((tenant, session.and_then(|id| self.cx.clients.session(id).map(|session| session.uid()))))
-    }
-}
-
-// The released forms of events. New code calls `apply`.
-impl Shard {
-    /// Reports that the driver has stopped or resumed reading a connection. Keep alive is suspended meanwhile.
-    pub fn set_unread(&mut self, now: Now, conn: ConnId, unread: bool) {
-        self.apply(now, Event::Unread { conn, unread });
-    }
-
-    /// Replaces the settings for messages that are accepted from now on, and the declared groups and streams. Poll
-    /// afterwards.
-    pub fn set_intake(&mut self, options: ShardOptions) {
-        self.apply(self.cx.clients.system_now, Event::Options(options));
-    }
-
-    /// Replaces the restrictions of the tenants that hold too much memory.
-    pub fn restrict(&mut self, restrictions: Restrictions) {
-        self.apply(self.cx.clients.system_now, Event::Restrict(restrictions));
     }
 }

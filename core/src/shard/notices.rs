@@ -30,9 +30,9 @@ pub(super) fn handle(shard: &mut Shard, notice: StoreNotice) {
                 shard.groups.count_trimmed(cx, tenant, Some(&*filter), end);
             }
         }
-        StoreNotice::QuorumRegained => *cx.lacks_quorum = false,
+        StoreNotice::QuorumRegained => cx.lacks_quorum = false,
         StoreNotice::QuorumLost => {
-            *cx.lacks_quorum = true;
+            cx.lacks_quorum = true;
             for (conn, admission) in cx.ops.take_lookups() {
                 shard.retry_connect(conn, admission);
             }

@@ -3,60 +3,22 @@
 
 use crate::codec::Reason;
 use crate::conn::handshake::Admission;
-use crate::ids::{ConnId, TenantId};
+use crate::conn::owner::{OwnerCheck, OwnerStatus};
+use crate::effect::Effect;
+use crate::ids::ConnId;
 use crate::shard::Shard;
 use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, BTreeSet};
 
-/// A request to the driver, which responds with [`Event::OwnerChecked`](super::event::Event::OwnerChecked).
-#[derive(Clone, Copy, Debug)]
-pub struct OwnerCheck<'a> {
-    /// The connection that waits.
-    pub conn: ConnId,
-    /// The session's tenant.
-    pub tenant: TenantId,
-    /// The session's client ID.
-    pub client_id: &'a str,
-    /// The session's user; `None` if it is anonymous.
-    pub owner: Option<&'a str>,
-    /// The owner was a password user at its last login, so the driver can tell whether it still exists.
-    pub is_listed: bool,
-    /// The connection's user; `None` if it is anonymous.
-    pub newcomer: Option<&'a str>,
-}
-
-/// What the driver knows about a session's owner.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum OwnerStatus {
-    /// It exists or may exist, so the newcomer is refused.
-    Protected,
-    /// It is anonymous or was deleted.
-    Gone,
-    /// It is the newcomer, whose user name changes with each login.
-    Renamed,
-    /// It exists, but the client ID is bound to the newcomer, which gets a new session.
-    Displaced,
-}
-
-crate::field::variants! { OwnerStatus { 0 Protected, 1 Gone, 2 Renamed, 3 Displaced } }
-
 #[derive(Debug)]
 struct Waiting {
-    conn: ConnId,
     owner: Option<Box<str>>,
-    is_listed: bool,
     admission: Box<Admission>,
 }
 
-crate::field::fields! { Waiting { conn, owner, is_listed, admission } }
+crate::field::fields! { Waiting { owner, admission } }
 
-impl PartialEq for Waiting {
-    fn eq(&self, other: &Waiting) -> bool {
-        self.conn == other.conn
-    }
-}
-
-#[derive(Debug, PartialEq)]
+#[derive(Debug)]
 struct Checked {
     owner: Option<Box<str>>,
     status: OwnerStatus,
@@ -65,7 +27,7 @@ struct Checked {
 crate::field::fields! { Checked { owner, status } }
 
 /// At most one entry of each kind per connection, by its index.
-#[derive(Debug, Default, PartialEq)]
+#[derive(Debug, Default)]
 pub(crate) struct OwnerChecks {
     waiting: BTreeMap<u32, Waiting>,
     checked: BTreeMap<u32, Checked>,
@@ -97,18 +59,6 @@ impl OwnerChecks {
         self.waiting.remove(&conn.idx);
         self.checked.remove(&conn.idx);
     }
-
-    pub fn first_waiting(&self) -> Option<OwnerCheck<'_>> {
-        let (_, waiting) = self.waiting.first_key_value()?;
-        Some(OwnerCheck {
-            conn: waiting.conn,
-            tenant: waiting.admission.identity.tenant,
-            client_id: &waiting.admission.client_id,
-            owner: waiting.owner.as_deref(),
-            is_listed: waiting.is_listed,
-            newcomer: waiting.admission.identity.principal.as_deref(),
-        })
-    }
 }
 
 pub(super) fn begin(
@@ -118,17 +68,26 @@ pub(super) fn begin(
     is_listed: bool,
     admission: Box<Admission>,
 ) {
-    if shard.cx.options.checks_owners() && shard.is_still_connecting(conn) {
-        shard.owner_checks.waiting.insert(conn.idx, Waiting { conn, owner, is_listed, admission });
-    } else {
-        shard.refuse_admission(conn, Reason::NOT_AUTHORIZED);
+    if !shard.is_still_connecting(conn) {
+        return shard.refuse_admission(conn, Reason::NOT_AUTHORIZED);
     }
+    shard.cx.effects.push(Effect::CheckOwner(Box::new(OwnerCheck {
+        conn,
+        tenant: admission.identity.tenant,
+        client_id: admission.client_id.clone(),
+        owner: owner.clone(),
+        is_listed,
+        newcomer: admission.identity.principal.clone(),
+    })));
+    shard.owner_checks.waiting.insert(conn.idx, Waiting { owner, admission });
 }
 
 pub(super) fn finish(shard: &mut Shard, conn: ConnId, status: OwnerStatus) {
-    let Some(Waiting { owner, admission, .. }) = shard.owner_checks.waiting.remove(&conn.idx) else {
+    // A later connection in the same slot may be waiting for its own check.
+    if shard.cx.clients.conn(conn).is_none() {
         return;
-    };
+    }
+    let Some(Waiting { owner, admission }) = shard.owner_checks.waiting.remove(&conn.idx) else { return };
     if status == OwnerStatus::Protected {
         shard.refuse_admission(conn, Reason::NOT_AUTHORIZED);
     } else {

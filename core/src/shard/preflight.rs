@@ -4,18 +4,19 @@
 use super::publish_checks::{check_publish, violation};
 use crate::authz::{Request, Verdict};
 use crate::codec::{Packet, Publish, Reason, Version, Violation};
+use crate::config::ShardConfig;
 use crate::ids::TenantId;
-use crate::options::ShardOptions;
 use crate::settings::Settings;
 use crate::tenant::limits::{Row, TenantLimits};
 use crate::topic;
 
 /// Whether only the broker may publish to the message's topic, whatever the rules say.
 #[must_use]
-pub fn is_reserved(options: &ShardOptions, tenant: TenantId, publish: &Publish<'_>) -> bool {
+pub fn is_reserved(config: &ShardConfig, tenant: TenantId, publish: &Publish<'_>) -> bool {
     let request = Request::publish(publish.topic, publish.qos, publish.retain);
     Verdict::before_rules(&request).is_some()
-        || super::presence::protect(options, tenant, publish.topic).is_some()
+        || super::presence::protect(config.settings.emqx_prefixes, config.policies.of(tenant), publish.topic)
+            .is_some()
 }
 
 /// Checks a message against the node's settings and its tenant's limits. A shard does not check the size of a hidden

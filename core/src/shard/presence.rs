@@ -11,10 +11,10 @@ use crate::context::Context;
 use crate::identity::CONNECTOR_PREFIX;
 use crate::ids::{SessionId, TenantId};
 use crate::message::QoS;
-use crate::options::ShardOptions;
 use crate::pending::ops::Op;
 use crate::persistence;
 use crate::planted::ClusterBug;
+use crate::policy::{TenantPolicies, TenantPolicy};
 use crate::session::Session;
 use crate::session::deadlines::Due;
 use crate::session::presence::{self, Presence};
@@ -24,6 +24,7 @@ use crate::store::port::{CommitResult, Write};
 use crate::sys::Drop;
 use crate::sys::drops::{Lost, Role};
 use crate::tenant::mount::{Content, MountedMessage};
+use alloc::collections::BTreeSet;
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -36,7 +37,7 @@ const CROWDED_EXPIRY_SECS: u64 = 60;
 
 /// Whether a client gets presence messages.
 pub(super) fn is_shown(cx: &Context, tenant: TenantId, client_id: &str) -> bool {
-    cx.options.shows_presence(tenant)
+    cx.policies.of(tenant).presence
         && !client_id.starts_with(CONNECTOR_PREFIX)
         && !presence::is_generated(client_id)
 }
@@ -49,17 +50,17 @@ pub(super) fn mark_if_connected(cx: &Context, tenant: TenantId, client_id: &str,
 }
 
 /// Denies a client's publish to a presence topic, a receipt topic, a reserved Sparkplug topic or a delayed topic of EMQX.
-pub(super) fn protect(options: &ShardOptions, tenant: TenantId, topic: &str) -> Option<Verdict> {
-    let is_presence = topic.starts_with(presence::PREFIX) && options.shows_presence(tenant);
-    let is_birth = options.keeps_births(tenant) && topic.starts_with(crate::sparkplug::PREFIX);
-    let is_delayed = options.has_emqx_prefixes() && topic.starts_with(crate::topic::emqx::DELAYED);
-    let is_receipt = crate::receipt::is_reserved(topic) && options.sends_receipts(tenant);
+pub(super) fn protect(emqx_prefixes: bool, policy: &TenantPolicy, topic: &str) -> Option<Verdict> {
+    let is_presence = policy.presence && topic.starts_with(presence::PREFIX);
+    let is_birth = policy.sparkplug && topic.starts_with(crate::sparkplug::PREFIX);
+    let is_delayed = emqx_prefixes && topic.starts_with(crate::topic::emqx::DELAYED);
+    let is_receipt = policy.receipts && crate::receipt::is_reserved(topic);
     (is_presence || is_receipt || is_birth || is_delayed).then_some(Verdict::RESERVED)
 }
 
 /// The JSON of a presence message, or an empty payload to delete the retained one.
 fn payload_of(cx: &Context, session: &Session, is_online: bool) -> String {
-    if !cx.options.shows_presence(session.tenant()) || session.presence().is_refused() {
+    if !cx.policies.of(session.tenant()).presence || session.presence().is_refused() {
         return String::new();
     }
     if is_online {
@@ -72,11 +73,11 @@ fn payload_of(cx: &Context, session: &Session, is_online: bool) -> String {
 
 impl Shard {
     /// Updates the messages of the connected clients whose tenants have turned presence on or off.
-    pub(super) fn follow_presence(&mut self, former: &ShardOptions) {
-        if self.cx.options.has_same_presence(former) {
+    pub(super) fn follow_presence(&mut self, former: &TenantPolicies, tenants: &BTreeSet<TenantId>) {
+        let is_changed = |tenant| self.cx.policies.of(tenant).presence != former.of(tenant).presence;
+        if !tenants.iter().copied().any(is_changed) {
             return;
         }
-        let is_changed = |tenant| self.cx.options.shows_presence(tenant) != former.shows_presence(tenant);
         let mut changed = Vec::new();
         for (id, session) in self.cx.clients.sessions.active() {
             if session.conn().is_some() && is_changed(session.tenant()) {

@@ -145,7 +145,8 @@ impl Shard {
         } else {
             publish
         };
-        let (delay_secs, topic) = self.cx.options.split_delay(topic);
+        let emqx_prefixes = self.cx.clients.settings.emqx_prefixes;
+        let (delay_secs, topic) = self.cx.clients.settings.split_delay(topic);
         let rules = self.cx.rules_version;
         let known_topic = self.publisher_cache.as_ref().is_some_and(|c| c.has_topic(topic, rules));
         check_publish(&self.cx.clients.settings, publish, topic, known_topic)?;
@@ -173,7 +174,11 @@ impl Shard {
             let request = Request::publish(topic, publish.qos, publish.retain);
             let reserved =
                 if is_broker_publish(session, topic) { None } else { Verdict::before_rules(&request) };
-            let reserved = reserved.or(super::presence::protect(&self.cx.options, mount.tenant(), topic));
+            let reserved = reserved.or(super::presence::protect(
+                emqx_prefixes,
+                self.cx.policies.of(mount.tenant()),
+                topic,
+            ));
             let (denied, per_publish) = match (reserved, session.permissions()) {
                 (None, Some(permissions)) => {
                     let verdict = permissions.check(&request);
@@ -249,33 +254,28 @@ impl Shard {
             return Ok(());
         }
         let mut scratch = self.cx.props.take().unwrap_or_default();
-        let props = if self.cx.options.adds_origin() {
-            let is_stored_qos0 =
-                publish.qos == QoS::AtMostOnce && self.cx.options.stores_qos0(mount.tenant(), topic);
-            let is_history_only = is_stored_qos0
-                && !self.cx.clients.settings.keep_qos0
-                && !self.cx.options.queues_qos0(mount.tenant(), topic);
-            let serial = self.publisher_cache.get_or_insert_default().next_serial(|| self.cx.first_serial());
-            let Some(session) = self.cx.clients.live_session(session_id) else { return Ok(()) };
-            let origin = Origin::new(wall, session.client_id(), session.principal());
-            let erasure_number = self.cx.options.erasure_number(mount.tenant());
-            if let Some(copied) = copied_origin {
-                let props = scratch.start();
-                Origin { time: wall, serial, is_stored_qos0, is_history_only, ..copied }.encode(props);
-                props
-            } else {
-                scratch.start_with(
-                    (id, uid),
-                    Origin { erasure_number, serial, is_stored_qos0, is_history_only, ..origin },
-                )
-            }
+        let is_stored_qos0 = publish.qos == QoS::AtMostOnce && self.cx.stores_qos0(mount.tenant(), topic);
+        let is_history_only = is_stored_qos0
+            && !self.cx.clients.settings.keep_qos0
+            && !self.cx.queues_qos0(mount.tenant(), topic);
+        let serial = self.publisher_cache.get_or_insert_default().next_serial(|| self.cx.first_serial());
+        let Some(session) = self.cx.clients.live_session(session_id) else { return Ok(()) };
+        let origin = Origin::new(wall, session.client_id(), session.principal());
+        let erasure_number = self.cx.policies.of(mount.tenant()).erasure_number;
+        let props = if let Some(copied) = copied_origin {
+            let props = scratch.start();
+            Origin { time: wall, serial, is_stored_qos0, is_history_only, ..copied }.encode(props);
+            props
         } else {
-            scratch.start()
+            scratch.start_with(
+                (id, uid),
+                Origin { erasure_number, serial, is_stored_qos0, is_history_only, ..origin },
+            )
         };
         if !publish.props.is_empty() {
             publish.props.forwardable(props);
             if publish.qos == QoS::AtLeastOnce
-                && self.cx.options.sends_receipts(mount.tenant())
+                && self.cx.policies.of(mount.tenant()).receipts
                 && crate::receipt::requested_id(&publish.props).is_some()
             {
                 crate::origin::mark_as_command(props);
@@ -385,7 +385,7 @@ impl Shard {
                 }
             }
         }
-        if self.cx.options.keeps_births(parts.tenant) {
+        if self.cx.policies.of(parts.tenant).sparkplug {
             super::certificates::store_birth(self, id, session_id, &parts);
         }
         let has_stored_keys = self.cx.clients.conn(id).is_some_and(|c| c.publishes().has_stored_keys());
@@ -512,7 +512,7 @@ impl Shard {
     /// Without a quorum, a QoS 0 message goes to its subscribers now. Its commit then only updates the retained message.
     /// Returns whether that is the case.
     pub(super) fn route_without_quorum(&mut self, append: &mut Append) -> bool {
-        if !*self.cx.lacks_quorum || append.message.qos != QoS::AtMostOnce || append.log {
+        if !self.cx.lacks_quorum || append.message.qos != QoS::AtMostOnce || append.log {
             return false;
         }
         self.route(&mut Outgoing::shared(&append.message, None));
@@ -619,7 +619,7 @@ impl Shard {
     pub(super) fn may_log(&self, topic: TenantTopic<'_>, qos: QoS) -> bool {
         qos > QoS::AtMostOnce
             || self.cx.clients.settings.keep_qos0
-            || self.cx.options.stores_qos0(topic.tenant(), topic.local())
+            || self.cx.stores_qos0(topic.tenant(), topic.local())
     }
 
     /// Whether a persistent session or a durable group on any shard may need this topic logged.
@@ -630,7 +630,7 @@ impl Shard {
             // The subscriptions on other nodes are unknown.
             return true;
         }
-        if self.cx.options.is_in_stream(crate::ids::TenantId(tenant as u32), topic) {
+        if self.cx.policies.of(crate::ids::TenantId(tenant as u32)).is_in_stream(topic) {
             return true;
         }
         if !self.cx.restoring_shards.is_empty() || self.groups.is_rejoining() {

@@ -118,9 +118,6 @@ impl Shard {
     #[cold]
     fn answer_waiting_pings(&mut self, id: ConnId) -> bool {
         let Some(conn) = self.cx.clients.conn(id).filter(|conn| conn.is_online()) else { return false };
-        if !self.cx.options.answers_pings_early() {
-            return false;
-        }
         let (pings, examined) = conn.take_pings();
         self.cx.meter.charge(examined);
         for _ in 0..pings {

@@ -11,9 +11,6 @@ use crate::topic::{self, TopicError};
 /// `detail` is the SUBACK's Reason String so far.
 #[cold]
 pub(super) fn note(cx: &mut Context, session: SessionId, filter: &str, code: Reason, detail: &str) {
-    if !cx.options.lists_refused_filters() {
-        return;
-    }
     let cause = match code {
         Reason::QUOTA_EXCEEDED if !detail.is_empty() => detail,
         Reason::QUOTA_EXCEEDED => {

@@ -94,7 +94,7 @@ impl DirectRoute {
         publisher: SessionUid,
     ) -> Option<DirectRoute> {
         if shard.may_log(topic, qos) && may_store_or_refuse(shard, topic)
-            || shard.cx.options.keeps_births(topic.tenant())
+            || shard.cx.policies.of(topic.tenant()).sparkplug
             || shard.cx.has_other_nodes()
             || !shard.work.is_empty()
             || shard.cx.clients.conn(id)?.publishes().has_stored_keys()
@@ -216,7 +216,6 @@ fn accept_all(
     let now = shard.cx.clients.now;
     let expires =
         cap_expiry(None, &shard.cx.clients.settings).map(|secs| now.wall.after_secs(u64::from(secs)));
-    let adds_origin = shard.cx.options.adds_origin();
     let mut direct = DirectRoute::find(shard, id, topic, qos, publisher);
     let mut rest = input;
     let mut messages = 0u64;
@@ -236,7 +235,7 @@ fn accept_all(
         if let Some(count) = conn.traffic_mut().count_publish() {
             sample_publish(&mut shard.cx, id, session_id, topic, count, payload.len());
         }
-        if adds_origin && let Some(cache) = &mut shard.publisher_cache {
+        if let Some(cache) = &mut shard.publisher_cache {
             props.set_serial((id, publisher), cache.next_serial(|| shard.cx.first_serial()));
         }
         let props = props.bytes();

@@ -4,8 +4,8 @@ use crate::codec::{Reason, Version};
 use crate::history::{self, Replay, Request, Start, StartError};
 use crate::ids::{ConnId, SessionId, TenantId};
 use crate::shard::Shard;
-use crate::store::port::Read;
-use crate::store::reads;
+use crate::store::read::Read;
+use crate::store::reader;
 use crate::sys::Drop;
 use crate::sys::drops::{Lost, Role};
 use crate::topic;
@@ -35,7 +35,7 @@ pub(super) enum Warning {
 impl Shard {
     /// Splits `$since/START/FILTER`. In a tenant without a stream, that is an ordinary filter.
     pub(super) fn split_since<'a>(&self, tenant: TenantId, raw: &'a str) -> Option<Request<'a>> {
-        self.cx.options.declared(tenant).filter(|declared| !declared.streams.is_empty())?;
+        self.cx.policies.of(tenant).declared().filter(|declared| !declared.streams.is_empty())?;
         Request::from_filter(raw)
     }
 
@@ -63,7 +63,7 @@ impl Shard {
         let tenant = session.tenant();
         let property = if session.subscriptions().contains_key(raw) { None } else { property };
         let request = self.split_since(tenant, raw).or_else(|| Some(Request::from_property(property?, raw)));
-        let declared = self.cx.options.declared(tenant).filter(|declared| !declared.streams.is_empty());
+        let declared = self.cx.policies.of(tenant).declared().filter(|declared| !declared.streams.is_empty());
         let Some((declared, request)) = declared.zip(request) else { return Resolved::Ordinary };
         let text = request.start;
         let filter = &*request.filter;
@@ -89,7 +89,7 @@ impl Shard {
                 "no stream holds all topics of this filter",
             );
         };
-        let oldest = stream.start_on(self.cx.options.timeline(), self.cx.clients.now.wall);
+        let oldest = stream.start_on(&self.cx.timeline, self.cx.clients.now.wall);
         let mut gap_read = None;
         let (since, is_too_old) = match start {
             Start::Time(time) => (time.max(oldest), time < oldest),
@@ -100,17 +100,20 @@ impl Shard {
             {
                 return invalid(StartError::Position);
             }
-            Start::After(position) => match self.cx.options.check_position(tenant, &stream.filter, text) {
-                Some(created) if history::is_log_start(text) => (oldest, created < oldest),
-                Some(created) => {
-                    gap_read = Some(reads::find_gap(tenant, filter, position, created));
-                    (created, false)
+            Start::After(position) => {
+                match self.cx.policies.of(tenant).check_position(&stream.filter, text) {
+                    Some(created) if history::is_log_start(text) => (oldest, created < oldest),
+                    Some(created) => {
+                        gap_read = Some(reader::find_gap(tenant, filter, position, created));
+                        (created, false)
+                    }
+                    None => return invalid(StartError::Position),
                 }
-                None => return invalid(StartError::Position),
-            },
+            }
         };
         // A position is always later than the restore.
-        let has_gap = gap_read.is_none() && self.cx.options.has_history_gap(tenant, &stream.filter, since);
+        let has_gap =
+            gap_read.is_none() && self.cx.policies.of(tenant).has_history_gap(&stream.filter, since);
         let warning = if self.cx.clients.conn(conn).is_some_and(|conn| conn.version() < Version::V5) {
             // It gets no Reason String. A gap after a position is counted when the replay reads it.
             if is_too_old || has_gap {

@@ -7,14 +7,16 @@ use crate::conn::handshake::Admission;
 use crate::conn::service::{Decision, MAX_WAIT_MS, Operation, ServiceRequest};
 use crate::context::Context;
 use crate::delivery::permissions::{self, Requester};
-use crate::effect::DriverRequest;
+use crate::effect::Effect;
 use crate::identity::{Claims, Identity};
+use crate::ids::TenantId;
 use crate::ids::{ConnId, OpId};
-use crate::options::ShardOptions;
 use crate::pending::ops::Op;
+use crate::policy::TenantPolicies;
 use crate::shard::Shard;
 use crate::topic;
 use alloc::boxed::Box;
+use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 
 /// The verdict if the service need not be asked: the rules deny the operation, or the credential grants it.
@@ -33,32 +35,34 @@ fn local_verdict(claims: &Claims, permissions: Option<&Principal>, operation: &O
 }
 
 /// Applies changed services to the open connections.
-pub(super) fn follow_options(cx: &mut Context, former: &ShardOptions) {
-    if cx.options.has_same_services(former) {
+pub(super) fn follow_policies(cx: &mut Context, former: &TenantPolicies, tenants: &BTreeSet<TenantId>) {
+    let mut tenants = tenants.clone();
+    tenants.retain(|tenant| cx.policies.of(*tenant).service != former.of(*tenant).service);
+    if tenants.is_empty() {
         return;
     }
-    let toggled = cx.options.toggled_services(former);
+    let mut toggled = tenants.clone();
+    toggled
+        .retain(|tenant| cx.policies.of(*tenant).service.is_some() != former.of(*tenant).service.is_some());
     permissions::refresh_tenants(cx, |tenant| toggled.contains(&tenant));
     let conns = cx.clients.conns.iter().flatten().filter(|conn| !conn.is_connector());
-    let changed = conns.filter(|conn| cx.options.service(conn.tenant()) != former.service(conn.tenant()));
+    let changed = conns.filter(|conn| tenants.contains(&conn.tenant()));
     for (id, tenant) in Vec::from_iter(changed.map(|conn| (conn.id(), conn.tenant()))) {
-        cx.decisions.set(id, cx.options.service(tenant));
+        cx.decisions.set(id, cx.policies.of(tenant).service);
         cx.resume_input(id);
     }
 }
 
 /// The operation of a PUBLISH. `None` if the packet is invalid.
-fn publish_of(cx: &mut Context, id: ConnId, frame: &Frame<'_>) -> Option<Operation> {
-    let limits = cx.clients.settings.topic_limits;
-    let options = &cx.options;
-    let conn = cx.clients.conn(id)?;
+fn publish_of(cx: &Context, id: ConnId, frame: &Frame<'_>) -> Option<Operation> {
+    let conn = cx.clients.conns.get(id.idx as usize)?.as_ref().filter(|conn| conn.id() == id)?;
     let publish = codec::decode_publish(frame, conn.version()).ok()?;
     let topic = match publish.topic {
         "" => conn.aliases_in().get(publish.props.topic_alias()?).ok()?,
         topic => topic,
     };
-    let (_, topic) = options.split_delay(topic);
-    topic::check_name(topic, &limits).ok()?;
+    let (_, topic) = cx.clients.settings.split_delay(topic);
+    topic::check_name(topic, &cx.clients.settings.topic_limits).ok()?;
     Some(Operation { topic: topic.into(), is_subscribe: false, qos: publish.qos, retain: publish.retain })
 }
 
@@ -86,7 +90,7 @@ fn must_wait(shard: &mut Shard, id: ConnId, frame: &Frame<'_>, is_subscribe: boo
                 .map(|(filter, qos, _)| Operation { topic: filter.into(), is_subscribe, qos, retain: false })
                 .collect()
         } else {
-            Vec::from_iter(publish_of(&mut shard.cx, id, frame))
+            Vec::from_iter(publish_of(&shard.cx, id, frame))
         };
         let session = shard.cx.clients.live_session(session_id)?;
         shard.cx.meter.charge(operations.len() * (1 + session.rule_work()));
@@ -119,7 +123,7 @@ fn must_wait(shard: &mut Shard, id: ConnId, frame: &Frame<'_>, is_subscribe: boo
 fn send(cx: &mut Context, conn: ConnId, op: Op, request: ServiceRequest) {
     cx.arm_op_timeouts();
     let op = cx.ops.begin(cx.clients.now.mono.after_millis(MAX_WAIT_MS), op);
-    cx.requests.push((cx.effects.len(), DriverRequest::Authorize { op, conn, request }));
+    cx.effects.push(Effect::Authorize { op, conn, request: Box::new(request) });
 }
 
 pub(super) fn decided(shard: &mut Shard, op: OpId, decision: Decision) {
@@ -158,7 +162,7 @@ pub(super) fn packet_decided(shard: &mut Shard, id: ConnId, revision: u64, decis
 pub(super) fn check_will(shard: &mut Shard, id: ConnId, admission: Box<Admission>) {
     let Identity { tenant, principal, claims, .. } = &admission.identity;
     let cx = &mut shard.cx;
-    let service = cx.options.service(*tenant);
+    let service = cx.policies.of(*tenant).service;
     cx.decisions.set(id, service);
     if service.is_some()
         && let Some(will) = admission.packet().ok().and_then(|connect| connect.will)

@@ -4,7 +4,6 @@ use crate::authz::Denials;
 use crate::conn::Conn;
 use crate::group::memberships::Place;
 use crate::shard::Shard;
-use crate::store::partitioned::BacklogScope;
 use crate::sys::Counters;
 use crate::sys::drops::TenantDrops;
 use crate::topic;
@@ -43,12 +42,6 @@ impl Shard {
     /// influence on any output.
     pub fn take_log_needs(&mut self) -> Option<crate::store::needs::LogNeeds> {
         super::log_needs::take(&mut self.cx, &self.groups, &self.discards)
-    }
-
-    /// The messages that the store has to count for a pending read.
-    #[must_use]
-    pub fn backlog_scope(&self, op: crate::ids::OpId) -> BacklogScope {
-        crate::delivery::scope::of_session_read(&self.cx, &self.discards, op).unwrap_or(BacklogScope::All)
     }
 
     /// The shard's cumulative counters.

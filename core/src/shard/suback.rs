@@ -17,8 +17,8 @@ use crate::shard::Shard;
 use crate::shard::complete::reason_of;
 use crate::shard::parts::{AckId, LargePacket};
 use crate::shard::subscribe::Removals;
-use crate::store::partitioned::SeekResult;
-use crate::store::port::{CommitResult, ReadResult};
+use crate::store::port::CommitResult;
+use crate::store::read::ReadResult;
 use crate::sys::FilterRefused;
 use crate::tenant::memory::{OVER_SHARE, SESSION_TOO_LARGE};
 use crate::topic;
@@ -203,7 +203,7 @@ impl Shard {
         else {
             return;
         };
-        if SeekResult::decode(result).is_some_and(|found| found.has_gap) {
+        if result.into_seek().is_some_and(|found| found.has_gap) {
             ack.explain(note);
         }
         ack.pending -= 1;

@@ -26,7 +26,8 @@ use crate::shard::refused_filters;
 use crate::shard::replay::{Resolved, Warning};
 use crate::shard::suback::{FilterWrite, PendingSubAck, RequestKind};
 use crate::store::key::Space;
-use crate::store::port::{Expect, Read, Write};
+use crate::store::port::{Expect, Write};
+use crate::store::read::Read;
 use crate::tenant::limits::Row;
 use crate::tenant::memory::{OVER_SHARE, SESSION_TOO_LARGE, max_subscription_bytes, subscription_bytes};
 use crate::topic;
@@ -115,7 +116,7 @@ impl Shard {
         let since = packet.props.user_properties().find(|(name, _)| *name == history::SINCE_PROPERTY);
         for (filter, mut options) in packet.filters.iter() {
             self.cx.meter.charge(FILTER_WORK);
-            let standard = self.cx.options.standard_filter(filter);
+            let standard = self.cx.clients.settings.standard_filter(filter);
             let filter = &*standard;
             if filter.starts_with("$share/") {
                 // The codec refuses this option only for the standard spelling.
@@ -177,7 +178,7 @@ impl Shard {
     /// Announces the interest changes and commits the writes. The SUBACK is sent once both are confirmed.
     fn commit_subscribe(&mut self, session: SessionId, batch: SubscribeBatch) {
         let SubscribeBatch { mut ack, writes, changes, gap_reads } = batch;
-        let is_repeated = self.cx.is_partitioned() && ack.repeats_stored(&mut self.cx.clients);
+        let is_repeated = self.cx.is_clustered() && ack.repeats_stored(&mut self.cx.clients);
         let announced = self.cx.announce(changes);
         ack.pending = u32::from(!writes.is_empty())
             + announced.map_or(0, |_| u32::from(self.cx.shards) - 1)
@@ -232,6 +233,7 @@ impl Shard {
         if !settings.wildcard_available && topic::filter::has_wildcard(filter) && !is_service {
             return Reason::WILDCARD_SUBSCRIPTIONS_NOT_SUPPORTED;
         }
+        let is_exclusive = settings.emqx_prefixes && raw.starts_with(topic::emqx::EXCLUSIVE);
         let max_filters = settings.max_filters_per_session;
         let limited = self.cx.clients.conn(conn).filter(|c| c.quota().limits_packets()).map(|c| c.tenant());
         if let Some(tenant) = limited
@@ -244,7 +246,6 @@ impl Shard {
         let head = self.cx.clients.head.clone();
         let Some(session) = self.cx.clients.live_session(id) else { return Reason::UNSPECIFIED_ERROR };
         self.cx.meter.charge(session.rule_work());
-        let is_exclusive = self.cx.options.has_emqx_prefixes() && raw.starts_with(topic::emqx::EXCLUSIVE);
         // Dead letters hold messages of topics that the rules may deny this client.
         let is_reserved = filter.starts_with(RESERVED_PREFIX) && !session.is_privileged()
             || !is_service && shared.is_some_and(|shared| is_service_group(shared.group));
@@ -417,7 +418,7 @@ impl Shard {
             self.cx.meter.charge(FILTER_WORK);
             let replay = self.stored_replay(session, filter);
             let filter = replay.as_deref().unwrap_or(filter);
-            let standard = self.cx.options.standard_filter(filter);
+            let standard = self.cx.clients.settings.standard_filter(filter);
             // A session may have subscribed while `$queue/` was an ordinary level.
             let is_literal =
                 self.cx.clients.session(session).is_some_and(|s| s.subscriptions().contains_key(filter));

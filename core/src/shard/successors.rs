@@ -94,8 +94,7 @@ fn has_waiting_qos0(cx: &mut Context, id: ConnId) -> bool {
 pub(super) fn must_wait(shard: &mut Shard, conn: ConnId, admission: &Admission, predecessor: ConnId) -> bool {
     let cx = &mut shard.cx;
     let successors = &mut shard.successors.by_predecessor;
-    if !cx.options.awaits_predecessors()
-        || successors.get(&predecessor.idx) == Some(&Successor::TimedOut(conn))
+    if successors.get(&predecessor.idx) == Some(&Successor::TimedOut(conn))
         || !has_waiting_qos0(cx, predecessor)
     {
         return false;

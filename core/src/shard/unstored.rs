@@ -8,22 +8,18 @@ use crate::session::outgoing::Outgoing;
 use crate::shard::Shard;
 use alloc::sync::Arc;
 
-fn is_enabled(cx: &Context) -> bool {
-    cx.options.routes_unstored() && !cx.is_clustered()
-}
-
 /// Whether a client's publish is delivered even if it is refused. A refused command must not take effect, and a retry at
 /// QoS 2 must not be a duplicate. Connectors and API callers retry, or report that nothing was published.
 #[inline]
 pub(super) fn applies_to(cx: &mut Context, publisher: SessionId, message: &Message) -> bool {
     (message.qos == QoS::AtMostOnce || message.qos == QoS::AtLeastOnce && message.retain)
-        && is_enabled(cx)
+        && !cx.is_clustered()
         && cx.clients.session(publisher).is_some_and(|session| !session.is_privileged())
 }
 
 /// Whether a will is delivered even if it is refused.
 pub(super) fn applies_to_will(cx: &Context, will: &Message) -> bool {
-    will.qos != QoS::ExactlyOnce && is_enabled(cx)
+    will.qos != QoS::ExactlyOnce && !cx.is_clustered()
 }
 
 pub(super) fn route(shard: &mut Shard, message: &Message) {

@@ -41,13 +41,14 @@ impl Shard {
             crate::identity::publisher_of(&client_id),
             principal.as_deref(),
         );
+        let emqx_prefixes = self.cx.clients.settings.emqx_prefixes;
         let Some(session) = self.cx.clients.live_session(id) else { return Vec::new() };
         let message = will.message(session.mount(), session.uid(), &origin, wall);
         let stored = session.is_stored();
         // The permission may have been revoked since CONNECT.
         let request = Request::publish(message.topic(), message.qos, message.retain);
         let verdict = Verdict::before_rules(&request)
-            .or(super::presence::protect(&self.cx.options, message.tenant, message.topic()))
+            .or(super::presence::protect(emqx_prefixes, self.cx.policies.of(message.tenant), message.topic()))
             .or_else(|| session.permissions().map(|permissions| permissions.check(&request)))
             .unwrap_or(Verdict::OPEN);
         if !verdict.allowed {
@@ -120,7 +121,7 @@ impl Shard {
         let stored = !writes.is_empty();
         let live = match writes.first() {
             Some(Write::Append(Append { message, .. }))
-                if !*will.was_routed && unstored::applies_to_will(&self.cx, message) =>
+                if !will.was_routed && unstored::applies_to_will(&self.cx, message) =>
             {
                 Some(Arc::clone(message))
             }

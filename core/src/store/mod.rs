@@ -10,7 +10,5 @@ pub mod notice;
 pub mod partitioned;
 pub mod port;
 pub mod position;
-pub(crate) mod reads;
-
-// Released path.
-pub use crate::session::record::rewritten;
+pub mod read;
+pub(crate) mod reader;

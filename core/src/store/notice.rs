@@ -1,14 +1,13 @@
-//! What a store tells the shards about itself. This is an interface between mast's own crates.
+//! What a store tells the shards about itself.
 
 use super::position::{Position, Seq};
 use alloc::boxed::Box;
-use alloc::vec::Vec;
 
 /// One event of the store.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[allow(missing_docs, reason = "each variant describes its fields")]
 pub enum StoreNotice {
-    /// The log is about to be trimmed. Each shard replies with [`Query::LowWater`](super::partitioned::Query).
+    /// The log is about to be trimmed. Each shard replies with [`Read::LowWater`](super::read::Read).
     ReportLowWater { request: u64 },
     /// This node was cut off while the log was trimmed. Messages up to `end` will not be announced.
     Gap { end: Position },
@@ -27,19 +26,4 @@ pub enum StoreNotice {
 crate::field::variants! {
     StoreNotice { 0 ReportLowWater { request }, 1 Gap { end }, 2 Trimmed { tenant, end }, 3 QuorumLost, 4 QuorumRegained, 5 Progress,
         6 GroupsTrimmed { tenant, filter, end } }
-}
-
-/// Notices that a shard handles together, after the messages that were announced before them.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Notices {
-    pub(crate) all: Vec<StoreNotice>,
-    pub(crate) announced: Option<Seq>,
-}
-
-impl Notices {
-    /// A single node's store also states the last sequence that it has `announced` to the shard. Only the released
-    /// encoding uses it.
-    pub const fn new(all: Vec<StoreNotice>, announced: Option<Seq>) -> Notices {
-        Notices { all, announced }
-    }
 }

@@ -1,12 +1,10 @@
-//! Store requests and responses. The core emits requests as effects and receives responses as inputs; it never accesses a
-//! file or a stream.
+//! Commits, their announcements and the restored records. The core emits requests as effects and receives responses as inputs;
+//! it never accesses a file or a stream. [`super::read`] has the reads.
 
 use super::key::Key;
 use super::position::{Partition, Position, Seq};
-use crate::ids::{SessionUid, TenantId};
+use crate::ids::SessionUid;
 use crate::message::Message;
-use crate::time::Wall;
-use alloc::boxed::Box;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 use bytes::Bytes;
@@ -113,148 +111,6 @@ pub enum Refusal {
     TooLarge,
 }
 
-/// A read request. A reader of several partitions sends one request for each.
-#[derive(Clone, Debug)]
-pub enum Read {
-    /// The next messages after a position that match any of the filters.
-    Log(LogRead),
-    /// The messages with these sequences. Expired or trimmed ones are omitted from the response.
-    At {
-        /// Partition of the sequences.
-        partition: Partition,
-        /// The sequences, in ascending order.
-        seqs: Vec<Seq>,
-    },
-    /// How many of a session's oldest messages must be dropped for its backlog to fit the limits.
-    Bound {
-        /// The read that selects the session's backlog.
-        read: LogRead,
-        /// At most this many messages may remain.
-        max_count: u64,
-        /// At most this many bytes (topic + properties + payload) may remain.
-        max_bytes: u64,
-    },
-    /// A consistent snapshot of a client's Session, Filter, Cursor and Inbound records, no older than the request or
-    /// `at_least`. Only a cluster store supports it. The embedded store refuses it, because its shards load all records at
-    /// startup.
-    Client {
-        /// The client's tenant.
-        tenant: TenantId,
-        /// The client ID.
-        client: Box<str>,
-        /// The snapshot includes at least this sequence.
-        at_least: Seq,
-    },
-    /// Completes once every commit that any node acknowledged before the request has been announced ([`Committed`]) to the
-    /// requesting shard. Only a cluster store supports it.
-    Barrier,
-    /// A request that only a partitioned store receives.
-    Partitioned(Box<super::partitioned::Query>),
-}
-
-/// A read of the log by filters.
-#[derive(Clone, Debug)]
-pub struct LogRead {
-    /// The tenant whose messages are read.
-    pub tenant: TenantId,
-    /// A message is returned if it matches one of these filters and is after that filter's start.
-    pub filters: Arc<[LogFilter]>,
-    /// Also return the messages that were spilled for this session.
-    pub spill_of: Option<SessionUid>,
-    /// The partition to read.
-    pub partition: Partition,
-    /// Read the messages after this sequence.
-    pub after: Seq,
-    /// Stop after this many messages (at least 1).
-    pub max_entries: u32,
-    /// Stop once this many bytes are exceeded; at least one message is returned.
-    pub max_bytes: u32,
-    /// Messages that have expired by this time are skipped.
-    pub now: Wall,
-}
-
-impl LogRead {
-    /// The value of `now` with which no message is skipped as expired.
-    pub const WITH_EXPIRED: Wall = Wall(0);
-
-    /// Also returns expired messages, so that the reader can count them.
-    #[must_use]
-    pub fn with_expired(self) -> LogRead {
-        LogRead { now: LogRead::WITH_EXPIRED, ..self }
-    }
-}
-
-/// A filter of a log read.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct LogFilter {
-    /// The topic filter (a shared subscription's inner filter).
-    pub filter: Box<str>,
-    /// Messages up to here are older than the subscription.
-    pub start: Position,
-}
-
-/// The response to a read.
-#[derive(Clone, Debug)]
-pub enum ReadResult {
-    /// The response to [`Read::Log`] and [`Read::At`], in ascending order.
-    Page(LogPage),
-    /// The response to [`Read::Bound`].
-    Bound {
-        /// Skip everything up to here (0 = nothing to skip).
-        floor: Seq,
-        /// Messages that this drops.
-        dropped: u64,
-        /// Their bytes.
-        dropped_bytes: u64,
-        /// Messages that remain.
-        kept: u64,
-        /// Their bytes.
-        kept_bytes: u64,
-        /// The last sequence examined.
-        upto: Seq,
-    },
-    /// The response to [`Read::Client`], in key order.
-    Client {
-        /// Key, value and revision.
-        records: Vec<(Key, Bytes, Seq)>,
-    },
-    /// The response to [`Read::Barrier`].
-    Barrier {
-        /// A sequence above everything that was announced before the barrier. A barrier requested after this response has a
-        /// higher one.
-        at: Seq,
-    },
-    /// The store could not read.
-    Failed(Refusal),
-    /// The response to [`Read::Partitioned`].
-    Partitioned(Box<super::partitioned::Response>),
-}
-
-/// A page of the log.
-#[derive(Clone, Debug, Default)]
-pub struct LogPage {
-    /// Matching messages.
-    pub entries: Vec<LogEntry>,
-    /// Sequences of matching messages that the store holds but can never read again, ascending.
-    pub lost: Vec<Seq>,
-    /// The last sequence examined; the next read starts after it. It never exceeds the last committed sequence.
-    pub upto: Seq,
-    /// The lowest sequence still in the log. If the reader's `after` + 1 is below it, the session may have lost messages to
-    /// the age limit.
-    pub first: Seq,
-}
-
-/// One message of the log.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct LogEntry {
-    /// The log sequence.
-    pub seq: Seq,
-    /// The message.
-    pub message: Arc<Message>,
-    /// It was spilled for the reading session, so filter starts do not apply.
-    pub spilled: bool,
-}
-
 /// Announces commits that contain appends or shared records to every shard of a node, in sequence order, once they are
 /// durable. Delivery to subscribers starts from this event, not from the PUBLISH.
 #[derive(Clone, Debug)]
@@ -293,7 +149,7 @@ pub struct CommittedRecord {
 }
 
 /// A record that the store held when it was opened. A cluster store restores only the shared keys
-/// ([`super::key::Space::is_shared`]) and, in format 1, the retained messages.
+/// ([`super::key::Space::is_shared`]).
 #[derive(Clone, Debug)]
 pub enum Restored {
     /// A key.

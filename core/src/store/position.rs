@@ -67,6 +67,13 @@ impl Seq {
     }
 }
 
+impl From<Seq> for Position {
+    /// The position that covers one partition up to a sequence.
+    fn from(seq: Seq) -> Position {
+        Position::at(seq.partition(), seq)
+    }
+}
+
 impl FromIterator<Seq> for Position {
     fn from_iter<I: IntoIterator<Item = Seq>>(seqs: I) -> Position {
         let mut position = Position::start();

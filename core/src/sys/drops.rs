@@ -4,7 +4,7 @@
 
 use super::discards::{Cause, TenantDiscards};
 use super::{Counters, DROPS, Drop};
-use crate::field::{Added, put_skipped, take_default};
+use crate::field::{put_skipped, take_default};
 use crate::ids::TenantId;
 use crate::message::{Message, MessageParts, QoS};
 use crate::recent_events::{RecentEvents, beginning};
@@ -167,7 +167,7 @@ pub struct TenantDrops {
     kinds: RecentEvents<Dropped>,
     rng: Rng,
     /// In a snapshot, an `Option` or the empty list of follow-ups comes next.
-    discards: Added<TenantDiscards>,
+    discards: TenantDiscards,
 }
 
 crate::field::fields! { TenantDrops { totals, sampling, kinds, rng, discards } }
@@ -179,7 +179,7 @@ impl TenantDrops {
             sampling: Default::default(),
             kinds: RecentEvents::new(seed),
             rng: Rng::new(seed),
-            discards: Added::default(),
+            discards: Default::default(),
         }
     }
 

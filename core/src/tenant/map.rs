@@ -11,7 +11,7 @@ const CHUNK_IDS: u32 = 128;
 type Chunk<T> = [Option<T>; CHUNK_IDS as usize];
 
 #[derive(Clone, Debug)]
-pub(super) struct TenantMap<T> {
+pub(crate) struct TenantMap<T> {
     /// By `ID / CHUNK_IDS`.
     chunks: Arc<BTreeMap<u32, Arc<Chunk<T>>>>,
 }
@@ -27,13 +27,18 @@ impl<T: Clone> TenantMap<T> {
         self.chunks.get(&(id.0 / CHUNK_IDS))?[(id.0 % CHUNK_IDS) as usize].as_ref()
     }
 
+    /// A tenant's slot, which the caller fills.
+    pub fn entry(&mut self, id: TenantId) -> &mut Option<T> {
+        let chunk = Arc::make_mut(&mut self.chunks).entry(id.0 / CHUNK_IDS);
+        let chunk = chunk.or_insert_with(|| Arc::new([const { None }; CHUNK_IDS as usize]));
+        &mut Arc::make_mut(chunk)[(id.0 % CHUNK_IDS) as usize]
+    }
+
     /// Sets or removes a tenant's value.
     pub fn set(&mut self, id: TenantId, value: Option<T>) {
         if value.is_some() || self.get(id).is_some() {
-            let chunk = Arc::make_mut(&mut self.chunks).entry(id.0 / CHUNK_IDS);
-            let chunk = chunk.or_insert_with(|| Arc::new([const { None }; CHUNK_IDS as usize]));
-            Arc::make_mut(chunk)[(id.0 % CHUNK_IDS) as usize] = value;
-            if chunk.iter().all(Option::is_none) {
+            *self.entry(id) = value;
+            if self.chunks[&(id.0 / CHUNK_IDS)].iter().all(Option::is_none) {
                 Arc::make_mut(&mut self.chunks).remove(&(id.0 / CHUNK_IDS));
             }
         }

@@ -55,29 +55,50 @@ pub struct Restriction {
     pub shed_consumers: bool,
 }
 
-/// The tenants that are above their share of the memory budget. While there are none, shedding load affects all tenants.
+/// The memory that receivers may use for QoS 0 messages while their socket buffer is full.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Restrictions(BTreeMap<TenantId, Restriction>);
+pub struct Qos0Allowance {
+    /// The bytes for one receiver.
+    pub bytes: usize,
+    /// The tenants whose receivers get more.
+    pub spared: BTreeMap<TenantId, usize>,
+}
 
-crate::field::fields! { Restriction { subscriptions, retained, output, shed_input, shed_qos0, shed_consumers } }
-crate::field::newtypes!(Restrictions);
+/// What a shard does to stay within the memory budget.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Restrictions {
+    /// The tenants that are above their share. While there are none, shedding load affects all tenants.
+    tenants: BTreeMap<TenantId, Restriction>,
+    /// It shrinks when memory is tight.
+    pub qos0: Qos0Allowance,
+}
+
+crate::field::fields! {
+    Restriction { subscriptions, retained, output, shed_input, shed_qos0, shed_consumers }
+    Qos0Allowance { bytes, spared }
+    Restrictions { tenants, qos0 }
+}
 
 impl Restrictions {
     /// Restricts a tenant.
     pub fn insert(&mut self, tenant: TenantId, restriction: Restriction) {
-        self.0.insert(tenant, restriction);
+        self.tenants.insert(tenant, restriction);
     }
 
     /// A tenant's restriction; `None` if it is within its share.
     #[must_use]
     pub fn of(&self, tenant: TenantId) -> Option<Restriction> {
-        self.0.get(&tenant).copied()
+        self.tenants.get(&tenant).copied()
     }
 
     /// Whether no tenant is restricted.
     #[must_use]
     pub fn is_empty(&self) -> bool {
-        self.0.is_empty()
+        self.tenants.is_empty()
+    }
+
+    pub(crate) fn qos0_backlog_bytes(&self, tenant: TenantId) -> usize {
+        self.qos0.spared.get(&tenant).copied().unwrap_or(self.qos0.bytes)
     }
 }
 

@@ -2,7 +2,7 @@
 //! limits.
 
 pub mod limits;
-mod map;
+pub(crate) mod map;
 pub mod memory;
 pub mod mount;
 pub mod registry;

@@ -3,7 +3,6 @@
 
 use super::map::TenantMap;
 use crate::authz::{Acl, Policy, RuleList};
-use crate::field::{Field, Sink, Source};
 use crate::identity::Claims;
 use crate::ids::TenantId;
 use alloc::boxed::Box;
@@ -21,28 +20,7 @@ pub struct Rules {
     listeners: BTreeMap<Box<str>, Arc<Acl>>,
 }
 
-/// Recordings of 0.1.0 end with `allow_otherwise` as 0 or 1, so the next bit marks that `listeners` follows.
-impl Field for Rules {
-    fn put(&self, out: &mut Sink) {
-        let Rules { node, shared, own, ordered, allow_otherwise, listeners } = self;
-        node.put(out);
-        shared.put(out);
-        own.put(out);
-        ordered.put(out);
-        out.u8(u8::from(*allow_otherwise) | u8::from(!listeners.is_empty()) << 1);
-        if !listeners.is_empty() {
-            listeners.put(out);
-        }
-    }
-
-    fn take(from: &mut Source<'_>) -> Option<Rules> {
-        let (node, shared) = Field::take(from)?;
-        let (own, ordered) = Field::take(from)?;
-        let flags = from.u8()?;
-        let listeners = if flags & 2 == 0 { BTreeMap::new() } else { Field::take(from)? };
-        Some(Rules { node, shared, own, ordered, allow_otherwise: flags & 1 != 0, listeners })
-    }
-}
+crate::field::fields! { Rules { node, shared, own, ordered, allow_otherwise, listeners } }
 
 impl Rules {
     /// Creates rules with `acl` for every tenant that has no ACL of its own. With `None`, no ACL restricts

@@ -8,6 +8,7 @@ mod cover;
 pub(crate) mod emqx;
 pub(crate) mod escape;
 pub mod filter;
+mod filter_set;
 mod hash;
 pub mod index;
 pub mod interest;
@@ -26,6 +27,7 @@ mod trie;
 
 pub use cover::{covers, overlap};
 pub use filter::{check_filter, has_wildcard, matches};
+pub use filter_set::FilterSet;
 pub use index::{ListId, TopicIndex};
 pub use interest::{CoarseKey, Interest, TopicKeys};
 pub use list::Subscriber;

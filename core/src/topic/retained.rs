@@ -9,10 +9,9 @@ use super::hash::KeyedHash;
 use super::slab::Slab;
 use super::sorted::Sorted;
 use super::text_table::TextTable;
-use crate::field::{Added, Field, Sink, Source};
+use crate::field::{Field, Sink, Source};
 use alloc::boxed::Box;
 use alloc::string::String;
-use alloc::sync::Arc;
 use alloc::vec::Vec;
 use core::cmp::Ordering::{Greater, Less};
 use core::ops::ControlFlow;
@@ -29,15 +28,7 @@ impl core::ops::Deref for Name {
     }
 }
 
-/// Released snapshots have a name as a shared value.
-impl Field for Name {
-    fn put(&self, out: &mut Sink) {
-        out.first_occurrence(None, |out| self.0.put(out));
-    }
-    fn take(from: &mut Source<'_>) -> Option<Name> {
-        Arc::<str>::take(from).map(|name| Name(Box::from(&*name)))
-    }
-}
+crate::field::newtypes!(Name);
 
 fn name_at<V>(entries: &Entries<V>, at: u32) -> &str {
     entries.get(at).as_ref().map_or("", |(name, _)| name)
@@ -100,7 +91,7 @@ pub struct RetainedCursor {
     at: String,
     /// Whether the topic `at` itself has yet to be visited.
     inclusive: bool,
-    early: Added<EarlyPages>,
+    early: EarlyPages,
     done: bool,
 }
 
@@ -125,7 +116,7 @@ impl RetainedCursor {
     pub fn new(filter: &str) -> RetainedCursor {
         let mut at = String::new();
         push_literals(&mut at, filter);
-        let (wild, early) = (has_wildcard(filter), Added::default());
+        let (wild, early) = (has_wildcard(filter), Default::default());
         RetainedCursor { filter: filter.into(), wild, at, inclusive: true, early, done: false }
     }
 
@@ -159,11 +150,11 @@ impl RetainedCursor {
     }
 
     pub(crate) fn early(&self) -> EarlyPages {
-        *self.early
+        self.early
     }
 
     pub(crate) fn set_early(&mut self, early: EarlyPages) {
-        *self.early = early;
+        self.early = early;
     }
 
     fn resume_after(&mut self, name: Option<&str>) {

@@ -9,19 +9,24 @@ use std::sync::Arc;
 use mast_core::ask::{Answer, Ask};
 use mast_core::cluster::ClusterConfig;
 use mast_core::codec::{self, Packet, Version};
+use mast_core::config::{ShardConfig, ShardIdentity};
 use mast_core::conn::handshake::{
     Admission, AuthAnswer, Claims, Handshake, HandshakeConfig, Identity, Progress, shard_of,
 };
+use mast_core::conn::owner::OwnerStatus;
+use mast_core::conn::service::ServiceRequest;
+use mast_core::effect::{Effect, LogEvent};
 use mast_core::ids::{ConnId, NodeId, OpId, ShardIx, TenantId};
-use mast_core::options::ShardOptions;
+use mast_core::peer::PeerMsg;
+use mast_core::policy::{TenantPolicies, TenantPolicy};
 use mast_core::rng::Rng;
 use mast_core::settings::Settings;
-use mast_core::shard::input::{Effect, Input, LogEvent, Outbox, Step};
-use mast_core::shard::peer::PeerMsg;
-use mast_core::shard::{Census, Shard, ShardConfig};
+use mast_core::shard::input::{Input, Outbox, Step};
+use mast_core::shard::{Census, Shard};
 use mast_core::store::key::{Key, Space};
-use mast_core::store::port::{Committed, CommittedEntry, Read, Restored};
+use mast_core::store::port::{Committed, CommittedEntry, Restored};
 use mast_core::store::position::{Partition, Position, Seq};
+use mast_core::store::read::Read;
 use mast_core::sys::{Counters, TenantUsage};
 use mast_core::tenant::Tenancy;
 use mast_core::tenant::registry::Registry;
@@ -109,8 +114,9 @@ pub struct Node {
     pub sent_to_nodes: Vec<(NodeId, PeerMsg)>,
     /// The log low-water marks, by shard and tenant.
     pub floors: BTreeMap<(u16, TenantId), Position>,
-    /// What the shards get before they restore their records.
-    options: Option<ShardOptions>,
+    /// The unanswered requests to the authorization service, with their shards.
+    pub service_requests: Vec<(u16, OpId, ServiceRequest)>,
+    policies: TenantPolicies,
 }
 
 /// A message in a shard's mailbox, from another shard or from the store.
@@ -197,29 +203,33 @@ impl Node {
             logged: Vec::new(),
             sent_to_nodes: Vec::new(),
             floors: BTreeMap::new(),
-            options: None,
+            service_requests: Vec::new(),
+            policies: TenantPolicies::default(),
         };
         node.start(shards);
         node
     }
 
+    fn config(&self) -> ShardConfig {
+        ShardConfig {
+            settings: self.settings.clone(),
+            tenancy: self.tenancy.clone(),
+            policies: self.policies.clone(),
+            ..ShardConfig::default()
+        }
+    }
+
     fn start(&mut self, shards: u16) {
         self.seed += 1;
         for shard in 0..shards {
-            let config = ShardConfig {
+            let identity = ShardIdentity {
                 cluster: self.cluster,
                 shard: ShardIx(shard),
                 shards,
                 seed: self.seed,
                 interest_seed: 1,
-                settings: self.settings.clone(),
-                tenancy: self.tenancy.clone(),
             };
-            let mut shard = Shard::new(config, self.now);
-            if let Some(options) = &self.options {
-                shard.set_intake(options.clone());
-            }
-            self.shards.push(shard);
+            self.shards.push(Shard::new(identity, self.config(), self.now));
         }
         for shard in 0..shards {
             let mut records: Vec<Restored> = self
@@ -276,22 +286,16 @@ impl Node {
 
     /// Applies new settings and the current tenancy on all shards.
     pub fn reconfigure(&mut self, settings: Settings) {
-        for shard in 0..self.shards.len() as u16 {
-            self.feed(
-                shard,
-                Input::Reconfigure { settings: Box::new(settings.clone()), tenancy: self.tenancy.clone() },
-            );
-        }
         self.settings = settings;
+        for shard in 0..self.shards.len() as u16 {
+            self.feed(shard, Input::Reconfigure(Box::new(self.config())));
+        }
     }
 
-    /// Applies options on all shards. They outlast a crash.
-    pub fn set_options(&mut self, options: ShardOptions) {
-        for shard in 0..self.shards.len() as u16 {
-            self.shards[usize::from(shard)].set_intake(options.clone());
-            self.feed(shard, Input::Tick);
-        }
-        self.options = Some(options);
+    /// Replaces the policy of the tenant `self.tenant` on all shards. It outlasts a crash.
+    pub fn set_policy(&mut self, policy: TenantPolicy) {
+        *self.policies.entry(self.tenant) = policy;
+        self.reconfigure(self.settings.clone());
     }
 
     /// Applies new rules on all shards.
@@ -434,7 +438,9 @@ impl Node {
     }
 
     pub fn restrict(&mut self, restrictions: &mast_core::tenant::memory::Restrictions) {
-        self.shards.iter_mut().for_each(|shard| shard.restrict(restrictions.clone()));
+        self.shards
+            .iter_mut()
+            .for_each(|shard| shard.handle(self.now, Input::Restrict(restrictions.clone())));
     }
 
     pub fn drain(&mut self) {
@@ -485,6 +491,10 @@ impl Node {
                 }
             },
             Effect::Auth { op, .. } => self.pending_auths.push(op),
+            Effect::Authorize { op, request, .. } => self.service_requests.push((shard, op, *request)),
+            Effect::CheckOwner(check) => {
+                self.feed(shard, Input::OwnerChecked { conn: check.conn, status: OwnerStatus::Protected });
+            }
             Effect::Pause { .. } | Effect::Resume { .. } => {}
             Effect::Log(event) => self.logged.push(event),
             Effect::Floor { tenant, floor } => {
@@ -493,7 +503,7 @@ impl Node {
             Effect::Answer { answer, .. } => self.answer = Some(answer),
             Effect::Cast(cast) => {
                 assert!(self.cluster.is_some(), "inter-node message outside a cluster");
-                if let mast_core::cluster::cast::Cast::Claim { client, .. } = cast {
+                if let mast_core::peer::cast::Cast::Claim { client, .. } = cast {
                     self.claimed.push(client);
                 }
             }

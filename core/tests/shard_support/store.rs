@@ -2,11 +2,12 @@
 
 use super::{MailboxMessage, Node, PARTITION};
 use mast_core::store::key::{Key, Space};
+use mast_core::store::partitioned::{ALL_TOPICS, OFFLINE, parse_owner_key};
 use mast_core::store::port::{
-    CommitResult, Committed, CommittedEntry, CommittedRecord, Expect, LogEntry, LogFilter, LogPage, LogRead,
-    Read, ReadResult, Refusal, Write,
+    CommitResult, Committed, CommittedEntry, CommittedRecord, Expect, Refusal, Write,
 };
 use mast_core::store::position::Seq;
+use mast_core::store::read::{LogEntry, LogFilter, LogPage, LogRead, Measured, Read, ReadResult};
 use mast_core::topic;
 use std::sync::Arc;
 
@@ -108,7 +109,7 @@ impl Node {
             let matches = |f: &LogFilter| {
                 !f.start.covers(PARTITION, e.seq) && topic::matches(&f.filter, e.append.message.topic())
             };
-            e.seq > read.after
+            e.seq > read.after_seq()
                 && !e.append.message.is_expired(read.now)
                 && (is_spilled(e)
                     || e.append.log && e.append.spill.is_none() && read.filters.iter().any(matches))
@@ -126,17 +127,17 @@ impl Node {
         let is_lost = |e: &LogEntry| self.damaged.contains(e.message.payload());
         let lost = entries.iter().filter(|e| is_lost(e)).map(|e| e.seq).collect();
         entries.retain(|e| !is_lost(e));
-        LogPage { entries, lost, upto: Seq(self.head), first: Seq(0) }
+        LogPage { entries, lost, upto: Seq(self.head).into(), ..LogPage::default() }
     }
 
     pub(super) fn read(&self, read: &Read) -> ReadResult {
         match read {
-            Read::Log(read) => {
+            Read::Log { read, .. } => {
                 let mut entries = self.matching_entries(read);
                 let left = entries.split_off(entries.len().min(read.max_entries as usize));
                 let mut page = self.page(entries);
                 if let Some(next) = left.first() {
-                    page.upto = Seq(next.seq.0 - 1);
+                    page.upto = Seq(next.seq.0 - 1).into();
                 }
                 ReadResult::Page(page)
             }
@@ -150,26 +151,47 @@ impl Node {
                 };
                 ReadResult::Page(self.page(found.map(entry).collect()))
             }
-            Read::Bound { read, max_count, max_bytes } => {
+            Read::Bound { read, measurement, .. } => {
+                let (max_count, max_bytes) = measurement.limits();
                 let mut kept = self.matching_entries(read);
                 let bytes = |all: &[LogEntry]| all.iter().map(|e| e.message.size() as u64).sum::<u64>();
-                let (mut floor, mut dropped, mut dropped_bytes) = (Seq(0), 0, 0);
-                while kept.len() as u64 > *max_count || bytes(&kept) > *max_bytes {
-                    let gone = kept.remove(0);
-                    (floor, dropped) = (gone.seq, dropped + 1);
-                    dropped_bytes += gone.message.size() as u64;
+                let mut measured = Measured { upto: Seq(self.head).into(), ..Measured::default() };
+                while kept.len() as u64 > max_count || bytes(&kept) > max_bytes {
+                    measured.floor = kept.remove(0).seq.into();
+                    measured.dropped += 1;
                 }
-                let kept_bytes = bytes(&kept);
-                ReadResult::Bound {
-                    floor,
-                    dropped,
-                    dropped_bytes,
-                    kept: kept.len() as u64,
-                    kept_bytes,
-                    upto: Seq(self.head),
+                ReadResult::Bound(Measured { kept: kept.len() as u64, kept_bytes: bytes(&kept), ..measured })
+            }
+            Read::Barrier | Read::FilterBarrier { .. } if self.cluster.is_some() => {
+                ReadResult::Barrier { at: Seq(self.head) }
+            }
+            Read::Session { tenant, client } => {
+                let tenant = self.tenancy.registry.name(*tenant).expect("a known tenant");
+                let stored = self.keys.contains_key(&Key::new(Space::Session, tenant, &[client.as_bytes()]));
+                ReadResult::Session { at: Seq(self.head), stored }
+            }
+            Read::Owned { node, .. } => {
+                let owned = self.keys.iter().filter_map(|(key, (value, _))| {
+                    let (tenant, _, client) = parse_owner_key(key).filter(|(_, owner, _)| owner == node)?;
+                    Some(((self.tenancy.registry.id(tenant)?, client.into()), value == OFFLINE))
+                });
+                ReadResult::Owned { sessions: owned.collect(), next: None }
+            }
+            Read::Retained { filter, .. } => {
+                let is_wanted = |e: &&CommittedEntry| {
+                    e.append.retain
+                        && (**filter == *ALL_TOPICS || topic::matches(filter, e.append.message.topic()))
+                };
+                let entry = |e: &CommittedEntry| LogEntry {
+                    seq: e.seq,
+                    message: Arc::clone(&e.append.message),
+                    spilled: false,
+                };
+                ReadResult::Retained {
+                    entries: self.log.iter().filter(is_wanted).map(entry).collect(),
+                    next: None,
                 }
             }
-            Read::Barrier if self.cluster.is_some() => ReadResult::Barrier { at: Seq(self.head) },
             Read::Client { client, .. } => {
                 let own = self.keys.iter().filter(|(key, _)| {
                     key.split().is_some_and(|(.., rest)| {
@@ -182,7 +204,7 @@ impl Node {
                         .collect(),
                 }
             }
-            Read::Barrier | Read::Partitioned(_) => ReadResult::Failed(Refusal::Unavailable),
+            _ => ReadResult::Failed(Refusal::Unavailable),
         }
     }
 }

@@ -77,7 +77,7 @@ async fn local(
     let ask = Ask::Inspect(Inspection::Queue { tenant, client: client.as_str().into() });
     let messages = match caller.admin.ask_of(tenant, &client, ask).await.map_err(|_| Problem::slow())?.0 {
         Answer::Inspected(Inspected::Queue(messages)) => messages,
-        Answer::Busy | Answer::Failed(_) => return Err(Problem::slow()),
+        Answer::Busy | Answer::Failed(_) | Answer::ReadFailed => return Err(Problem::slow()),
         _ => return Ok(None),
     };
     let access = MessageAccess::of(caller, tenant)?;

@@ -106,7 +106,7 @@ pub(super) fn response(
             "the store has not confirmed the change, so a crash may undo it",
             "check /readyz, and repeat the request",
         )),
-        Answer::Failed(_) => Err(unreadable_log()),
+        Answer::Failed(_) | Answer::ReadFailed => Err(unreadable_log()),
         _ => Err(Problem::missing(kind)),
     }
 }

@@ -127,9 +127,8 @@ impl<'a> Sender<'a> {
             let problem = refused(violation.reason);
             Problem { what: format!("{}: {}", problem.what, violation.why), ..problem }
         })?;
-        let options = self.caller.admin.control.active_shard_options();
         let tenant = self.access.identity.tenant;
-        if options.is_some_and(|options| preflight::is_reserved(&options, tenant, &publish)) {
+        if preflight::is_reserved(&self.caller.admin.control.shard_config(), tenant, &publish) {
             let what = "the message was refused: its topic is reserved for the broker";
             return Err(Problem::new(403, "not_published", what, "choose another topic").at("topic"));
         }

@@ -9,6 +9,7 @@ use mast_admin::changes::remote_changes::PendingChanges;
 use mast_admin::changes::write::{CommitSink, PendingCommits, Writer};
 use mast_admin::jobs::handover;
 use mast_admin::node::control::Control;
+use mast_admin::node::shard_options;
 use mast_admin::node::shard_rpc::{PendingRequests, ShardRpc};
 use mast_admin::resources::connectors;
 use mast_admin::resources::declared;
@@ -22,10 +23,10 @@ use mast_config::Config;
 pub use mast_config::core_settings::{limits_of, settings_of};
 use mast_core::cluster::ClusterConfig;
 use mast_core::codec::Reason;
+use mast_core::config::{ShardConfig, ShardIdentity};
 use mast_core::conn::handshake::HandshakeConfig;
 use mast_core::ids::ShardIx;
 use mast_core::recording::Payloads;
-use mast_core::shard::ShardConfig;
 use mast_core::store::port::Restored;
 use mast_core::tenant::Tenancy;
 use mast_core::tenant::registry::Registry;
@@ -214,10 +215,8 @@ impl AllInOne {
         let recorders = open_recordings(&config, &recordings, shards)?;
         // Once the shards run, the store trims and groups deliver.
         client.set_streams(&declared::all_streams(&records));
-        let shard_options = Arc::new(mast_admin::node::shard_options::initial(&config, &registry, &records));
-        mailboxes.iter().for_each(|mailbox| mailbox.set_shard_options(Arc::clone(&shard_options)));
-        let handles =
-            start_shards(&config, platform, &common, &registry, &auth, (&client, restored), recorders)?;
+        let shard_config = shard_options::initial(&config, tenancy(&registry, &auth, &config), &records);
+        let handles = start_shards(&shard_config, platform, &common, &auth, (&client, restored), recorders)?;
         let open_files = process::open_file_limit().unwrap_or(1024);
         let acceptor = Arc::new(Acceptor {
             in_force: ArcSwap::from_pointee(active_config(&config)),
@@ -254,7 +253,7 @@ impl AllInOne {
         }
         let control = Control::new(
             &config,
-            registry,
+            shard_config,
             &records,
             (auth, client.clone(), served),
             Arc::clone(&acceptor),
@@ -415,10 +414,9 @@ fn open_recordings(
 }
 
 fn start_shards(
-    config: &Config,
+    config: &ShardConfig,
     platform: &dyn Platform,
     common: &Common<'_>,
-    registry: &Registry,
     auth: &mast_net::auth::AuthState,
     (store, restored): (&StoreHandle, Vec<Restored>),
     recorders: Vec<RecordingWriter>,
@@ -428,19 +426,17 @@ fn start_shards(
     let restored = Arc::new(restored);
     let mut recorders = recorders.into_iter();
     let start = |index: u16| {
-        let shard_config = ShardConfig {
+        let identity = ShardIdentity {
             cluster: common.cluster,
             shard: ShardIx(index),
             shards,
             seed: seed.wrapping_add(u64::from(index).wrapping_mul(0x9E37_79B9_7F4A_7C15)),
             interest_seed: seed,
-            settings: budget::settings(config),
-            tenancy: tenancy(registry, auth, config),
         };
         let setup = shard_setup(index, common);
         spawn_among(
             (platform, common.threads.clone(), Arc::clone(auth.shares())),
-            shard_config,
+            (identity, config.clone()),
             setup,
             store.clone(),
             Arc::clone(&restored),

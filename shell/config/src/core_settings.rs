@@ -5,7 +5,7 @@ use crate::kind::Value;
 use crate::table::is_default;
 use crate::{Config, Durability as ConfigDurability, WhenFull as ConfigWhenFull};
 use mast_core::message::QoS;
-use mast_core::settings::{OfflineLimits, Settings, ShareStrategy, WhenFull};
+use mast_core::settings::{OfflineLimits, Settings, WhenFull};
 use mast_core::store::port::Durability;
 use mast_core::tenant::limits::Limits;
 use mast_core::tenant::registry::Registry;
@@ -87,14 +87,15 @@ pub fn settings_of(config: &Config) -> Settings {
             .map(|pattern| Box::from(&**pattern))
             .collect(),
         accept_v3: mqtt.accept_v3,
-        client_events: std::collections::BTreeMap::new(),
+        queued_qos0: config.messages.keep_qos0_topics.iter().collect(),
+        emqx_prefixes: mqtt.emqx_prefixes,
+        show_usernames: config.messages.show_usernames,
         accept_v5: mqtt.accept_v5,
         assign_client_id: mqtt.assign_client_id,
         max_will_size: limits.max_will_size,
         will_delay_max: seconds(limits.will_delay_max),
         packet_timeout_ms: millis(limits.packet_timeout),
         payload_format_check: mqtt.payload_format_check,
-        share_strategy: ShareStrategy::RoundRobin,
         share_absence_ms: 30_000,
         max_group_members: count(limits.max_group_members),
         step_budget: 4096,

@@ -5,19 +5,16 @@
 
 use futures_util::task::AtomicWaker;
 use mast_core::ask::Ask;
-use mast_core::ask::lockout::Lockout;
-use mast_core::cluster::cast::Cast;
-use mast_core::cluster::mail::Letter;
 use mast_core::cluster::moving::MoveOrder;
 use mast_core::codec::Reason;
+use mast_core::config::ShardConfig;
 use mast_core::conn::handshake::{Admission, AuthAnswer};
 use mast_core::conn::service::Decision;
 use mast_core::ids::{NodeId, OpId, ShardIx};
-use mast_core::options::ShardOptions;
-use mast_core::settings::Settings;
-use mast_core::shard::peer::PeerMsg;
-use mast_core::store::notice::Notices;
-use mast_core::tenant::Tenancy;
+use mast_core::peer::PeerMsg;
+use mast_core::peer::cast::Cast;
+use mast_core::peer::sequenced::Letter;
+use mast_core::store::port::Restored;
 use mast_net::auth::login_basis::LoginBasis;
 use mast_net::listen::socket::Socket;
 use mast_net::listen::transport::Transport;
@@ -89,8 +86,12 @@ pub enum ShardMessage {
     Letter(NodeId, ShardIx, Letter),
     /// The result of a re-authentication.
     Auth(OpId, AuthAnswer),
-    /// New settings and tenants.
-    Reconfigure(Box<Settings>, Tenancy),
+    /// The response of an authorization service.
+    Decided(OpId, Decision),
+    /// Records of a tenant that is restored into a running single node.
+    Restored(Arc<[Restored]>),
+    /// A new configuration.
+    Reconfigure(Box<ShardConfig>),
     /// An admin request, with the token for its response.
     Ask(u64, Ask),
     /// Memory is short: return freed memory to the system and, if `cut` is set, disconnect consumers.
@@ -122,6 +123,8 @@ impl ShardMessage {
             | ShardMessage::Cast(..)
             | ShardMessage::Letter(..)
             | ShardMessage::Auth(..)
+            | ShardMessage::Decided(..)
+            | ShardMessage::Restored(_)
             | ShardMessage::Reconfigure(..)
             | ShardMessage::Ask(..)
             | ShardMessage::Relieve { .. }
@@ -133,38 +136,10 @@ impl ShardMessage {
     }
 }
 
-/// An entry of a mailbox. New kinds go here, because programs can match the released [`ShardMessage`] exhaustively.
-#[derive(Debug)]
-pub enum Entry {
-    Message(ShardMessage),
-    Notices(Notices),
-    /// The response of an authorization service.
-    Decided(OpId, Decision),
-    /// An admin request, with the token of its response.
-    Lockout(u64, Lockout),
-    /// Records of a tenant that is restored into a running single node.
-    Restored(Arc<[mast_core::store::port::Restored]>),
-}
-
-impl Entry {
-    fn weight(&self, unit: usize) -> usize {
-        if let Entry::Message(message) = self { message.weight(unit) } else { 1 }
-    }
-
-    /// A released driver requests no decisions, and has no input for a lockout or an online restore.
-    fn into_released(self) -> Option<ShardMessage> {
-        match self {
-            Entry::Message(message) => Some(message),
-            Entry::Notices(notices) => Some(ShardMessage::Store(Event::Committed(notices.encode()))),
-            Entry::Decided(..) | Entry::Lockout(..) | Entry::Restored(_) => None,
-        }
-    }
-}
-
 /// The mailbox of one shard.
 #[derive(Debug, Default)]
 pub struct Mailbox {
-    queue: Mutex<Vec<Entry>>,
+    queue: Mutex<Vec<ShardMessage>>,
     /// The sum of the queued messages' weights.
     len: AtomicUsize,
     /// The bytes per unit of [`ShardMessage::weight`]; 0 if size does not count.
@@ -180,22 +155,12 @@ pub struct Mailbox {
     /// Notified when a congested queue is emptied.
     emptied: Notify,
     lagging: AtomicBool,
-    /// Settings that accompany [`ShardMessage::Reconfigure`], which cannot gain a field.
-    shard_options: Mutex<Arc<ShardOptions>>,
 }
 
 // `AtomicWaker` stays usable after a panic, but does not declare it.
 impl std::panic::RefUnwindSafe for Mailbox {}
 
 impl Mailbox {
-    pub fn shard_options(&self) -> Arc<ShardOptions> {
-        Arc::clone(&self.shard_options.lock().unwrap_or_else(std::sync::PoisonError::into_inner))
-    }
-
-    pub fn set_shard_options(&self, shard_options: Arc<ShardOptions>) {
-        *self.shard_options.lock().unwrap_or_else(std::sync::PoisonError::into_inner) = shard_options;
-    }
-
     /// A mailbox that is also congested once its messages take about `bytes`.
     pub fn within(bytes: usize) -> Mailbox {
         Mailbox { unit: bytes / CONGESTED_LEN, ..Mailbox::default() }
@@ -208,17 +173,13 @@ impl Mailbox {
 
     /// Adds several messages with one wakeup.
     pub fn push_all(&self, mail: impl IntoIterator<Item = ShardMessage>) {
-        self.push_entries(mail.into_iter().map(Entry::Message));
-    }
-
-    pub fn push_entries(&self, entries: impl IntoIterator<Item = Entry>) {
-        if self.append(entries) || self.take_owed_wakeup() {
+        if self.append(mail) || self.take_owed_wakeup() {
             self.wake();
         }
     }
 
     /// Returns true if the queue was empty.
-    fn append(&self, entries: impl IntoIterator<Item = Entry>) -> bool {
+    fn append(&self, entries: impl IntoIterator<Item = ShardMessage>) -> bool {
         let mut queue = self.queue.lock().unwrap_or_else(PoisonError::into_inner);
         let was_empty = queue.is_empty();
         let mut weight = if was_empty { 0 } else { self.len.load(Ordering::Relaxed) };
@@ -288,14 +249,8 @@ impl Mailbox {
         }
     }
 
-    /// Moves all messages to `into`.
+    /// Swaps the queue with the empty `into`.
     pub fn take(&self, into: &mut Vec<ShardMessage>) {
-        let mut entries = Vec::new();
-        self.swap_queue(&mut entries);
-        into.extend(entries.into_iter().filter_map(Entry::into_released));
-    }
-
-    fn swap_queue(&self, into: &mut Vec<Entry>) {
         let mut queue = self.queue.lock().unwrap_or_else(PoisonError::into_inner);
         std::mem::swap(&mut *queue, into);
         let taken = self.len.swap(0, Ordering::Relaxed);
@@ -306,11 +261,11 @@ impl Mailbox {
     }
 
     /// Swaps the queue with the empty `into`, and wakes `waker` when more arrives.
-    pub fn take_and_listen(&self, into: &mut Vec<Entry>, waker: &std::task::Waker) {
+    pub fn take_and_listen(&self, into: &mut Vec<ShardMessage>, waker: &std::task::Waker) {
         // The queue's lock orders this before any push that the take misses.
         self.has_listener.store(true, Ordering::Relaxed);
         self.listener.register(waker);
-        self.swap_queue(into);
+        self.take(into);
     }
 
     /// Waits for a message.
@@ -328,7 +283,7 @@ impl Sink for StoreSink {
     }
 
     fn enqueue(&mut self, events: Vec<Event>) {
-        if self.0.append(events.into_iter().map(|event| Entry::Message(ShardMessage::Store(event)))) {
+        if self.0.append(events.into_iter().map(ShardMessage::Store)) {
             self.0.is_owed_wakeup.store(true, Ordering::Release);
         }
     }
@@ -339,10 +294,6 @@ impl Sink for StoreSink {
             self.0.is_owed_wakeup.store(false, Ordering::Relaxed);
             self.0.wake();
         }
-    }
-
-    fn notify(&mut self, notices: Notices) {
-        self.0.push_entries([Entry::Notices(notices)]);
     }
 
     fn room(&self) -> Room {

@@ -24,9 +24,9 @@ use identity::{Identities, split_header};
 use mast_base::fair::Flow;
 use mast_base::sync::lock;
 use mast_base::task;
-use mast_core::cluster::cast::Cast;
 use mast_core::cluster::wire::{self, decode, encode};
 use mast_core::ids::{NodeId, SessionUid, TenantId};
+use mast_core::peer::cast::Cast;
 use mast_core::tenant::registry::Registry;
 use mast_mailbox::{Mailbox, ShardMessage};
 use mast_obs::memory::Pressure;
@@ -422,9 +422,9 @@ impl Bus {
 mod tests {
 
     use super::*;
-    use mast_core::cluster::mail::Letter;
     use mast_core::ids::{SessionUid, ShardIx, TenantId};
     use mast_core::message::{Message, MessageParts, QoS};
+    use mast_core::peer::sequenced::Letter;
     use mast_core::store::position::Seq;
 
     fn bus() -> Bus {

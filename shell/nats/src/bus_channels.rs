@@ -7,9 +7,9 @@ use super::link::channel::{Outcome, Packet, Receiver, Sender};
 use super::link::group_of;
 use bytes::Bytes;
 use mast_base::fair::Flow;
-use mast_core::cluster::cast::Cast;
 use mast_core::cluster::wire::Mail;
 use mast_core::ids::{NodeId, ShardIx};
+use mast_core::peer::cast::Cast;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 use tokio::time::Instant;
@@ -215,9 +215,9 @@ impl Channels {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use mast_core::cluster::mail::Letter;
     use mast_core::ids::{SessionUid, TenantId};
     use mast_core::message::{Message, MessageParts, QoS};
+    use mast_core::peer::sequenced::Letter;
 
     fn qos_0(tenant: u32) -> Mail {
         Mail::Cast(Cast::Route(Message::new(&MessageParts {

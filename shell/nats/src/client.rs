@@ -8,9 +8,9 @@ use super::shared::{CommitOrigin, Shared};
 use mast_base::task;
 use mast_core::ids::{OpId, SessionUid, ShardIx, TenantId};
 use mast_core::store::key::Key;
-use mast_core::store::partitioned::BacklogScope;
-use mast_core::store::port::{Durability, Read, Refusal, Write};
+use mast_core::store::port::{Durability, Refusal, Write};
 use mast_core::store::position::Seq;
+use mast_core::store::read::Read;
 use mast_core::tenant::limits::Limits;
 use mast_core::tenant::registry::Registry;
 use mast_core::topic::Shapes;
@@ -54,24 +54,10 @@ impl NatsClient {
     /// # Errors
     /// The store is shut down. No event follows.
     pub fn read(&self, shard: ShardIx, op: OpId, read: Read) -> Result<(), Refusal> {
-        self.read_scoped(shard, op, read, BacklogScope::All)
-    }
-
-    /// Like [`Self::read`], but the result counts only the messages in `scope` as waiting or lost.
-    ///
-    /// # Errors
-    /// The store has shut down, and no event will follow.
-    pub fn read_scoped(
-        &self,
-        shard: ShardIx,
-        op: OpId,
-        read: Read,
-        scope: BacklogScope,
-    ) -> Result<(), Refusal> {
         if *self.shared.closed.borrow() {
             return Err(Refusal::Unavailable);
         }
-        task::spawn_on(&self.runtime, Arc::clone(&self.log).read(shard, op, read, scope));
+        task::spawn_on(&self.runtime, Arc::clone(&self.log).read(shard, op, read));
         Ok(())
     }
 

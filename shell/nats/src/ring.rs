@@ -2,8 +2,9 @@
 
 use mast_core::ids::{SessionUid, TenantId};
 use mast_core::message::Message;
-use mast_core::store::port::{Append, LogEntry, LogRead};
+use mast_core::store::port::Append;
 use mast_core::store::position::Seq;
+use mast_core::store::read::{LogEntry, LogRead};
 use mast_core::topic::filter::matches;
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Bound;
@@ -43,10 +44,13 @@ impl CachedMessage {
     #[must_use]
     pub fn wanted(&self, read: &LogRead) -> Option<LogEntry> {
         let message = &self.message;
-        if message.tenant != read.tenant || self.seq <= read.after.0 || message.is_expired(read.now) {
+        let seq = Seq(self.seq);
+        if message.tenant != read.tenant
+            || read.after.covers(seq.partition(), seq)
+            || message.is_expired(read.now)
+        {
             return None;
         }
-        let seq = Seq(self.seq);
         let spilled = self.spill.is_some();
         let hit = match &self.spill {
             Some(uids) => read.spill_of.is_some_and(|uid| uids.contains(&uid)),

@@ -15,9 +15,10 @@ use bytes::Bytes;
 use mast_base::sync::lock;
 use mast_core::ids::{OpId, ShardIx, TenantId};
 use mast_core::store::key::Space;
-use mast_core::store::notice::{Notices, StoreNotice};
-use mast_core::store::port::{CommitResult, Committed, Expect, ReadResult, Refusal, Write};
+use mast_core::store::notice::StoreNotice;
+use mast_core::store::port::{CommitResult, Committed, Expect, Refusal, Write};
 use mast_core::store::position::{Partition, Seq};
+use mast_core::store::read::ReadResult;
 use mast_core::tenant::registry::{OWN, Registry};
 use mast_store::{Event, Sink, StoreHealth};
 use std::collections::{BTreeMap, VecDeque};
@@ -284,7 +285,7 @@ impl Shared {
 
     pub(super) fn notify(&self, notice: StoreNotice) {
         for sink in &self.sinks {
-            lock(sink).notify(Notices::new(vec![notice.clone()], None));
+            lock(sink).deliver(vec![Event::Notices(vec![notice.clone()])]);
         }
     }
 

@@ -74,6 +74,11 @@ impl Trace {
             Seen::Input(Input::Ended { conn }) => {
                 line(&mut out, time, &format!("{} closed its sending direction", name(*conn)));
             }
+            Seen::Input(Input::Unread { conn, unread }) => {
+                let what = if *unread { "reading paused" } else { "reading resumed" };
+                line(&mut out, time, &format!("{} {what}", name(*conn)));
+            }
+            Seen::Skipped(kind) => line(&mut out, time, &format!("in  ({kind})")),
             Seen::Input(input) => line(&mut out, time, &format!("in  {}", clipped(input))),
             Seen::Effect(effect) => line(&mut out, time, &format!("out {}", clipped(effect))),
             Seen::Wrote { conn, out: output, mut n } => {
@@ -86,10 +91,6 @@ impl Trace {
                     n -= taken;
                 });
                 packets(&mut out, time, &format!("{} <", name(conn)), state.version, &mut state.sent);
-            }
-            Seen::Unread { conn, unread } => {
-                let what = if unread { "reading paused" } else { "reading resumed" };
-                line(&mut out, time, &format!("{} {what}", name(conn)));
             }
         }
         out

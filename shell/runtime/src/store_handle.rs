@@ -4,9 +4,9 @@ use mast_base::model::declared::{HistoryUse, StreamObject};
 use mast_base::shares::RecentRefusals;
 use mast_core::ids::{OpId, ShardIx, TenantId};
 use mast_core::store::key::Key;
-use mast_core::store::partitioned::{BacklogScope, Query};
-use mast_core::store::port::{Durability, Read, Refusal, Write};
+use mast_core::store::port::{Durability, Refusal, Write};
 use mast_core::store::position::Position;
+use mast_core::store::read::Read;
 use mast_core::tenant::limits::Limits;
 use mast_core::tenant::registry::Registry;
 use mast_core::timeline::Timeline;
@@ -38,32 +38,6 @@ impl StoreHandle {
     pub async fn catch_up(&self, tenant: TenantId, filter: &str) -> bool {
         let StoreHandle::Shared(store) = self else { return true };
         store.log().wait_for_filter(tenant, filter).await
-    }
-
-    /// Whether every reader of this store understands a message with an origin.
-    pub(crate) fn accepts_origin(&self) -> bool {
-        match self {
-            StoreHandle::Own(_) => true,
-            StoreHandle::Shared(store) => store.log().supports(mast_nats::cluster_record::ORIGIN),
-        }
-    }
-
-    /// Whether every node that may take over a delayed publish knows how to send it.
-    pub(crate) fn accepts_delays(&self) -> bool {
-        match self {
-            StoreHandle::Own(_) => true,
-            StoreHandle::Shared(store) => store.log().supports(mast_nats::cluster_record::DELAYED_PUBLISHES),
-        }
-    }
-
-    /// Whether every reader of this store understands cursor pages.
-    pub(crate) fn reads_cursor_pages(&self) -> bool {
-        matches!(self, StoreHandle::Shared(store) if store.log().supports(mast_nats::cluster_record::LARGE_FLEETS))
-    }
-
-    /// Whether this is a cluster whose nodes all understand the optional fields of a group's cursor.
-    pub(crate) fn reads_cursor_fields(&self) -> bool {
-        matches!(self, StoreHandle::Shared(store) if store.log().supports(mast_nats::cluster_record::ORIGIN_FIELDS))
     }
 
     /// This node's refusals of tenants that have used their share of the store.
@@ -112,23 +86,9 @@ impl StoreHandle {
     /// # Errors
     /// The store has shut down, and no event will follow.
     pub fn read(&self, shard: ShardIx, op: OpId, read: Read) -> Result<(), Refusal> {
-        self.read_scoped(shard, op, read, BacklogScope::All)
-    }
-
-    /// Like [`Self::read`], but the result counts only the messages in `scope` as waiting or lost.
-    ///
-    /// # Errors
-    /// The store has shut down, and no event will follow.
-    pub fn read_scoped(
-        &self,
-        shard: ShardIx,
-        op: OpId,
-        read: Read,
-        scope: BacklogScope,
-    ) -> Result<(), Refusal> {
         match self {
-            StoreHandle::Own(store) => store.read_scoped(shard, op, with_gap_size(read), scope),
-            StoreHandle::Shared(store) => store.read_scoped(shard, op, read, scope),
+            StoreHandle::Own(store) => store.read(shard, op, read),
+            StoreHandle::Shared(store) => store.read(shard, op, read),
         }
     }
 
@@ -295,16 +255,5 @@ impl StoreHandle {
             StoreHandle::Own(store) => Some(store.stats()),
             StoreHandle::Shared(_) => None,
         }
-    }
-}
-
-/// The responses to the released reads leave out the messages that are gone. Those to the equivalent queries count them.
-fn with_gap_size(read: Read) -> Read {
-    match read {
-        Read::Log(read) => Query::Log { read, from: Default::default(), stored: true }.into(),
-        Read::Bound { read, max_count, max_bytes } => {
-            Query::Bound { read, from: Default::default(), max_count, max_bytes }.into()
-        }
-        other => other,
     }
 }

@@ -11,10 +11,10 @@ use mast_base::model::declared::{HistoryUse, StreamObject};
 use mast_core::ids::{OpId, ShardIx, TenantId};
 use mast_core::store::key::Key;
 use mast_core::store::needs::LogNeeds;
-use mast_core::store::partitioned::BacklogScope;
-use mast_core::store::port::{Append, Durability, LogEntry, LogRead, Read, Refusal, Write};
+use mast_core::store::port::{Append, Durability, Refusal, Write};
 use mast_core::store::position::Seq;
 use mast_core::store::position::{Partition, Position};
+use mast_core::store::read::{LogEntry, LogRead, Read};
 use mast_core::tenant::limits::Limits;
 use mast_core::tenant::registry::Registry;
 use mast_core::timeline::Timeline;
@@ -144,21 +144,7 @@ impl StoreClient {
     /// # Errors
     /// The store is shut down: no event will come.
     pub fn read(&self, shard: ShardIx, op: OpId, read: Read) -> Result<(), Refusal> {
-        self.read_scoped(shard, op, read, BacklogScope::All)
-    }
-
-    /// Like [`Self::read`], but the result counts only the messages in `scope` as waiting or lost.
-    ///
-    /// # Errors
-    /// The store has shut down, and no event will follow.
-    pub fn read_scoped(
-        &self,
-        shard: ShardIx,
-        op: OpId,
-        read: Read,
-        scope: BacklogScope,
-    ) -> Result<(), Refusal> {
-        let queued = self.shared.reads.push(ReadRequest { shard, op, read, scope });
+        let queued = self.shared.reads.push(ReadRequest { shard, op, read });
         if queued { Ok(()) } else { Err(Refusal::Unavailable) }
     }
 

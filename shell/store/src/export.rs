@@ -10,8 +10,8 @@ use mast_base::model::usage;
 use mast_core::ids::{SessionUid, TenantId};
 use mast_core::message::Message;
 use mast_core::store::key::Key;
-use mast_core::store::partitioned::Since;
 use mast_core::store::position::{Partition, Position, Seq};
+use mast_core::store::read::Since;
 use mast_core::time::Wall;
 use mast_core::transfer::Transfer;
 use std::io;
@@ -189,14 +189,14 @@ impl Export for StoreClient {
         head: &Position,
         each: Each<'_, Arc<Message>>,
     ) -> io::Result<u64> {
-        let since = Since::decode(since);
+        let since = Since::of(since);
         let mut after = history::begins_after(&self.shared.index(), tenant, filter).unwrap_or(0);
         let mut damaged = 0;
         let upto = head.get(Partition(0)).0;
         while after < upto {
             let page = history::page(&self.shared, &history::read_of(tenant, filter, after), since, upto);
-            let (page, _) = page.map_err(|_| io::Error::other("the log cannot be read"))?;
-            after = page.upto.0;
+            let page = page.map_err(|_| io::Error::other("the log cannot be read"))?;
+            after = page.upto.get(Partition(0)).0;
             damaged += page.lost.len() as u64;
             page.entries.into_iter().try_for_each(|entry| each(entry.message))?;
         }

@@ -1,12 +1,12 @@
 //! Tells readers how many of their messages an age or size limit has deleted. See `index/evicted.rs`.
 
 use crate::reader::select_for;
-use crate::shared::Shared;
+use crate::shared::{Event, Shared};
 use mast_core::ids::ShardIx;
-use mast_core::store::notice::{Notices, StoreNotice};
-use mast_core::store::partitioned::{BacklogScope, Measurement, Response, UncountedLoss};
-use mast_core::store::port::{LogPage, LogRead, ReadResult, Refusal};
-use mast_core::store::position::{Position, Seq};
+use mast_core::store::notice::StoreNotice;
+use mast_core::store::port::Refusal;
+use mast_core::store::position::{Partition, Seq};
+use mast_core::store::read::{BacklogScope, LogPage, LogRead, Measured, Measurement};
 
 /// How often a count is tried while a sweep removes its messages from the index.
 const ATTEMPTS: u32 = 3;
@@ -49,7 +49,7 @@ pub(super) fn trimmed_backlog(shared: &Shared, read: &LogRead, upto: u64) -> Res
         let index = shared.index();
         index.tenants.slot_of(read.tenant).map_or(0, |slot| index.tenants.get(slot).mark_for(read))
     };
-    let cut = trimmed.min(upto).max(read.after.0);
+    let cut = trimmed.min(upto).max(read.after_seq().0);
     Ok((count_all(BacklogScope::All, shared, read, cut)?.0, Seq(cut)))
 }
 
@@ -59,20 +59,17 @@ pub(super) fn add_gap(
     read: &LogRead,
     scope: BacklogScope,
     announced: u64,
-    result: ReadResult,
-) -> Result<ReadResult, Refusal> {
-    let ReadResult::Page(page) = &result else { return Ok(result) };
-    let end = match UncountedLoss::decode(page.first) {
-        UncountedLoss::UpTo(end) if end > read.after => end.0.min(announced),
-        _ => return Ok(result),
+    page: LogPage,
+) -> Result<LogPage, Refusal> {
+    let end = match page.uncounted_upto {
+        Some(end) if end > read.after_seq() => end.0.min(announced),
+        _ => return Ok(page),
     };
     Ok(match count_all(scope, shared, read, end)? {
-        (0, false) => result,
-        (0, true) => ReadResult::Page(LogPage { first: UncountedLoss::Nothing.encode(), ..page.clone() }),
+        (0, false) => page,
+        (0, true) => LogPage { uncounted_upto: None, ..page },
         // The trim may have overtaken the read, so the page's messages are left to the next one.
-        (trimmed, _) => {
-            Response::Log { entries: Vec::new(), upto: Position::from_iter([Seq(end)]), trimmed }.into()
-        }
+        (trimmed, _) => LogPage { upto: Seq(end).into(), trimmed, ..LogPage::default() },
     })
 }
 
@@ -83,15 +80,13 @@ pub(super) fn add_skipped(
     read: &LogRead,
     scope: BacklogScope,
     purpose: Measurement,
-    mut result: ReadResult,
-) -> Result<ReadResult, Refusal> {
-    if let ReadResult::Bound { floor, upto, dropped, .. } = &mut result {
-        let cut = if purpose == Measurement::Purge { *upto } else { *floor };
-        if cut > read.after {
-            *dropped = count_all(scope, shared, read, cut.0)?.0.max(*dropped);
-        }
+    mut measured: Measured,
+) -> Result<Measured, Refusal> {
+    let cut = if purpose == Measurement::Purge { &measured.upto } else { &measured.floor }.get(Partition(0));
+    if cut > read.after_seq() {
+        measured.dropped = count_all(scope, shared, read, cut.0)?.0.max(measured.dropped);
     }
-    Ok(result)
+    Ok(measured)
 }
 
 /// Makes the shards count what their offline sessions and groups have lost, so that the store can forget it. Returns false
@@ -119,7 +114,6 @@ pub(super) fn announce(shared: &Shared) -> bool {
 /// Sends notices to every shard.
 pub(super) fn notify(shared: &Shared, all: &[StoreNotice]) {
     for mut state in (0..).map_while(|shard| shared.sink(ShardIx(shard))) {
-        let notices = Notices::new(all.to_vec(), Some(Seq(state.announced)));
-        state.sink.notify(notices);
+        state.sink.deliver(vec![Event::Notices(all.to_vec())]);
     }
 }

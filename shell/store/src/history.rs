@@ -8,9 +8,9 @@ use super::index::{DISK_OVERHEAD, Index};
 use super::reader;
 use super::shared::Shared;
 use mast_core::ids::TenantId;
-use mast_core::store::partitioned::{BacklogScope, Response, SeekResult, Since, UncountedLoss};
-use mast_core::store::port::{LogFilter, LogPage, LogRead, ReadResult, Refusal};
+use mast_core::store::port::Refusal;
 use mast_core::store::position::{Partition, Position, Seq};
+use mast_core::store::read::{BacklogScope, LogEntry, LogFilter, LogPage, LogRead, SeekResult, Since};
 use mast_core::time::Wall;
 use mast_core::timeline::Timeline;
 use mast_core::topic::covers;
@@ -31,8 +31,7 @@ pub(super) fn read_of(tenant: TenantId, filter: &str, after: u64) -> LogRead {
         tenant,
         filters: [LogFilter { filter: filter.into(), start: Position::start() }].into(),
         spill_of: None,
-        partition: Partition(0),
-        after: Seq(after),
+        after: Seq(after).into(),
         max_entries: 4096,
         max_bytes: 1 << 20,
         now: LogRead::WITH_EXPIRED,
@@ -79,7 +78,10 @@ fn floor_of(tenant: &Tenant, read: &LogRead) -> (u64, Wall) {
 
 /// A page whose evicted messages have yet to be counted. A sweep can run at any time before that.
 struct UncountedPage {
-    page: LogPage,
+    entries: Vec<LogEntry>,
+    lost: Vec<Seq>,
+    /// The sequence at which the page ends.
+    end: u64,
     /// The reader wants the messages after this sequence.
     after: u64,
     /// The page skips the messages up to this sequence.
@@ -90,41 +92,45 @@ impl UncountedPage {
     fn read(shared: &Shared, read: &LogRead, since: Since, upto: u64) -> Result<UncountedPage, Refusal> {
         let timeline = shared.clock().timeline();
         let time = since.earliest();
-        let after =
-            read.after.0.max(shared.index().seq_before(timeline.moment_of(time))).min(upto.max(read.after.0));
+        let after = read
+            .after_seq()
+            .0
+            .max(shared.index().seq_before(timeline.moment_of(time)))
+            .min(upto.max(read.after_seq().0));
         let floor = floor_of(tenant_of(&shared.index(), read.tenant).ok_or(Refusal::Unavailable)?, read).0;
         let (mut entries, lost, end) =
-            reader::page(shared, &LogRead { after: Seq(after), ..read.clone() }, upto, Some(floor))?;
+            reader::page(shared, &LogRead { after: Seq(after).into(), ..read.clone() }, upto, Some(floor))?;
         entries.retain(|entry| {
             since == Since::Start
                 || entry.message.origin().is_some_and(|origin| timeline.is_since(origin.time, time))
         });
-        let page = LogPage { entries, lost, upto: Seq(end), first: UncountedLoss::Nothing.encode() };
-        Ok(UncountedPage { page, after, floor })
+        Ok(UncountedPage { entries, lost, end, after, floor })
     }
 
-    fn count(self, shared: &Shared, read: &LogRead, since: Since) -> Result<(LogPage, u64), Refusal> {
-        let UncountedPage { mut page, after, floor } = self;
+    fn count(self, shared: &Shared, read: &LogRead, since: Since) -> Result<LogPage, Refusal> {
+        let UncountedPage { mut entries, mut lost, end, after, floor } = self;
         let timeline = shared.clock().timeline();
         let time = since.earliest();
-        let mut rest = LogRead { after: Seq(after), ..read.clone() };
+        let mut rest = LogRead { after: Seq(after).into(), ..read.clone() };
         let mut skipped = 0;
         // A group's backlog can be older than the stream.
         if after < floor && since == Since::Start && read.spill_of.is_some() {
-            (skipped, rest.after) = super::gaps::trimmed_backlog(shared, &rest, floor.min(page.upto.0))?;
+            let (count, cut) = super::gaps::trimmed_backlog(shared, &rest, floor.min(end))?;
+            skipped = count;
+            rest.after = cut.into();
         }
 
         // Under one lock, a swept copy is either in the page or in the count.
         let index = shared.index();
         let tenant = tenant_of(&index, read.tenant).ok_or(Refusal::Unavailable)?;
         if read.spill_of.is_some() {
-            page.entries.retain(|entry| !entry.spilled || index.blocks.get(entry.seq.0).is_some());
-            page.lost.retain(|seq| index.blocks.get(seq.0).is_some());
+            entries.retain(|entry| !entry.spilled || index.blocks.get(entry.seq.0).is_some());
+            lost.retain(|seq| index.blocks.get(seq.0).is_some());
         }
         // Once the clock is set back, evictions no longer raise `evicted`. A reader that began at that time has read
         // past the mark of then, so its position shows whether it was overtaken.
         let is_judged_by_position =
-            timeline.was_set_before(time) && read.after.0 > created_after(&index, read);
+            timeline.was_set_before(time) && read.after_seq().0 > created_after(&index, read);
         // An eviction may have overtaken the read.
         let (mark, evicted) = floor_of(tenant, read);
         let has_gap = after < mark
@@ -139,49 +145,18 @@ impl UncountedPage {
             history.max(count(&copies)).max(u64::from(has_gap && after < end))
         };
 
-        let mut trimmed = evicted_upto(page.upto.0);
-        if trimmed > 0
-            && let Some(&damaged) = page.lost.first()
-        {
-            // No response can report both kinds of loss, so the later one is left to the next read.
-            trimmed = evicted_upto(damaged.0 - 1);
-            let end = if trimmed > 0 { Seq(damaged.0 - 1) } else { damaged };
-            page.entries.retain(|entry| entry.seq <= end);
-            page.lost.retain(|seq| *seq <= end);
-            page.upto = end;
-            debug_assert!(read.after < end, "a page that reports a loss advances");
-        }
-        Ok((page, trimmed))
+        let trimmed = evicted_upto(end);
+        Ok(LogPage { entries, lost, upto: Seq(end).into(), trimmed, uncounted_upto: None })
     }
 }
 
-/// One page, and how many messages up to its end were evicted. A gap in what had been delivered counts as one. A page with
-/// damaged messages has no evicted ones.
-pub(super) fn page(
-    shared: &Shared,
-    read: &LogRead,
-    since: Since,
-    upto: u64,
-) -> Result<(LogPage, u64), Refusal> {
+/// One page, with the number of messages up to its end that were evicted. A gap in what had been delivered counts as one.
+pub(super) fn page(shared: &Shared, read: &LogRead, since: Since, upto: u64) -> Result<LogPage, Refusal> {
     UncountedPage::read(shared, read, since, upto)?.count(shared, read, since)
 }
 
-/// Responds to `Query::History`.
-pub(super) fn respond(
-    shared: &Shared,
-    read: &LogRead,
-    since: Since,
-    announced: u64,
-) -> Result<ReadResult, Refusal> {
-    let (page, trimmed) = page(shared, read, since, announced)?;
-    if !page.lost.is_empty() {
-        return Ok(ReadResult::Page(page));
-    }
-    Ok(Response::Log { entries: page.entries, upto: Position::from_iter([page.upto]), trimmed }.into())
-}
-
-/// Responds to `Query::Seek`.
-pub(super) fn seek(shared: &Shared, read: &LogRead, since: Wall) -> Response {
+/// Responds to `Read::Seek`.
+pub(super) fn seek(shared: &Shared, read: &LogRead, since: Wall) -> SeekResult {
     let timeline = shared.clock().timeline();
     let index = shared.index();
     let tenant = tenant_of(&index, read.tenant);
@@ -191,7 +166,7 @@ pub(super) fn seek(shared: &Shared, read: &LogRead, since: Wall) -> Response {
     let has_gap = tenant
         .and_then(|tenant| start_of(tenant, read))
         .is_some_and(|(intact, evicted)| after < intact && is_evicted_since(&timeline, evicted, since));
-    SeekResult { position: Position::from_iter([Seq(after.max(mark.unwrap_or(0)))]), has_gap }.encode()
+    SeekResult { position: Position::from_iter([Seq(after.max(mark.unwrap_or(0)))]), has_gap }
 }
 
 /// The bytes of history that each tenant with streams must give up, by slot: `factor` times its excess over its own limit,
@@ -233,7 +208,7 @@ struct Oldest {
 /// Finds the messages of `read` up to `expired`, and further ones up to `upto` until they make up `excess` bytes.
 fn oldest(shared: &Shared, read: &LogRead, expired: u64, upto: u64, excess: u64) -> Option<Oldest> {
     let upto = if excess == 0 { upto.min(expired) } else { upto };
-    if upto <= read.after.0 {
+    if upto <= read.after_seq().0 {
         return None;
     }
     let mut found = Oldest::default();
@@ -405,20 +380,11 @@ mod tests {
         let mut evicted = 0;
         let mut after = 0;
         while after < end {
-            let next = match respond(&shared, &group_read(after), Since::Start, end) {
-                Ok(ReadResult::Page(page)) => {
-                    intact += page.entries.len();
-                    damaged += page.lost.len();
-                    page.upto
-                }
-                Ok(ReadResult::Partitioned(response)) => {
-                    let Response::Log { entries, upto, trimmed } = *response else { panic!("not a page") };
-                    intact += entries.len();
-                    evicted += trimmed;
-                    upto.get(Partition(0))
-                }
-                other => panic!("{other:?}"),
-            };
+            let page = page(&shared, &group_read(after), Since::Start, end).expect("a page");
+            intact += page.entries.len();
+            damaged += page.lost.len();
+            evicted += page.trimmed;
+            let next = page.upto.get(Partition(0));
             assert!(next.0 > after, "the read stays at {after}");
             after = next.0;
         }
@@ -441,10 +407,10 @@ mod tests {
         let shared = store_with(&[GroupCopy, Intact, GroupCopy]);
         let read = group_read(0);
         let uncounted = UncountedPage::read(&shared, &read, Since::Start, 3).expect("a page");
-        assert_eq!(uncounted.page.entries.len(), 3);
+        assert_eq!(uncounted.entries.len(), 3);
         trim(&shared, 2);
-        let (page, evicted) = uncounted.count(&shared, &read, Since::Start).expect("a count");
+        let page = uncounted.count(&shared, &read, Since::Start).expect("a count");
         assert_eq!(Vec::from_iter(page.entries.iter().map(|entry| entry.seq)), [Seq(2), Seq(3)]);
-        assert_eq!(evicted, 1);
+        assert_eq!(page.trimmed, 1);
     }
 }

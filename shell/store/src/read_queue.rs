@@ -4,8 +4,7 @@
 use super::shared::ReadRequest;
 use mast_base::fair::{FairQueue, Flow};
 use mast_base::sync::lock;
-use mast_core::store::partitioned::Query;
-use mast_core::store::port::Read;
+use mast_core::store::read::Read;
 use std::sync::{Condvar, Mutex, PoisonError};
 
 /// What reading a page is charged: one turn.
@@ -38,25 +37,17 @@ impl State {
 }
 
 fn cost_of(read: &Read) -> usize {
-    match read {
-        Read::Bound { .. } => SCAN_COST,
-        Read::Partitioned(query) if matches!(**query, Query::Bound { .. }) => SCAN_COST,
-        _ => PAGE_COST,
-    }
+    if matches!(read, Read::Bound { .. }) { SCAN_COST } else { PAGE_COST }
 }
 
 fn flow_of(read: &Read) -> Flow {
     let tenant = match read {
-        Read::Log(read) | Read::Bound { read, .. } => Some(read.tenant),
-        Read::Partitioned(query) => match &**query {
-            Query::Log { read, .. }
-            | Query::Bound { read, .. }
-            | Query::History { read, .. }
-            | Query::Seek { read, .. } => Some(read.tenant),
-            Query::Payloads { tenant, .. } => Some(*tenant),
-            _ => None,
-        },
-        Read::At { .. } | Read::Client { .. } | Read::Barrier => None,
+        Read::Log { read, .. }
+        | Read::Bound { read, .. }
+        | Read::History { read, .. }
+        | Read::Seek { read, .. } => Some(read.tenant),
+        Read::Payloads { tenant, .. } => Some(*tenant),
+        _ => None,
     };
     Flow {
         group: tenant.map_or(NO_TENANT, |tenant| tenant.0.into()),
@@ -107,9 +98,10 @@ impl ReadQueue {
 mod tests {
     use super::*;
     use mast_core::ids::{OpId, ShardIx, TenantId};
-    use mast_core::store::partitioned::BacklogScope;
-    use mast_core::store::port::LogRead;
-    use mast_core::store::position::{Partition, Seq};
+    use mast_core::store::position::Position;
+    use mast_core::store::read::BacklogScope;
+    use mast_core::store::read::LogRead;
+    use mast_core::store::read::Measurement;
     use mast_core::time::Wall;
 
     fn log_read(tenant: u32) -> LogRead {
@@ -117,8 +109,7 @@ mod tests {
             tenant: TenantId(tenant),
             filters: [].into(),
             spill_of: None,
-            partition: Partition(0),
-            after: Seq(0),
+            after: Position::start(),
             max_entries: 1,
             max_bytes: 1,
             now: Wall(0),
@@ -128,10 +119,14 @@ mod tests {
     /// Queues 100 scans of tenant 1, then 20 page reads of `tenant`. Returns the scans that precede the last page.
     fn scans_before_the_pages_of(tenant: u32) -> usize {
         let queue = ReadQueue::default();
-        let scans = (0..100).map(|_| Read::Bound { read: log_read(1), max_count: 1, max_bytes: 1 });
-        for (idx, read) in (0..).zip(scans.chain((0..20).map(|_| Read::Log(log_read(tenant))))) {
+        let scope = BacklogScope::All;
+        let scans =
+            (0..100).map(|_| Read::Bound { read: log_read(1), scope, measurement: Measurement::Count });
+        for (idx, read) in
+            (0..).zip(scans.chain((0..20).map(|_| Read::Log { read: log_read(tenant), scope, stored: true })))
+        {
             let op = OpId { idx, generation: 0 };
-            assert!(queue.push(ReadRequest { shard: ShardIx(0), op, read, scope: BacklogScope::All }));
+            assert!(queue.push(ReadRequest { shard: ShardIx(0), op, read }));
         }
         let order: Vec<_> = std::iter::from_fn(|| queue.take()).map(|request| request.op.idx).collect();
         let (scans, pages): (Vec<u32>, Vec<u32>) = order.iter().partition(|idx| **idx < 100);

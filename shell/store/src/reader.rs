@@ -16,9 +16,11 @@ use super::shared::{Event, ReadRequest, Shared};
 use super::stats::add;
 use mast_core::ids::{SessionUid, TenantId};
 use mast_core::message::Message;
-use mast_core::store::partitioned::{BacklogScope, Measurement, Query, Since, UncountedLoss};
-use mast_core::store::port::{LogEntry, LogPage, LogRead, Read, ReadResult, Refusal};
+use mast_core::store::port::Refusal;
 use mast_core::store::position::Seq;
+use mast_core::store::read::{
+    BacklogScope, LogEntry, LogPage, LogRead, Measured, Measurement, Read, ReadResult,
+};
 use mast_core::time::Wall;
 use std::collections::BTreeMap;
 use std::io;
@@ -38,39 +40,36 @@ const BOUND_ATTEMPTS: u32 = 3;
 
 /// Serves one read and delivers the result.
 pub fn serve(shared: &Shared, request: ReadRequest) {
-    let ReadRequest { shard, op, read, scope } = request;
+    let ReadRequest { shard, op, read } = request;
     // A read must not return messages that have not yet been announced to this shard.
     let announced = shared.sink(shard).map_or(0, |state| state.announced);
-    let measure = |read: &LogRead, max_count, max_bytes| {
-        (0..BOUND_ATTEMPTS)
-            .find_map(|_| bound_backlog(shared, read, scope, announced, max_count, max_bytes).transpose())
-            .unwrap_or(Err(Refusal::Unavailable))
-    };
     let result = match read {
-        Read::Log(read) => read_log(shared, &read, announced),
-        Read::At { seqs, .. } => read_sequences(shared, &seqs),
-        Read::Bound { read, max_count, max_bytes } => measure(&read, max_count, max_bytes),
-        Read::Partitioned(query) => match &*query {
-            Query::Payloads { tenant, wanted } => super::retained::read(shared, *tenant, wanted),
-            Query::History { read, since, .. } if !shared.index().has_failed() => {
-                super::history::respond(shared, read, Since::decode(*since), announced)
-            }
-            Query::Log { read, .. } => read_log(shared, read, announced)
-                .and_then(|page| super::gaps::add_gap(shared, read, scope, announced, page)),
-            Query::Bound { read, max_count, max_bytes, .. } => measure(read, *max_count, *max_bytes)
-                .and_then(|result| {
-                    let purpose = Measurement::decode(*max_count, *max_bytes);
-                    super::gaps::add_skipped(shared, read, scope, purpose, result)
-                }),
-            Query::Seek { read, since } => Ok(super::history::seek(shared, read, *since).into()),
-
-            _ => Err(Refusal::Unavailable),
-        },
+        Read::Log { read, scope, .. } => read_log(shared, &read, announced)
+            .and_then(|page| super::gaps::add_gap(shared, &read, scope, announced, page))
+            .map(ReadResult::Page),
+        Read::At { seqs, .. } => read_sequences(shared, &seqs).map(ReadResult::Page),
+        Read::Bound { read, scope, measurement } => (0..BOUND_ATTEMPTS)
+            .find_map(|_| bound_backlog(shared, &read, scope, announced, measurement).transpose())
+            .unwrap_or(Err(Refusal::Unavailable))
+            .and_then(|measured| super::gaps::add_skipped(shared, &read, scope, measurement, measured))
+            .map(ReadResult::Bound),
+        Read::History { read, since, .. } => {
+            super::history::page(shared, &read, since, announced).map(ReadResult::Page)
+        }
+        Read::Seek { read, since } => Ok(ReadResult::Seek(super::history::seek(shared, &read, since))),
+        Read::Payloads { tenant, wanted } => super::retained::read(shared, tenant, &wanted),
         // Only the cluster store supports these reads.
-        Read::Client { .. } | Read::Barrier => Err(Refusal::Unavailable),
+        Read::Client { .. }
+        | Read::Session { .. }
+        | Read::Owned { .. }
+        | Read::Retained { .. }
+        | Read::LowWater { .. }
+        | Read::Barrier
+        | Read::FilterBarrier { .. } => Err(Refusal::Unavailable),
     };
     // If the index has lost entries, a page of the log could be missing messages.
-    let complete = !shared.index().has_failed() || matches!(result, Ok(ReadResult::Partitioned(_)));
+    let complete = !shared.index().has_failed()
+        || matches!(result, Ok(ReadResult::Retained { .. } | ReadResult::Seek(_)));
     let result = if complete { result } else { Err(Refusal::Unavailable) }.unwrap_or_else(ReadResult::Failed);
     add(&shared.counters.reads, 1);
     shared.deliver(shard, vec![Event::ReadDone { op, result }]);
@@ -110,7 +109,7 @@ pub(super) fn select_for(
     while let Some(i) = from {
         from = wanted.resolve(&*lock_index()?, read, i, STEPS_PER_LOCK as usize);
     }
-    let mut after = read.after.0;
+    let mut after = read.after_seq().0;
     if floor.is_none() {
         after = after.max(lock_index()?.tenants.get(slot).mark_for(read));
     }
@@ -148,26 +147,22 @@ pub(super) fn page(
     let stopped = select(shared, read, upto, floor, &mut take)?;
     let (entries, lost) = fetch(shared, picks, Some(read.tenant))?;
     debug_assert!(
-        entries.iter().all(|entry| read.after < entry.seq
+        entries.iter().all(|entry| read.after_seq() < entry.seq
             && entry.seq.0 <= stopped.unwrap_or(upto)
             && entry.message.tenant == read.tenant),
         "a page holds only its range and tenant"
     );
     // The caller can be ahead of the last announcement, because commits without messages are not announced.
-    Ok((entries, lost, stopped.unwrap_or(upto).max(read.after.0)))
+    Ok((entries, lost, stopped.unwrap_or(upto).max(read.after_seq().0)))
 }
 
 /// Reads the next page of a session's or group's backlog, up to the sequence `announced`.
-fn read_log(shared: &Shared, read: &LogRead, announced: u64) -> Result<ReadResult, Refusal> {
+fn read_log(shared: &Shared, read: &LogRead, announced: u64) -> Result<LogPage, Refusal> {
     let (entries, lost, upto) = page(shared, read, announced, None)?;
-    let loss = {
-        let index = shared.index();
-        let slot = index.tenants.slot_of(read.tenant);
-        slot.map_or(UncountedLoss::Nothing, |slot| {
-            UncountedLoss::UpTo(Seq(index.tenants.get(slot).mark_for(read)))
-        })
-    };
-    Ok(ReadResult::Page(LogPage { entries, lost, upto: Seq(upto), first: loss.encode() }))
+    let index = shared.index();
+    let uncounted_upto =
+        index.tenants.slot_of(read.tenant).map(|slot| Seq(index.tenants.get(slot).mark_for(read)));
+    Ok(LogPage { entries, lost, upto: Seq(upto).into(), trimmed: 0, uncounted_upto })
 }
 
 /// Reads one page of a tenant's log for an export: the messages after `after` and up to `upto`, whatever their topic or
@@ -206,7 +201,7 @@ pub(super) fn everything(
 }
 
 /// Reads the messages with the given sequences, omitting those that are no longer in the log.
-fn read_sequences(shared: &Shared, seqs: &[Seq]) -> Result<ReadResult, Refusal> {
+fn read_sequences(shared: &Shared, seqs: &[Seq]) -> Result<LogPage, Refusal> {
     let mut picks = Vec::with_capacity(seqs.len());
     for chunk in seqs.chunks(STEPS_PER_LOCK as usize) {
         let index = shared.index();
@@ -217,7 +212,7 @@ fn read_sequences(shared: &Shared, seqs: &[Seq]) -> Result<ReadResult, Refusal> 
     }
     let (entries, lost) = fetch(shared, picks, None)?;
     let upto = seqs.last().copied().unwrap_or_default();
-    Ok(ReadResult::Page(LogPage { entries, lost, upto, first: UncountedLoss::Nothing.encode() }))
+    Ok(LogPage { entries, lost, upto: upto.into(), ..LogPage::default() })
 }
 
 /// Finds how many of the oldest messages to drop so that a backlog fits the limits. Returns `None` if a concurrent trim
@@ -227,17 +222,17 @@ fn bound_backlog(
     read: &LogRead,
     reader: BacklogScope,
     announced: u64,
-    max_count: u64,
-    max_bytes: u64,
-) -> Result<Option<ReadResult>, Refusal> {
+    measurement: Measurement,
+) -> Result<Option<Measured>, Refusal> {
     let trimmed = || {
         let index = shared.index();
         index
             .tenants
             .slot_of(read.tenant)
-            .map(|slot| index.tenants.get(slot).mark_for(read).max(read.after.0))
+            .map(|slot| index.tenants.get(slot).mark_for(read).max(read.after_seq().0))
     };
-    let scope = Measurement::decode(max_count, max_bytes).scope(reader);
+    let scope = measurement.scope(reader);
+    let (max_count, max_bytes) = measurement.limits();
     let before = trimmed();
     // Two passes, so that memory does not grow with the backlog. The first counts messages (`left`) and bytes
     // (`total`). The second subtracts the oldest ones until the rest fits; `floor` is the last sequence that it drops.
@@ -250,7 +245,6 @@ fn bound_backlog(
     })?;
     let mut floor = 0;
     let mut dropped = 0;
-    let mut dropped_bytes = 0;
     let is_over = |left, total| left > max_count || total > max_bytes;
     if is_over(left, total) {
         select_for(scope, shared, read, announced, None, &mut |Pick { seq, place, .. }| {
@@ -258,7 +252,6 @@ fn bound_backlog(
             total = total.saturating_sub(place.size.into());
             floor = seq;
             dropped += 1;
-            dropped_bytes += u64::from(place.size);
             is_over(left, total) && left > 0
         })?;
         // Trimming between the passes would move the cut beyond what the limit requires.
@@ -266,11 +259,13 @@ fn bound_backlog(
             return Ok(None);
         }
     }
-
-    let kept = left;
-    let kept_bytes = total;
-    let upto = Seq(announced);
-    Ok(Some(ReadResult::Bound { floor: Seq(floor), dropped, dropped_bytes, kept, kept_bytes, upto }))
+    Ok(Some(Measured {
+        floor: Seq(floor).into(),
+        dropped,
+        kept: left,
+        kept_bytes: total,
+        upto: Seq(announced).into(),
+    }))
 }
 
 /// The messages that were loaded, and the sequences that were damaged.

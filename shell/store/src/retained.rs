@@ -13,9 +13,9 @@ use mast_base::sync::lock;
 use mast_core::ids::TenantId;
 use mast_core::message::Message;
 use mast_core::retained_summary::Summaries;
-use mast_core::store::partitioned::Response;
-use mast_core::store::port::{LogEntry, ReadResult, Refusal, Restored};
+use mast_core::store::port::{Refusal, Restored};
 use mast_core::store::position::{Partition, Seq};
+use mast_core::store::read::{LogEntry, ReadResult};
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Mutex};
 
@@ -57,7 +57,7 @@ impl Recent {
     }
 }
 
-/// Looks up retained messages by topic and sequence, in response to [`mast_core::store::partitioned::Query::Payloads`].
+/// Looks up retained messages by topic and sequence, in response to [`mast_core::store::read::Read::Payloads`].
 pub(super) fn read(
     shared: &Shared,
     tenant: TenantId,
@@ -81,7 +81,7 @@ pub(super) fn read(
         }
     }
     let entries = found.into_iter().flatten().map(|(seq, message)| LogEntry { seq, message, spilled: false });
-    Ok(Response::Retained { entries: entries.collect(), next: None }.into())
+    Ok(ReadResult::Retained { entries: entries.collect(), next: None })
 }
 
 /// The memory that the message with this record body takes on its way to a shard.

@@ -4,6 +4,7 @@
 use crate::state::SeededMap;
 use foldhash::fast::FixedState;
 use hashbrown::HashTable;
+use hashbrown::hash_map::EntryRef;
 use std::hash::BuildHasher;
 
 /// A tenant's keys are divided into parts that grow and shrink separately, so that this holds the writer up only briefly.
@@ -203,10 +204,12 @@ impl Revisions {
     /// Returns the previous revision.
     pub fn insert(&mut self, key: &[u8], revision: u64) -> Option<u64> {
         let (tenant, key) = split(key);
-        let keys = self
-            .tenants
-            .entry_ref(tenant)
-            .or_insert_with(|| TenantKeys { parts: vec![Part::default()], len: 0 });
+        let keys = match self.tenants.entry_ref(tenant) {
+            EntryRef::Occupied(entry) => entry.into_mut(),
+            EntryRef::Vacant(entry) => {
+                entry.insert_with_key(tenant.into(), TenantKeys { parts: vec![Part::default()], len: 0 })
+            }
+        };
         let previous = keys.insert(&self.hasher, key, revision);
         self.len += usize::from(previous.is_none());
         previous

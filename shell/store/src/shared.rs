@@ -11,9 +11,9 @@ use arc_swap::ArcSwap;
 use mast_base::sync::lock;
 use mast_core::ids::{OpId, ShardIx};
 use mast_core::store::key::Key;
-use mast_core::store::notice::Notices;
-use mast_core::store::partitioned::BacklogScope;
-use mast_core::store::port::{CommitResult, Committed, Durability, Read, ReadResult, Refusal, Write};
+use mast_core::store::notice::StoreNotice;
+use mast_core::store::port::{CommitResult, Committed, Durability, Refusal, Write};
+use mast_core::store::read::{Read, ReadResult};
 use mast_core::tenant::registry::Registry;
 use std::collections::VecDeque;
 use std::pin::Pin;
@@ -28,6 +28,8 @@ const COMMIT_MEMORY: usize = 512;
 /// An event that the store delivers to a shard.
 #[derive(Clone, Debug)]
 pub enum Event {
+    /// Notices of the store, in order with the announcements.
+    Notices(Vec<StoreNotice>),
     /// A commit completed.
     CommitDone {
         /// The operation, as given with the commit.
@@ -59,11 +61,6 @@ pub trait Sink: Send {
     }
 
     fn wake(&mut self) {}
-
-    /// Takes notices, in order with the events. A sink that was written for a release gets them as an announcement.
-    fn notify(&mut self, notices: Notices) {
-        self.deliver(vec![Event::Committed(notices.encode())]);
-    }
 
     /// Lets a store that supports backpressure wait before it announces commits made by others.
     fn room(&self) -> Room {
@@ -112,7 +109,6 @@ pub struct ReadRequest {
     pub(super) shard: ShardIx,
     pub(super) op: OpId,
     pub(super) read: Read,
-    pub(super) scope: BacklogScope,
 }
 
 /// A record to be moved: its sequence and body.

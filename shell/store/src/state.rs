@@ -12,7 +12,7 @@ use super::record::{self, GROUP_HEADER, GroupWriter, Record};
 use super::stats::{Counters, add};
 use bytes::Bytes;
 use foldhash::fast::FixedState;
-use hashbrown_released::HashMap;
+use hashbrown::HashMap;
 use mast_core::message::Message;
 use mast_core::time::Wall;
 use redb::{

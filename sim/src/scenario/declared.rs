@@ -9,8 +9,7 @@ use super::{
 };
 use crate::draw::Draw;
 use mast_core::declared::{GroupPolicy, OrderKey, StreamPolicy, anchor_id, is_anchor};
-use mast_core::ids::TenantId;
-use mast_core::options::ShardOptions;
+use mast_core::policy::{History, TenantPolicy};
 
 /// The filter of every group and of the stream.
 pub(crate) const FILTER: &str = "k/#";
@@ -52,12 +51,12 @@ impl Scenario {
     }
 
     /// Adds the groups and the stream of tenant 0.
-    pub(crate) fn declare(&self, options: &mut ShardOptions) {
+    pub(crate) fn declare(&self, policy: &mut TenantPolicy) {
         for name in self.groups() {
-            policy_of(name).into_iter().for_each(|policy| options.declare_group(TenantId(0), name, policy));
+            policy_of(name).into_iter().for_each(|group| policy.declare_group(name, group));
         }
         if self.has_stream() {
-            options.declare_stream(TenantId(0), StreamPolicy::new(FILTER, KEEP_MS));
+            policy.declare_stream(StreamPolicy::new(FILTER, KEEP_MS), History::default());
         }
     }
 }

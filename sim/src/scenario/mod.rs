@@ -65,7 +65,7 @@ pub struct Topology {
     /// Number of nodes. Several nodes share a store.
     #[serde(default = "default_nodes")]
     pub nodes: u16,
-    /// Log partitions of a cluster's store; 0 for the single stream of format 1.
+    /// Log partitions of a cluster's store, which has at least one.
     #[serde(default)]
     pub partitions: u8,
     /// Number of shards per node.
@@ -147,8 +147,6 @@ pub struct Knobs {
     pub offline_refuse_new: bool,
     #[serde(default)]
     pub keep_qos0: bool,
-    /// 0 round robin, 1 random, 2 sticky, 3 hash of client, 4 hash of topic.
-    pub share_strategy: u8,
     pub share_absence_ms: u64,
     pub sys_interval_ms: u64,
 }

@@ -1,8 +1,7 @@
 //! Turns presence on in a scenario. By convention, that is the case if it has a client with the name [`MARKER`].
 
 use super::{ClientSpec, Op, Role, Scenario, TimedOp};
-use mast_core::ids::TenantId;
-use mast_core::options::ShardOptions;
+use mast_core::policy::TenantPolicy;
 
 const MARKER: &str = "shows-presence";
 
@@ -31,9 +30,9 @@ impl Scenario {
         self.topology.clients.iter().any(|spec| spec.name == MARKER)
     }
 
-    pub(crate) fn declare_presence(&self, options: &mut ShardOptions) {
+    pub(crate) fn declare_presence(&self, policy: &mut TenantPolicy) {
         if self.shows_presence() {
-            options.show_presence(TenantId(0));
+            policy.presence = true;
         }
     }
 }

@@ -338,7 +338,6 @@ fn knobs(d: &mut Draw, swarm: Swarm) -> Knobs {
         stall_ms: 30_000,
         durability: d.below(3) as u8,
         offline_messages: 10_000,
-        share_strategy: d.below(5) as u8,
         share_absence_ms: *d.pick(&[500, 2_000, 30_000]),
         offline_refuse_new: false,
         keep_qos0: false,

@@ -1,8 +1,7 @@
 //! Turns receipts on in a scenario. By convention, that is the case if it has a client with the name [`MARKER`].
 
 use super::{ClientSpec, Op, Role, Scenario, TimedOp};
-use mast_core::ids::TenantId;
-use mast_core::options::ShardOptions;
+use mast_core::policy::TenantPolicy;
 
 const MARKER: &str = "has-receipts";
 
@@ -21,9 +20,9 @@ impl Scenario {
         self
     }
 
-    pub(crate) fn declare_receipts(&self, options: &mut ShardOptions) {
+    pub(crate) fn declare_receipts(&self, policy: &mut TenantPolicy) {
         if has_receipts(&self.topology.clients) {
-            options.send_receipts(TenantId(0));
+            policy.receipts = true;
         }
     }
 }

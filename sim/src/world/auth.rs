@@ -16,6 +16,16 @@ const REFUSALS: [Reason; 4] =
     [Reason::NOT_AUTHORIZED, Reason::BAD_USER_NAME_OR_PASSWORD, Reason::SERVER_UNAVAILABLE, Reason::BANNED];
 
 impl World {
+    pub(super) fn check_owner(&mut self, shard: u16, check: &mast_core::conn::owner::OwnerCheck) {
+        self.feed(
+            shard,
+            mast_core::shard::input::Input::OwnerChecked {
+                conn: check.conn,
+                status: mast_core::conn::owner::OwnerStatus::Protected,
+            },
+        );
+    }
+
     /// Picks how a client's next connection authenticates. `None` means with a password.
     pub(super) fn auth_start(&mut self, client: usize) -> Option<AuthStart> {
         let spec = &self.clients[client].spec;

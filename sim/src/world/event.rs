@@ -1,8 +1,8 @@
 //! The simulation's events, and the queue that orders them by time and breaks ties randomly.
 
-use mast_core::ids::OpId;
-use mast_core::shard::event::DriverRequest;
-use mast_core::store::port::Read;
+use mast_core::conn::service::ServiceRequest;
+use mast_core::ids::{ConnId, OpId};
+use mast_core::store::read::Read;
 use std::cmp::Ordering;
 use std::collections::BinaryHeap;
 
@@ -77,7 +77,7 @@ pub enum Event {
     /// The store blanks the messages of the erasure with this index, which ends it.
     EndErasure(usize),
     /// The authorization service responds.
-    Decide { life: u32, shard: u16, request: Box<DriverRequest> },
+    Decide { life: u32, shard: u16, op: OpId, conn: ConnId, request: Box<ServiceRequest> },
     /// The real store has output.
     StoreOutput,
     /// A fault of the real store or of a link ends.

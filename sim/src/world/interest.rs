@@ -3,9 +3,9 @@
 //!
 //! *Shapes* are a few topic filters, widened if necessary, that cover many subscriptions.
 
-use mast_core::cluster::cast::Cast;
 use mast_core::ids::TenantId;
 use mast_core::message::Message;
+use mast_core::peer::cast::Cast;
 use mast_core::shard::input::Input;
 use mast_core::topic::Shapes;
 use std::collections::BTreeMap;

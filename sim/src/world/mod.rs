@@ -5,6 +5,7 @@
 //! to crash. Shards are numbered across all nodes.
 
 mod auth;
+mod config;
 mod drop_statistics;
 mod event;
 mod final_checks;
@@ -36,13 +37,13 @@ use crate::ledger::DeliveryTracker;
 use crate::marks::Marks;
 use crate::oracles::Oracles;
 use crate::rights::Rights;
-use crate::scenario::{Fault, Knobs, Scenario, TimedFault, Topology};
+use crate::scenario::{Fault, Scenario, TimedFault, Topology};
 use event::{Event, EventQueue};
 pub use joint::scripted::{Measurements, run_measured};
 use link::Link;
 use mast_core::conn::handshake::HandshakeConfig;
-use mast_core::settings::{OfflineLimits, Settings, ShareStrategy, WhenFull};
-use mast_core::store::port::{Durability, ReadResult};
+use mast_core::settings::Settings;
+use mast_core::store::read::ReadResult;
 use mast_core::tenant::registry::Registry;
 pub(crate) use node::LEASE_MS;
 use node::Node;
@@ -179,48 +180,9 @@ fn registry(topology: &Topology) -> Registry {
     Registry::placed(&names).unwrap_or_default()
 }
 
-fn settings(knobs: &Knobs, topology: &Topology) -> Settings {
-    Settings {
-        receive_maximum: knobs.receive_maximum,
-        max_inflight_out: knobs.max_inflight_out,
-        topic_alias_max: knobs.topic_alias_max,
-        topic_alias_out_max: knobs.topic_alias_out_max,
-        out_high_water: knobs.out_high_water,
-        queue_messages: knobs.queue_messages,
-        queue_bytes: knobs.queue_bytes,
-        step_budget: knobs.step_budget,
-        gate_deadline_ms: knobs.gate_deadline_ms,
-        cursor_flush_ms: knobs.cursor_flush_ms,
-        stall_ms: knobs.stall_ms,
-        durability: match knobs.durability {
-            0 => Durability::Memory,
-            1 => Durability::Stored,
-            _ => Durability::Synced,
-        },
-        offline: OfflineLimits {
-            max_messages: knobs.offline_messages,
-            max_bytes: 64 * 1024 * 1024,
-            when_full: if knobs.offline_refuse_new { WhenFull::RefuseNew } else { WhenFull::DropOldest },
-        },
-        keep_qos0: knobs.keep_qos0,
-        share_strategy: match knobs.share_strategy {
-            0 => ShareStrategy::RoundRobin,
-            1 => ShareStrategy::Random,
-            2 => ShareStrategy::Sticky,
-            3 => ShareStrategy::HashClient,
-            _ => ShareStrategy::HashTopic,
-        },
-        share_absence_ms: knobs.share_absence_ms,
-        sys_interval_ms: knobs.sys_interval_ms,
-        // Derived from another knob, so that stored scenarios keep their form.
-        retained_memory: if knobs.cursor_flush_ms < 1000 && topology.nodes <= 1 { 400 } else { u64::MAX },
-        ..Settings::default()
-    }
-}
-
 impl World {
     fn new(scenario: &Scenario, probe: Probe) -> World {
-        let mut settings = settings(&scenario.knobs, &scenario.topology);
+        let mut settings = config::settings(&scenario.knobs, &scenario.topology);
         settings.max_packet = scenario.layout().map_or(settings.max_packet, |layout| layout.max_packet);
         let settings = Arc::new(settings);
         let handshake = HandshakeConfig {
@@ -416,8 +378,8 @@ impl World {
             Event::ContinueDeletion { life, tenant } if life == self.life_of(0) => {
                 self.continue_deletion(tenant)
             }
-            Event::Decide { life, shard, request } if life == self.life_of(shard) => {
-                self.decide(shard, *request)
+            Event::Decide { life, shard, op, conn, request } if life == self.life_of(shard) => {
+                self.decide(shard, op, conn, *request)
             }
             Event::ErasureApplied(index) => self.erasure_applied(index),
             Event::EndErasure(index) => self.end_erasure(index),
@@ -440,10 +402,8 @@ impl World {
     }
 
     /// Executes a read on the model store and sends the result to the shard.
-    fn execute_read(&mut self, shard: u16, op: mast_core::ids::OpId, read: &mast_core::store::port::Read) {
-        let result = self
-            .read_partitioned(shard, read)
-            .unwrap_or_else(|| self.store.state.with_skipped(read, self.store.read(self.now, read)));
+    fn execute_read(&mut self, shard: u16, op: mast_core::ids::OpId, read: &mast_core::store::read::Read) {
+        let result = self.read_partitioned(shard, read).unwrap_or_else(|| self.store.read(self.now, read));
         if matches!(result, ReadResult::Failed(_)) {
             self.marks.hit("a read failed while the store was down");
         }

@@ -9,19 +9,16 @@ use super::probe::Segments;
 use super::store::ShardInput;
 use crate::facts::Fact;
 use mast_core::cluster::ClusterConfig;
-use mast_core::cluster::cast::Cast;
-use mast_core::cluster::mail::Letter;
+use mast_core::config::ShardIdentity;
+use mast_core::effect::{Effect, LogEvent};
 use mast_core::ids::{ConnId, NodeId, ShardIx};
+use mast_core::peer::PeerMsg;
+use mast_core::peer::cast::Cast;
+use mast_core::peer::sequenced::Letter;
 use mast_core::recording::Recorded;
-use mast_core::settings::Settings;
-use mast_core::shard::ShardConfig;
-use mast_core::shard::event::Event as ShardEvent;
-use mast_core::shard::input::{Effect, Input, LogEvent, Outbox, Step};
-use mast_core::shard::peer::PeerMsg;
-use mast_core::store::key::Key;
-use mast_core::store::partitioned::Query;
-use mast_core::store::port::{Read, Restored, Write};
-use mast_core::tenant::Tenancy;
+use mast_core::shard::input::{Input, Outbox, Step};
+use mast_core::store::port::{Restored, Write};
+use mast_core::store::read::Read;
 use mast_core::tenant::registry::Registry;
 use mast_core::time::{Mono, Now, Wall};
 use std::collections::VecDeque;
@@ -57,7 +54,7 @@ pub struct Node {
     pub slots: Vec<Vec<Slot>>,
     /// By shard and [`InputQueue`]: the undelivered inputs, and when the last of them arrives. The store and local shards
     /// must share one queue, or a publisher's logged and unlogged messages could overtake each other.
-    pub inputs: Vec<[(VecDeque<ShardEvent<'static>>, u64); 2]>,
+    pub inputs: Vec<[(VecDeque<Input<'static>>, u64); 2]>,
     /// Recordings that have ended, by shard.
     pub segments: Vec<Segments>,
     /// The earliest scheduled timer, by shard.
@@ -100,18 +97,6 @@ impl World {
         Now { mono: Mono(self.now), wall: Wall(wall) }
     }
 
-    /// The tenants that a node serves, with their current rules and limits.
-    pub(super) fn tenancy(&self, node: usize) -> Tenancy {
-        self.tenancy_of(
-            self.joint.as_ref().and_then(|joint| joint.served(node)).unwrap_or_else(|| self.served()),
-        )
-    }
-
-    fn tenancy_of(&self, registry: Registry) -> Tenancy {
-        let rules = self.ledger.rights.rules(self.now, &registry);
-        Tenancy { registry, rules, limits: self.limits() }
-    }
-
     /// Creates a node's shards, which then wait for the stored records.
     pub(super) fn create_node(&mut self, node: usize, tenants: &Registry) -> NodeId {
         let now = self.clock();
@@ -124,19 +109,16 @@ impl World {
         });
         let mut shards = Vec::new();
         for index in 0..count {
-            let config = ShardConfig {
+            let identity = ShardIdentity {
                 shard: ShardIx(index),
                 shards: count,
                 seed: self.draw.bits(),
                 interest_seed,
-                settings: Settings::clone(&self.settings),
-                tenancy: self.tenancy_of(tenants.clone()),
                 cluster,
             };
             let record = self.probe.record.filter(|_| self.probe.segment == 0);
-            let mut shard = Recorded::new(config, now, record);
-            shard.apply(now, ShardEvent::Options(self.shard_options()));
-            shard.apply(now, ShardEvent::Restrict(self.restrictions()));
+            let mut shard = Recorded::new(identity, self.shard_config_for(tenants.clone()), now, record);
+            shard.handle(now, Input::Restrict(self.restrictions()));
             shards.push(shard);
         }
         self.lives[node] += 1;
@@ -162,10 +144,6 @@ impl World {
         }
         self.create_node(node, &self.known());
         let mut records = self.store.state.records();
-        let shared = |key: &Key| key.split().is_some_and(|(space, ..)| space.is_shared());
-        if self.is_clustered() {
-            records.retain(|record| !matches!(record, Restored::Key { key, .. } if !shared(key)));
-        }
         let head =
             self.restore_partitioned(node, &mut records).unwrap_or_else(|| self.store.state.position());
         for i in (1..records.len()).rev() {
@@ -207,7 +185,6 @@ impl World {
             let mut out = Outbox::default();
             let Some((node, at)) = self.locate(shard) else { return };
             let step = node.shards[at].poll(now, &mut out);
-            let requests = node.shards[at].take_requests();
             if !is_joint {
                 node.interest[at].update(out.interest);
             } else if let Some(report) = node.shards[at].requested_filters().cloned() {
@@ -216,9 +193,6 @@ impl World {
             let no_output = out.effects.is_empty() && out.dirty.is_empty();
             for effect in out.effects {
                 self.execute(shard, effect);
-            }
-            for request in requests {
-                self.ask_service(shard, request);
             }
             for conn in out.dirty {
                 if let Some(link) = self.link_of(shard, conn) {
@@ -364,21 +338,13 @@ impl World {
                 self.store.submit(shard, op, writes, class);
                 self.begin_batch();
             }
-            Effect::Read { op, read: Read::Barrier } => {
+            Effect::Read { op, read: Read::Barrier | Read::FilterBarrier { .. } } => {
                 self.store.barrier(shard, op);
                 self.begin_batch();
             }
-            Effect::Read { op, read: Read::Partitioned(query) }
-                if matches!(*query, Query::Barrier { .. }) =>
-            {
-                self.store.barrier(shard, op);
-                self.begin_batch();
-            }
-            Effect::Read { op, read: Read::Partitioned(query) }
-                if matches!(*query, Query::Session { .. }) =>
-            {
+            Effect::Read { op, read: Read::Session { tenant, client } } => {
                 if let Some((node, _)) = self.locate(shard) {
-                    node.feeds.expect_lookup(shard, op, *query);
+                    node.feeds.expect_lookup(shard, op, tenant, &client);
                 }
                 self.store.barrier(shard, op);
                 self.begin_batch();
@@ -393,6 +359,8 @@ impl World {
                     self.reauthenticate(shard, op, link, &question);
                 }
             }
+            Effect::Authorize { op, conn, request } => self.ask_service(shard, op, conn, request),
+            Effect::CheckOwner(check) => self.check_owner(shard, &check),
             Effect::Floor { tenant, floor } => {
                 let keeps = self.scenario.world.keeps_unneeded;
                 let floor = if keeps { 0 } else { floor.get(super::state::PARTITION).0 };
@@ -505,7 +473,7 @@ impl World {
             ));
         }
         let input = Input::Letter { from, shard: ShardIx(shard % per_node), letter };
-        self.enqueue(InputQueue::Sequenced, first + receiver.0, ShardEvent::Input(input));
+        self.enqueue(InputQueue::Sequenced, first + receiver.0, input);
     }
 
     /// Broadcasts to every shard of all other running nodes.

@@ -8,7 +8,6 @@ use crate::client::raw::garbage;
 use crate::facts::{End, Fact};
 use crate::scenario::{Fault, Moment, Op, WillSpec};
 use mast_core::cluster::moving::MoveOrder;
-use mast_core::settings::Settings;
 use mast_core::shard::input::Input;
 use std::sync::Arc;
 
@@ -213,9 +212,8 @@ impl World {
 
     pub(super) fn reconfigure_node(&mut self, node: usize) {
         for shard in self.shards_of(node) {
-            let settings = Box::new(Settings::clone(&self.settings));
-            let tenancy = self.tenancy(node);
-            self.send_input(ShardInput { shard, input: Input::Reconfigure { settings, tenancy } });
+            let input = Input::Reconfigure(Box::new(self.shard_config(node)));
+            self.send_input(ShardInput { shard, input });
         }
     }
 

@@ -13,20 +13,16 @@ use mast_core::message::Message;
 use mast_core::shard::input::Input;
 use mast_core::store::key::Key;
 use mast_core::store::key::Space;
-use mast_core::store::partitioned::{
-    ALL_TOPICS, CURRENT_PAGE, Measured, OFFLINE, Query, Response, SeekResult, parse_owner_key,
-};
+use mast_core::store::partitioned::{ALL_TOPICS, OFFLINE, parse_owner_key};
 use mast_core::store::port::CommitResult;
-use mast_core::store::port::LogEntry;
-use mast_core::store::port::LogPage;
-use mast_core::store::port::LogRead;
-use mast_core::store::port::Read;
-use mast_core::store::port::ReadResult;
 use mast_core::store::port::Restored;
 use mast_core::store::port::{Committed, CommittedEntry};
 use mast_core::store::position::Partition;
 use mast_core::store::position::Position;
 use mast_core::store::position::Seq;
+use mast_core::store::read::{
+    Continuation, LogEntry, LogPage, LogRead, Measured, Read, ReadResult, SeekResult,
+};
 use mast_core::topic::naive::naive_matches;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -68,13 +64,14 @@ pub(super) struct Feeds {
     announced: Position,
     /// The inputs that each partition's feed has not delivered yet.
     lagging: BTreeMap<u16, Vec<ShardInput>>,
-    /// Session lookups that wait for their barrier.
-    lookups: Vec<(u16, OpId, Query)>,
+    /// Session lookups that wait for their barrier, with the key of the session.
+    lookups: Vec<(u16, OpId, Key)>,
 }
 
 impl Feeds {
-    pub fn expect_lookup(&mut self, shard: u16, op: OpId, query: Query) {
-        self.lookups.push((shard, op, query));
+    pub fn expect_lookup(&mut self, shard: u16, op: OpId, tenant: TenantId, client: &str) {
+        let key = Key::new(Space::Session, &format!("tenant{}", tenant.0), &[client.as_bytes()]);
+        self.lookups.push((shard, op, key));
     }
 }
 
@@ -89,12 +86,12 @@ fn page<T>(mut all: Vec<(u64, T)>, after: Seq) -> (Vec<T>, Option<Seq>) {
 
 impl World {
     pub(super) fn layout(&self) -> Option<Layout> {
-        let (count, seed) = (u16::from(self.scenario.topology.partitions.min(64)), self.scenario.seed);
-        (self.is_clustered() && self.joint.is_none() && count > 0)
+        let (count, seed) = (u16::from(self.scenario.topology.partitions.clamp(1, 64)), self.scenario.seed);
+        (self.is_clustered() && self.joint.is_none())
             .then_some(Layout { count, grows_at: if seed % 3 == 0 { 50 + seed % 500 } else { u64::MAX } })
     }
 
-    fn node_of(&self, shard: u16) -> usize {
+    pub(super) fn node_of(&self, shard: u16) -> usize {
         usize::from(shard / self.scenario.topology.shards)
     }
 
@@ -105,9 +102,9 @@ impl World {
         records: &mut Vec<Restored>,
     ) -> Option<Position> {
         let (layout, state) = (self.layout()?, &self.store.state);
-        records.retain(
-            |record| matches!(record, Restored::Key { key, .. } if key.space() != Some(Space::Session)),
-        );
+        let is_restored =
+            |key: &Key| key.space().is_some_and(|space| space.is_shared() && space != Space::Session);
+        records.retain(|record| matches!(record, Restored::Key { key, .. } if is_restored(key)));
         let orphaned = |key: &Key| {
             parse_owner_key(key)
                 .is_some_and(|(_, owner, _)| !state.keys.contains_key(&mast_core::cluster::node_key(owner)))
@@ -216,11 +213,8 @@ impl World {
     fn pass_barrier(&mut self, layout: Layout, shard: u16, op: OpId, mut result: ReadResult) {
         let Some((node, _)) = self.locate(shard) else { return };
         let lookup = node.feeds.lookups.extract_if(.., |lookup| (lookup.0, lookup.1) == (shard, op)).last();
-        if let (Some((_, _, Query::Session { tenant, client })), ReadResult::Barrier { at }) =
-            (lookup, &result)
-        {
-            let key = Key::new(Space::Session, &format!("tenant{}", tenant.0), &[client.as_bytes()]);
-            result = Response::Session { at: *at, stored: self.store.state.keys.contains_key(&key) }.into();
+        if let (Some((_, _, key)), ReadResult::Barrier { at }) = (lookup, &result) {
+            result = ReadResult::Session { at: *at, stored: self.store.state.keys.contains_key(&key) };
         } else {
             layout.partitions().for_each(|partition| self.catch_up(self.node_of(shard), partition));
         }
@@ -230,36 +224,38 @@ impl World {
     /// Executes a read as a partitioned store would. Returns `None` if the plain model store must handle it.
     pub(super) fn read_partitioned(&mut self, shard: u16, read: &Read) -> Option<ReadResult> {
         let layout = self.layout().filter(|_| self.now >= self.store.faults.down_until)?;
-        let Read::Partitioned(query) = read else {
+        if let Read::Client { .. } = read {
             // Loading a session includes a barrier.
             layout.partitions().for_each(|partition| self.catch_up(self.node_of(shard), partition));
             return None;
-        };
+        }
         let (node, local) = self.locate(shard)?;
-        if let Query::Retained { tenant, filter, .. } = &**query
+        if let Read::Retained { tenant, filter, .. } = read
             && **filter == *ALL_TOPICS
         {
             node.interest[local].follow_retained(*tenant);
         }
         let (head, state) = (node.feeds.announced.clone(), &self.store.state);
-        let response = match &**query {
-            Query::Log { read, from, .. } | Query::History { read, from, .. } => {
-                let (mut entries, mut upto) = (self.backlog(layout, read, from, &head), head);
-                if let Query::History { since, .. } = &**query {
-                    entries.retain(|entry| mast_core::history::is_since(&entry.message, *since));
+        let request = read;
+        Some(match request {
+            Read::Log { read, .. } | Read::History { read, .. } => {
+                let (mut entries, mut upto) = (self.backlog(layout, read, &head), head);
+                if let Read::History { since, .. } = request {
+                    entries.retain(|entry| mast_core::history::is_since(&entry.message, since.earliest()));
                 }
                 for later in entries.split_off(entries.len().min(read.max_entries.max(1) as usize)) {
                     upto.lower(later.seq.partition(), Seq(later.seq.0 - 1));
                 }
-                Response::Log { entries, upto, trimmed: 0 }
+                ReadResult::Page(LogPage { entries, upto, ..LogPage::default() })
             }
-            Query::Bound { read, from, max_count, max_bytes } => {
+            Read::Bound { read, measurement, .. } => {
+                let (max_count, max_bytes) = measurement.limits();
                 let (mut entries, mut measured) =
-                    (self.backlog(layout, read, from, &head), Measured { upto: head, ..Measured::default() });
+                    (self.backlog(layout, read, &head), Measured { upto: head, ..Measured::default() });
                 entries.sort_by_key(|entry| entry.seq.in_stream());
                 while let Some(kept) = entries.pop_if(|entry| {
-                    measured.kept < *max_count
-                        && measured.kept_bytes + entry.message.size() as u64 <= *max_bytes
+                    measured.kept < max_count
+                        && measured.kept_bytes + entry.message.size() as u64 <= max_bytes
                 }) {
                     measured.kept += 1;
                     measured.kept_bytes += kept.message.size() as u64;
@@ -269,25 +265,24 @@ impl World {
                 let with_expired = self.backlog(
                     layout,
                     &LogRead { now: Default::default(), ..read.clone() },
-                    from,
                     &measured.upto,
                 );
                 measured.dropped = with_expired
                     .iter()
                     .filter(|entry| measured.floor.covers(entry.seq.partition(), entry.seq))
                     .count() as u64;
-                Response::Bound(measured)
+                ReadResult::Bound(measured)
             }
-            Query::At { seqs, .. } => {
+            Read::At { seqs, .. } => {
                 let entries = seqs
                     .iter()
                     .filter_map(|seq| {
                         Some(layout.entry(seq.in_stream(), &state.log.get(&seq.in_stream())?.message))
                     })
                     .collect();
-                return Some(ReadResult::Page(LogPage { entries, ..LogPage::default() }));
+                ReadResult::Page(LogPage { entries, ..LogPage::default() })
             }
-            Query::Owned { node, after } => {
+            Read::Owned { node, after } => {
                 let owned = state.keys.iter().filter_map(|(key, (_, revision))| {
                     let (tenant, _, client) = parse_owner_key(key).filter(|(_, owner, _)| owner == node)?;
                     let (record, _) = &state.keys[&Key::new(Space::Session, tenant, &[client.as_bytes()])];
@@ -301,40 +296,41 @@ impl World {
                     ))
                 });
                 let (sessions, next) = page(owned.collect(), *after);
-                Response::Owned { sessions, next }
+                ReadResult::Owned { sessions, next }
             }
-            Query::Retained { tenant, filter, after } => {
+            Read::Retained { tenant, filter, after } => {
                 let matching = state.retained.iter().filter(|((owner, topic), _)| {
                     owner == tenant && (**filter == *ALL_TOPICS || naive_matches(filter, topic))
                 });
                 let (entries, next) = page(
                     matching.map(|(_, (seq, message))| (*seq, layout.entry(*seq, message))).collect(),
-                    Seq(after.unwrap_or_default().0 & !CURRENT_PAGE),
+                    after.unwrap_or_default(),
                 );
                 // Every page of this store is current, but the real one cannot always tell.
-                let next = next.map(|next| if next.0 % 4 == 0 { next } else { Seq(next.0 | CURRENT_PAGE) });
-                Response::Retained { entries, next }
+                let next = next.map(|place| Continuation { place, is_current: place.0 % 4 != 0 });
+                ReadResult::Retained { entries, next }
             }
-            Query::Seek { since, .. } => {
+            Read::Seek { since, .. } => {
                 let found = state.seek(*since);
                 let mut upto = head;
                 for partition in layout.partitions().skip(1).map(Partition) {
                     upto.lower(partition, Seq::through(partition, found));
                 }
-                SeekResult { position: upto, has_gap: false }.encode()
+                ReadResult::Seek(SeekResult { position: upto, has_gap: false })
             }
-            Query::Session { .. }
-            | Query::LowWater { .. }
-            | Query::Payloads { .. }
-            | Query::Barrier { .. } => {
+            Read::Session { .. }
+            | Read::LowWater { .. }
+            | Read::Payloads { .. }
+            | Read::Client { .. }
+            | Read::Barrier
+            | Read::FilterBarrier { .. } => {
                 return None;
             }
-        };
-        Some(response.into())
+        })
     }
 
     /// The matching messages between two positions, one partition after the other.
-    fn backlog(&self, layout: Layout, read: &LogRead, from: &Position, head: &Position) -> Vec<LogEntry> {
+    fn backlog(&self, layout: Layout, read: &LogRead, head: &Position) -> Vec<LogEntry> {
         let own = self.store.state.log.iter().filter(|(_, append)| {
             append.message.tenant == read.tenant && !append.message.is_expired(read.now)
         });
@@ -342,7 +338,7 @@ impl World {
             own.map(|(seq, append)| layout.entry(*seq, &append.message)).collect();
         entries.retain(|LogEntry { seq, message, .. }| {
             let after = |position: &Position| !position.covers(seq.partition(), *seq);
-            after(from)
+            after(&read.after)
                 && !after(head)
                 && read
                     .filters

@@ -4,16 +4,17 @@
 //! A *spilled* message is stored for specific sessions only, such as a slow consumer's overflow.
 
 use bytes::Bytes;
+use mast_core::cluster::cursor_page;
 use mast_core::history::is_since;
 use mast_core::ids::TenantId;
 use mast_core::message::Message;
 use mast_core::store::key::{Key, Space};
 use mast_core::store::needs::LogNeeds;
 use mast_core::store::port::{
-    Append, Committed, CommittedEntry, CommittedRecord, Expect, LogEntry, LogPage, LogRead, ReadResult,
-    Refusal, Restored, Write,
+    Append, Committed, CommittedEntry, CommittedRecord, Expect, Refusal, Restored, Write,
 };
 use mast_core::store::position::{Partition, Position, Seq};
+use mast_core::store::read::{LogEntry, LogPage, LogRead, Measured, Measurement};
 use mast_core::time::Wall;
 use mast_core::topic::naive::naive_matches;
 use std::collections::BTreeMap;
@@ -156,19 +157,19 @@ impl State {
 
     /// Reads a page of the entries that match the filters, up to sequence number `upto`.
     pub fn read(&self, read: &LogRead, upto: u64) -> LogPage {
-        let first = Seq(self.trimmed.get(&read.tenant).copied().unwrap_or(0) + 1);
-        let mut page =
-            LogPage { entries: Vec::new(), lost: Vec::new(), upto: Seq(upto.max(read.after.0)), first };
+        let after = read.after_seq().0;
+        let uncounted_upto = self.trimmed.get(&read.tenant).copied().map(Seq);
+        let mut page = LogPage { upto: Seq(upto.max(after)).into(), uncounted_upto, ..LogPage::default() };
         let mut bytes = 0u64;
-        if upto <= read.after.0 {
+        if upto <= after {
             return page;
         }
-        for (seq, append) in self.log.range(read.after.0 + 1..=upto) {
+        for (seq, append) in self.log.range(after + 1..=upto) {
             let Some(spilled) = match_entry(read, *seq, append) else { continue };
             bytes += append.message.size() as u64;
             page.entries.push(LogEntry { seq: Seq(*seq), message: Arc::clone(&append.message), spilled });
             if page.entries.len() >= read.max_entries.max(1) as usize || bytes > u64::from(read.max_bytes) {
-                page.upto = Seq(*seq);
+                page.upto = Seq(*seq).into();
                 break;
             }
         }
@@ -189,10 +190,10 @@ impl State {
                 })
             })
             .collect();
-        LogPage { entries, lost: Vec::new(), upto: Seq(upto), first: Seq(1) }
+        LogPage { entries, upto: Seq(upto).into(), ..LogPage::default() }
     }
 
-    /// All keys of a client.
+    /// All keys of a client, and the cursor page that its session names.
     pub fn of_client(&self, tenant: &str, client: &str) -> Vec<(Key, Bytes, Seq)> {
         let of = |key: &Key| {
             key.split().is_some_and(|(space, of, rest)| {
@@ -200,15 +201,20 @@ impl State {
                 kept && of == tenant && rest.split(|b| *b == 0).next() == Some(client.as_bytes())
             })
         };
-        let records = self.keys.iter().filter(|(key, _)| of(key));
+        let session = self.keys.get(&Key::new(Space::Session, tenant, &[client.as_bytes()]));
+        let page = session.and_then(|(record, _)| cursor_page::key_of(tenant, record));
+        let page = page.and_then(|key| self.keys.get_key_value(&key));
+        let records = self.keys.iter().filter(|(key, _)| of(key)).chain(page);
         records.map(|(key, (value, revision))| (key.clone(), value.clone(), Seq(*revision))).collect()
     }
 
     /// Computes how far a backlog's start must advance to fit the limits, and how much is dropped and kept.
-    pub fn bound(&self, read: &LogRead, upto: u64, max_count: u64, max_bytes: u64) -> ReadResult {
+    pub fn bound(&self, read: &LogRead, upto: u64, measurement: Measurement) -> Measured {
+        let (max_count, max_bytes) = measurement.limits();
+        let after = read.after_seq().0;
         let matching: Vec<(u64, u64)> = self
             .log
-            .range((Bound::Excluded(read.after.0.min(upto)), Bound::Included(upto)))
+            .range((Bound::Excluded(after.min(upto)), Bound::Included(upto)))
             .filter(|(seq, append)| match_entry(read, **seq, append).is_some())
             .map(|(seq, append)| (*seq, append.message.size() as u64))
             .collect();
@@ -222,31 +228,14 @@ impl State {
             fits
         });
         let old = matching.len() - newest.count();
-        let dropped_bytes = matching[..old].iter().map(|(_, size)| size).sum();
-        ReadResult::Bound {
-            floor: Seq(old.checked_sub(1).map_or(0, |last| matching[last].0)),
-            dropped: old as u64,
-            dropped_bytes,
-            kept,
-            kept_bytes,
-            upto: Seq(upto),
-        }
-    }
-
-    /// Adds the expired messages before a measurement's cut to its drops, as the store of a running broker does.
-    #[must_use]
-    pub fn with_skipped(&self, read: &mast_core::store::port::Read, mut result: ReadResult) -> ReadResult {
-        if let (mast_core::store::port::Read::Bound { read, .. }, ReadResult::Bound { floor, dropped, .. }) =
-            (read, &mut result)
-        {
-            let with_expired = LogRead { now: Default::default(), ..read.clone() };
-            let skipped =
-                self.log.range((Bound::Excluded(read.after.0.min(floor.0)), Bound::Included(floor.0)));
-            *dropped = skipped
-                .filter(|(seq, append)| match_entry(&with_expired, **seq, append).is_some())
-                .count() as u64;
-        }
-        result
+        let floor = old.checked_sub(1).map_or(0, |last| matching[last].0);
+        // The reader also skips the expired messages before the cut.
+        let with_expired = read.clone().with_expired();
+        let skipped = self.log.range((Bound::Excluded(after.min(floor)), Bound::Included(floor)));
+        let dropped = skipped
+            .filter(|(seq, append)| match_entry(&with_expired, **seq, append).is_some())
+            .count() as u64;
+        Measured { floor: Seq(floor).into(), dropped, kept, kept_bytes, upto: Seq(upto).into() }
     }
 
     /// A sequence number before all messages since this time. As in the real stores, older messages can follow it.

@@ -11,11 +11,9 @@ use mast_core::ids::{OpId, TenantId};
 use mast_core::shard::input::Input;
 use mast_core::store::key::Space;
 use mast_core::store::needs::LogNeeds;
-use mast_core::store::partitioned::{Query, Response, SeekResult};
-use mast_core::store::port::{
-    Append, CommitResult, Durability, Expect, LogEntry, LogPage, Read, ReadResult, Refusal, Write,
-};
-use mast_core::store::position::{Position, Seq};
+use mast_core::store::port::{Append, CommitResult, Durability, Expect, Refusal, Write};
+use mast_core::store::position::Seq;
+use mast_core::store::read::{LogEntry, LogPage, Read, ReadResult, SeekResult};
 use std::collections::{BTreeMap, VecDeque};
 
 /// A queued commit or barrier.
@@ -281,16 +279,16 @@ impl SimStore {
             return ReadResult::Failed(Refusal::Unavailable);
         }
         match read {
-            Read::Log(read) => ReadResult::Page(self.state.read(read, self.announced)),
+            Read::Log { read, .. } => ReadResult::Page(self.state.read(read, self.announced)),
             Read::At { seqs, .. } => ReadResult::Page(self.state.at(seqs, self.announced)),
-            Read::Bound { read, max_count, max_bytes } => {
-                self.state.bound(read, self.announced, *max_count, *max_bytes)
+            Read::Bound { read, measurement, .. } => {
+                ReadResult::Bound(self.state.bound(read, self.announced, *measurement))
             }
             Read::Client { tenant, client, .. } if self.shared => {
                 // The world names each tenant after its ID.
                 ReadResult::Client { records: self.state.of_client(&format!("tenant{}", tenant.0), client) }
             }
-            Read::Partitioned(query) if let Query::Payloads { tenant, wanted } = &**query => {
+            Read::Payloads { tenant, wanted } => {
                 let found = wanted
                     .iter()
                     .filter_map(|(topic, _)| self.state.retained.get(&(*tenant, topic.to_string())));
@@ -299,21 +297,25 @@ impl SimStore {
                     message: message.clone(),
                     spilled: false,
                 });
-                Response::Retained { entries: entries.collect(), next: None }.into()
+                ReadResult::Retained { entries: entries.collect(), next: None }
             }
-            Read::Partitioned(query) if let Query::History { read, since, .. } = &**query => {
-                let LogPage { mut entries, upto, .. } = self.state.read(read, self.announced);
-                entries.retain(|entry| is_since(&entry.message, *since));
-                Response::Log { entries, upto: Position::at(read.partition, upto), trimmed: 0 }.into()
+            Read::History { read, since, .. } => {
+                let mut page = LogPage { uncounted_upto: None, ..self.state.read(read, self.announced) };
+                page.entries.retain(|entry| is_since(&entry.message, since.earliest()));
+                ReadResult::Page(page)
             }
-            Read::Partitioned(query) if let Query::Seek { read, since } = &**query => {
-                let upto = Position::at(read.partition, Seq(self.state.seek(*since).min(self.announced)));
-                SeekResult { position: upto, has_gap: false }.encode().into()
+            Read::Seek { since, .. } => {
+                let position = Seq(self.state.seek(*since).min(self.announced)).into();
+                ReadResult::Seek(SeekResult { position, has_gap: false })
             }
-            // Barriers go through the commit queue, and a single node never reads a client's records.
-            Read::Client { .. } | Read::Barrier | Read::Partitioned(_) => {
-                ReadResult::Failed(Refusal::Unavailable)
-            }
+            // Barriers go through the commit queue, and `partitions` serves a cluster's other reads.
+            Read::Client { .. }
+            | Read::Session { .. }
+            | Read::Owned { .. }
+            | Read::Retained { .. }
+            | Read::LowWater { .. }
+            | Read::Barrier
+            | Read::FilterBarrier { .. } => ReadResult::Failed(Refusal::Unavailable),
         }
     }
 

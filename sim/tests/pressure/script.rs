@@ -158,7 +158,6 @@ impl Script {
             offline_messages: settings.offline.max_messages,
             offline_refuse_new: false,
             keep_qos0: false,
-            share_strategy: 0,
             share_absence_ms: settings.share_absence_ms,
             sys_interval_ms: settings.sys_interval_ms,
         };

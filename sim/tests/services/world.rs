@@ -8,7 +8,7 @@ use mast_core::connector::relay::{Action, Grants, LinkId, Relay, RelayOptions};
 use mast_core::declared::{GroupPolicy, OrderKey, anchor_id, service_group};
 use mast_core::identity::Identity;
 use mast_core::ids::TenantId;
-use mast_core::options::ShardOptions;
+use mast_core::policy::TenantPolicy;
 use mast_core::settings::Settings;
 use mast_core::tenant::registry::Registry;
 use std::collections::BTreeMap;
@@ -63,14 +63,12 @@ impl World {
         let group = service_group(SERVICE, DURABLE);
         let mut policy = GroupPolicy::new(DURABLE);
         policy.order = OrderKey::Topic;
-        let mut options = ShardOptions::default();
-        for number in 0..tenants {
-            options.declare_group(TenantId(number), &group, policy.clone());
-        }
-        node.set_options(options);
+        let mut declared = TenantPolicy::default();
+        declared.declare_group(&group, policy);
         let mut devices = Vec::new();
         for number in 0..tenants {
             node.tenant = TenantId(number);
+            node.set_policy(declared.clone());
             let anchor = node.connect(Version::V5, &anchor_id(&group), u32::MAX);
             node.subscribe(anchor, &format!("$share/{group}/{DURABLE}"), 1);
             node.drop_socket(anchor);

@@ -9,8 +9,9 @@ use super::{
     message, put, retained, seqs,
 };
 use mast_core::ids::ShardIx;
-use mast_core::store::port::{CommitResult, Durability, Expect, LogRead, Refusal, Restored};
+use mast_core::store::port::{CommitResult, Durability, Expect, Refusal, Restored};
 use mast_core::store::position::Seq;
+use mast_core::store::read::LogRead;
 use std::collections::{BTreeMap, BTreeSet};
 
 pub fn writes_are_numbered_consecutively_and_checks_get_no_number<S: StoreUnderTest>(store: S) {

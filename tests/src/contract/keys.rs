@@ -77,7 +77,7 @@ pub fn conditions_see_earlier_commits_of_the_same_batch<S: StoreUnderTest>(store
         .into_iter()
         .filter_map(|t| match t {
             StoreEvent::Commit(_, result) => Some(result),
-            StoreEvent::Read(..) | StoreEvent::Committed(_) => None,
+            StoreEvent::Read(..) | StoreEvent::Committed(_) | StoreEvent::Notices(_) => None,
         })
         .collect();
     let done = CommitResult::Done { last: Seq(1) };

@@ -10,9 +10,11 @@ use super::{
     ACME, SHARDS, StoreDriver, StoreUnderTest, ZETA, expiring, log_read, logged, message, put, retained,
     seqs, spilled,
 };
+use crate::contract::{page_read, read_at, seq_of};
 use mast_core::ids::{SessionUid, ShardIx};
-use mast_core::store::port::{Expect, LogFilter, LogRead, Read, Restored};
+use mast_core::store::port::{Expect, Restored};
 use mast_core::store::position::{Partition, Position, Seq};
+use mast_core::store::read::{LogFilter, LogRead};
 use mast_core::time::Wall;
 
 /// A store with one message on each topic. The payload is the topic.
@@ -94,15 +96,15 @@ pub fn another_tenants_messages_are_never_read<S: StoreUnderTest>(store: S) {
 pub fn a_page_that_reaches_its_count_or_byte_limit_ends_at_its_last_entry<S: StoreUnderTest>(store: S) {
     let mut bench = with_messages(store, &["a", "b", "a", "a", "b"]);
     let page = bench.log(LogRead { max_entries: 2, ..log_read(&["a"], 0) });
-    assert_eq!((seqs(&page), page.upto), (vec![1, 3], Seq(3)));
+    assert_eq!((seqs(&page), seq_of(&page.upto)), (vec![1, 3], Seq(3)));
     let page = bench.log(LogRead { max_entries: 0, ..log_read(&["b"], 0) });
-    assert_eq!((seqs(&page), page.upto), (vec![2], Seq(2)), "a page has at least one entry");
+    assert_eq!((seqs(&page), seq_of(&page.upto)), (vec![2], Seq(2)), "a page has at least one entry");
     let page = bench.log(LogRead { max_bytes: 0, ..log_read(&["#"], 1) });
-    assert_eq!((seqs(&page), page.upto), (vec![2], Seq(2)), "a page has at least one entry");
+    assert_eq!((seqs(&page), seq_of(&page.upto)), (vec![2], Seq(2)), "a page has at least one entry");
     // Each message has 4 bytes: topic 1, properties 2, payload 1.
     let page = bench.log(LogRead { max_bytes: 8, ..log_read(&["#"], 0) });
     assert_eq!(
-        (seqs(&page), page.upto),
+        (seqs(&page), seq_of(&page.upto)),
         (vec![1, 2, 3], Seq(3)),
         "a page ends once it exceeds the byte limit"
     );
@@ -112,18 +114,18 @@ pub fn a_page_that_reaches_its_count_or_byte_limit_ends_at_its_last_entry<S: Sto
 
 pub fn a_page_without_matches_ends_at_the_head_of_the_log<S: StoreUnderTest>(store: S) {
     let mut bench = with_messages(store, &["a", "b", "c"]);
-    assert_eq!(bench.log(log_read(&["nothing"], 0)).upto, Seq(3));
-    assert_eq!(bench.log(log_read(&["x/#", "+/y"], 1)).upto, Seq(3));
-    assert_eq!(bench.log(log_read(&["a"], 0)).upto, Seq(3), "even after the last match");
+    assert_eq!(seq_of(&bench.log(log_read(&["nothing"], 0)).upto), Seq(3));
+    assert_eq!(seq_of(&bench.log(log_read(&["x/#", "+/y"], 1)).upto), Seq(3));
+    assert_eq!(seq_of(&bench.log(log_read(&["a"], 0)).upto), Seq(3), "even after the last match");
     bench.store.reopen();
-    assert_eq!(bench.log(log_read(&["nothing"], 0)).upto, Seq(3));
+    assert_eq!(seq_of(&bench.log(log_read(&["nothing"], 0)).upto), Seq(3));
 }
 
 pub fn a_read_after_the_last_message_keeps_its_position<S: StoreUnderTest>(store: S) {
     let mut bench = with_messages(store, &["a"]);
     let last = bench.done(vec![put("k", "1", Expect::Any)]);
     let page = bench.log(log_read(&["#"], last));
-    assert_eq!((seqs(&page), page.upto), (vec![], Seq(last)));
+    assert_eq!((seqs(&page), seq_of(&page.upto)), (vec![], Seq(last)));
 }
 
 pub fn reads_skip_expired_messages<S: StoreUnderTest>(store: S) {
@@ -140,7 +142,7 @@ pub fn reads_skip_expired_messages<S: StoreUnderTest>(store: S) {
             assert_eq!(seqs(&bench.log(at(499))), [1, 2, 3]);
             assert_eq!(seqs(&bench.log(at(500))), [2, 3], "a message is expired at its expiry time");
             let page = bench.log(at(6000));
-            assert_eq!((seqs(&page), page.upto), (vec![3], Seq(3)));
+            assert_eq!((seqs(&page), seq_of(&page.upto)), (vec![3], Seq(3)));
             assert_eq!(page.entries[0].message.expires, None);
         }
     }
@@ -179,7 +181,10 @@ pub fn sessions_that_page_through_the_same_filter_get_only_their_own_spilled_mes
     for (first, second, expected) in [(6, 7, &[3][..]), (7, 6, &[2, 3, 4])] {
         // The store may have read ahead for the first session when the second continues at the same position.
         assert_eq!(seqs(&bench.log(LogRead { max_entries: 1, ..session_read(first, &["#"]) })), [1]);
-        assert_eq!(seqs(&bench.log(LogRead { after: Seq(1), ..session_read(second, &["#"]) })), expected);
+        assert_eq!(
+            seqs(&bench.log(LogRead { after: Seq(1).into(), ..session_read(second, &["#"]) })),
+            expected
+        );
     }
 }
 
@@ -208,7 +213,7 @@ pub fn a_read_by_sequence_returns_only_the_requested_messages<S: StoreUnderTest>
             bench.store.reopen();
         }
         let requested = [2, 3, 4, 5, 99].map(Seq).to_vec();
-        let page = bench.page(Read::At { partition: Partition(0), seqs: requested });
+        let page = bench.page(read_at(requested));
         assert_eq!(seqs(&page), [2, 3, 5]);
         assert_eq!(page.entries[2].message.topic(), "d");
     }
@@ -241,7 +246,7 @@ pub fn a_backlog_over_its_count_or_byte_limit_drops_the_oldest_messages<S: Store
     assert_eq!(bench.bound(read.clone(), 3, 1000), (1, 1, 4));
     assert_eq!(bench.bound(read.clone(), 10, 11), (3, 2, 8));
     assert_eq!(bench.bound(read.clone(), 0, 1000), (5, 4, 16));
-    assert_eq!(bench.bound(LogRead { after: Seq(3), ..read }, 1, 1000), (4, 1, 4));
+    assert_eq!(bench.bound(LogRead { after: Seq(3).into(), ..read }, 1, 1000), (4, 1, 4));
 }
 
 pub fn trimming_keeps_all_messages_while_a_shard_has_no_low_water_mark<S: StoreUnderTest>(store: S) {
@@ -257,24 +262,27 @@ pub fn messages_that_no_shard_needs_are_trimmed<S: StoreUnderTest>(store: S) {
     }
     bench.store.trim();
     assert_eq!(seqs(&bench.log(log_read(&["#"], 0))), [3, 4]);
-    let at = bench.page(Read::At { partition: Partition(0), seqs: vec![Seq(1), Seq(3)] });
+    let at = bench.page(read_at(vec![Seq(1), Seq(3)]));
     assert_eq!(seqs(&at), [3]);
     for shard in 0..SHARDS {
         bench.store.set_floor(ShardIx(shard), ACME, None);
     }
     bench.store.trim();
     let page = bench.log(log_read(&["#"], 0));
-    assert_eq!((seqs(&page), page.upto), (vec![], Seq(4)));
+    assert_eq!((seqs(&page), seq_of(&page.upto)), (vec![], Seq(4)));
 }
 
 pub fn a_page_reports_the_first_untrimmed_sequence<S: StoreUnderTest>(store: S) {
     let mut bench = with_messages(store, &["a", "b", "a", "b"]);
-    for (floor, first) in [(Some(Position::at(Partition(0), Seq(2))), Seq(3)), (None, Seq(5))] {
+    for (floor, trimmed) in [(Some(Position::at(Partition(0), Seq(2))), Seq(2)), (None, Seq(4))] {
         for shard in 0..SHARDS {
             bench.store.set_floor(ShardIx(shard), ACME, floor.clone());
         }
         bench.store.trim();
-        assert_eq!(bench.log(log_read(&["#"], 0)).first, first);
+        let page = bench.page(page_read(log_read(&["#"], 0)));
+        // The store either counts the messages, or says up to where it has not.
+        let is_counted = page.trimmed == trimmed.0 && seq_of(&page.upto) == trimmed;
+        assert!(is_counted || page.uncounted_upto == Some(trimmed), "{page:?}");
     }
 }
 

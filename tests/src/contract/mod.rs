@@ -15,17 +15,17 @@ use bytes::Bytes;
 use mast_core::ids::{OpId, SessionUid, ShardIx, TenantId};
 use mast_core::message::{Message, MessageParts, QoS};
 use mast_core::store::key::{Key, Space};
-use mast_core::store::port::{
-    Append, CommitResult, Committed, Durability, Expect, LogFilter, LogPage, LogRead, Read, ReadResult,
-    Restored, Write,
-};
+use mast_core::store::port::{Append, CommitResult, Committed, Durability, Expect, Restored, Write};
 use mast_core::store::position::{Partition, Position, Seq};
+use mast_core::store::read::{BacklogScope, LogFilter, LogPage, LogRead, Measurement, Read, ReadResult};
 use mast_core::time::Wall;
 use std::sync::Arc;
 
 /// An event that a store sent to a shard.
 #[derive(Clone, Debug)]
 pub enum StoreEvent {
+    /// Notices of the store.
+    Notices(Vec<mast_core::store::notice::StoreNotice>),
     /// A commit completed.
     Commit(OpId, CommitResult),
     /// A read completed.
@@ -140,12 +140,29 @@ pub fn log_read(filters: &[&str], after: u64) -> LogRead {
         tenant: ACME,
         filters: filters.collect(),
         spill_of: None,
-        partition: Partition(0),
-        after: Seq(after),
+        after: Seq(after).into(),
         max_entries: 1000,
         max_bytes: 1 << 20,
         now: Wall(1000),
     }
+}
+
+/// The request for a page, as a group sends it.
+#[must_use]
+pub const fn page_read(read: LogRead) -> Read {
+    Read::Log { read, scope: BacklogScope::All, stored: false }
+}
+
+/// The request for the messages of [`ACME`] with these sequences.
+#[must_use]
+pub fn read_at(seqs: Vec<Seq>) -> Read {
+    Read::At { read: log_read(&["#"], 0), seqs }
+}
+
+/// A position in a log with one partition, as a sequence.
+#[must_use]
+pub fn seq_of(position: &Position) -> Seq {
+    position.iter().map(|(_, seq)| seq).max().unwrap_or_default()
 }
 
 /// The sequences of a page's entries.
@@ -183,7 +200,10 @@ impl<S: StoreUnderTest> StoreDriver<S> {
         self.store.commit(ShardIx(0), op, writes, Durability::Synced);
         let mut results = self.take_events().into_iter().filter_map(|t| match t {
             StoreEvent::Commit(done, result) if done == op => Some(result),
-            StoreEvent::Commit(..) | StoreEvent::Read(..) | StoreEvent::Committed(_) => None,
+            StoreEvent::Commit(..)
+            | StoreEvent::Read(..)
+            | StoreEvent::Committed(_)
+            | StoreEvent::Notices(_) => None,
         });
         let result = results.next().expect("every commit completes");
         assert!(results.next().is_none(), "a commit completes once");
@@ -204,7 +224,10 @@ impl<S: StoreUnderTest> StoreDriver<S> {
         self.store.read(ShardIx(0), op, read);
         let mut results = self.take_events().into_iter().filter_map(|t| match t {
             StoreEvent::Read(done, result) if done == op => Some(result),
-            StoreEvent::Commit(..) | StoreEvent::Read(..) | StoreEvent::Committed(_) => None,
+            StoreEvent::Commit(..)
+            | StoreEvent::Read(..)
+            | StoreEvent::Committed(_)
+            | StoreEvent::Notices(_) => None,
         });
         let result = results.next().expect("every read completes");
         assert!(results.next().is_none(), "a read completes once");
@@ -219,17 +242,27 @@ impl<S: StoreUnderTest> StoreDriver<S> {
         }
     }
 
-    /// Reads the log.
+    /// Reads a page of the log. Like a shard, it continues after a page that only reports a gap.
     pub fn log(&mut self, read: LogRead) -> LogPage {
-        self.page(Read::Log(read))
+        let page = self.page(page_read(read.clone()));
+        if page.trimmed > 0 && page.entries.is_empty() {
+            self.log(LogRead { after: page.upto, ..read })
+        } else {
+            page
+        }
     }
 
-    /// Compares a backlog with limits. Returns the last sequence to drop, and the number and size of the dropped messages.
+    /// Applies limits to a backlog. Returns the last sequence that they drop, and the number and bytes of the unexpired messages
+    /// up to it.
     pub fn bound(&mut self, read: LogRead, max_count: u64, max_bytes: u64) -> (u64, u64, u64) {
-        match self.read(Read::Bound { read, max_count, max_bytes }) {
-            ReadResult::Bound { floor, dropped, dropped_bytes, .. } => (floor.0, dropped, dropped_bytes),
-            other => panic!("expected a bound, got {other:?}"),
-        }
+        let mut measure = |measurement| {
+            let result = self.read(Read::Bound { read: read.clone(), scope: BacklogScope::All, measurement });
+            result.into_measured().expect("a measurement")
+        };
+        let cut = measure(Measurement::Limit { max_count, max_bytes });
+        let whole = measure(Measurement::Size);
+        // `dropped` also counts the expired and trimmed messages before the cut.
+        (seq_of(&cut.floor).0, cut.dropped.min(whole.kept - cut.kept), whole.kept_bytes - cut.kept_bytes)
     }
 
     /// Reopens and returns the keys of `acme` (name, value, revision), in order.

@@ -6,11 +6,13 @@
 #![allow(missing_docs, reason = "the name of each rule states it")]
 
 use super::{ACME, SHARDS, StoreDriver, StoreUnderTest, TENANTS, ZETA, log_read, put};
+use crate::contract::seq_of;
 use mast_core::ids::{SessionUid, ShardIx, TenantId};
 use mast_core::message::{Message, MessageParts, QoS};
 use mast_core::rng::Rng;
-use mast_core::store::port::{Append, Expect, LogFilter, LogRead, Write};
+use mast_core::store::port::{Append, Expect, Write};
 use mast_core::store::position::{Partition, Position, Seq};
+use mast_core::store::read::{LogFilter, LogRead};
 use mast_core::time::Wall;
 use mast_core::topic::naive::naive_matches;
 use std::sync::Arc;
@@ -41,7 +43,7 @@ impl NaiveLog {
                     .iter()
                     .any(|f| naive_matches(&f.filter, m.topic()) && !f.start.covers(Partition(0), Seq(*seq)));
             m.tenant == read.tenant
-                && *seq > read.after.0.max(floor)
+                && *seq > read.after_seq().0.max(floor)
                 && (spilled_for_reader || by_filter)
                 && !m.is_expired(read.now)
         });
@@ -59,7 +61,7 @@ impl NaiveLog {
                 return (page, seq);
             }
         }
-        (page, self.head.max(read.after.0))
+        (page, self.head.max(read.after_seq().0))
     }
 
     /// The last sequence to drop so that a backlog fits the limits, and the number and size of the dropped messages.
@@ -146,7 +148,7 @@ impl History {
             tenant: if self.rng.below(2) == 0 { ACME } else { ZETA },
             filters,
             spill_of: (self.rng.below(3) == 0).then(|| SessionUid(self.rng.below(3))),
-            after: Seq(self.rng.below(self.log.head + 1)),
+            after: Seq(self.rng.below(self.log.head + 1)).into(),
             max_entries: 1 + self.rng.below(20) as u32,
             max_bytes: self.rng.below(2000) as u32,
             now: Wall(self.rng.below(2000)),
@@ -178,7 +180,7 @@ fn compare_random_read<S: StoreUnderTest>(bench: &mut StoreDriver<S>, history: &
     let page = bench.log(read.clone());
     let got: Vec<_> = page.entries.iter().map(|e| (e.seq.0, e.message.clone())).collect();
     assert_eq!(got, entries, "{read:?}");
-    assert_eq!(page.upto.0, upto, "{read:?}");
+    assert_eq!(seq_of(&page.upto).0, upto, "{read:?}");
     let (count, bytes) = (history.rng.below(10), history.rng.below(500));
     assert_eq!(bench.bound(read.clone(), count, bytes), history.log.bound(&read, count, bytes), "{read:?}");
 }

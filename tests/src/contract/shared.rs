@@ -10,10 +10,9 @@ use super::{
 };
 use bytes::Bytes;
 use mast_core::store::key::{Key, Space};
-use mast_core::store::port::{
-    CommitResult, CommittedRecord, Expect, Read, ReadResult, Refusal, Restored, Write,
-};
+use mast_core::store::port::{CommitResult, CommittedRecord, Expect, Refusal, Restored, Write};
 use mast_core::store::position::Seq;
+use mast_core::store::read::{Read, ReadResult};
 use std::assert_matches;
 
 /// A store that nodes can join.

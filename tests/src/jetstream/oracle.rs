@@ -6,10 +6,10 @@
 
 use mast_core::ids::OpId;
 use mast_core::ids::ShardIx;
-use mast_core::store::partitioned::{Notice, Response};
-use mast_core::store::port::LogEntry;
-use mast_core::store::port::{CommitResult, CommittedEntry, ReadResult, Write};
+use mast_core::store::notice::StoreNotice;
+use mast_core::store::port::{CommitResult, CommittedEntry, Write};
 use mast_core::store::position::{Position, Seq};
+use mast_core::store::read::{LogEntry, LogPage, ReadResult};
 use mast_core::topic::matches;
 use mast_sim::jetstream::Stream;
 use mast_store::Event;
@@ -73,12 +73,12 @@ impl History {
             Event::ReadDone { op, result } => self.reads.extend([(op.idx, result)]),
             // Partition 0 is the state bucket, which has keys and notices but no messages. Before a trim, a notice asks
             // the shards how much of the log they still need (their low-water marks).
-            Event::Committed(batch) if batch.partition.0 == 0 => {
-                if let Some(Notice::ReportLowWater(request)) = batch.records.first().and_then(Notice::parse) {
-                    self.low_water = Some(request);
+            Event::Notices(notices) => {
+                if let Some(StoreNotice::ReportLowWater { request }) = notices.first() {
+                    self.low_water = Some(*request);
                 }
             }
-            // Every shard gets the same announcements, so only those of shard 0 are recorded.
+            Event::Committed(batch) if batch.partition.0 == 0 => {}
             Event::Committed(batch) if shard == ShardIx(0) => {
                 let position = self.position.get(batch.partition);
                 self.rewound |=
@@ -175,8 +175,8 @@ impl History {
         let mut followed_until = &self.position;
         for (op, result) in self.reads.iter().rev() {
             let (Request::Resume { filter, from }, position) = &self.requests[*op as usize] else { continue };
-            let ReadResult::Partitioned(response) = result else { return Err("a read failed".to_owned()) };
-            let Response::Log { entries, upto, trimmed: 0 } = &**response else {
+            let ReadResult::Page(page) = result else { return Err("a read failed".to_owned()) };
+            let LogPage { entries, upto, trimmed: 0, .. } = page else {
                 return Err("a replay lost messages".to_owned());
             };
             let matching_between = |from: &Position, upto: &Position| -> Vec<Seq> {

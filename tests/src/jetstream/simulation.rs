@@ -5,15 +5,15 @@
 
 use super::oracle::{History, REQUEST_TIMEOUT, Request};
 use super::protocol::BatchIds;
+use crate::contract::page_read;
 use crate::contract::{ACME, TENANTS, log_read, message, put};
 use mast_base::sync::lock;
 use mast_core::ids::OpId;
 use mast_core::ids::ShardIx;
-use mast_core::store::partitioned::{Query, Response};
-use mast_core::store::port::{Append, Durability, Expect, LogRead, Read, Write};
-use mast_core::store::port::{LogEntry, ReadResult};
+use mast_core::store::port::{Append, Durability, Expect, Write};
 use mast_core::store::position::Partition;
 use mast_core::store::position::{Position, Seq};
+use mast_core::store::read::{LogEntry, LogPage, LogRead, Read, ReadResult};
 use mast_core::tenant::registry::Registry;
 use mast_core::time::Wall;
 use mast_core::topic::Shapes;
@@ -110,13 +110,13 @@ impl Edge {
         op
     }
 
-    async fn read(&self, read: impl Into<Read>) -> Option<Response> {
+    async fn read(&self, read: impl Into<Read>) -> Option<ReadResult> {
         let op = self.request(Request::Other, read);
         loop {
             tokio::time::sleep(Duration::from_millis(2)).await;
             match lock(&self.history).result(op) {
-                Some(ReadResult::Partitioned(response)) => return Some(*response),
-                Some(_) => return None,
+                Some(ReadResult::Failed(_)) => return None,
+                Some(result) => return Some(result),
                 None => {}
             }
         }
@@ -130,7 +130,7 @@ impl Edge {
             if let Some(request) = request {
                 self.request(
                     Request::Other,
-                    Query::LowWater { request, floors: vec![((ACME, "".into()), Position::start())] },
+                    Read::LowWater { request, floors: vec![((ACME, "".into()), Position::start())] },
                 );
             }
         }
@@ -141,13 +141,8 @@ impl Edge {
         self.read(Read::Barrier).await;
         let (mut log, mut from, end) = (Vec::new(), Position::start(), lock(&self.history).position.clone());
         while !from.covers_all(&end) {
-            let Response::Log { entries, upto, .. } = self
-                .read(Query::Log {
-                    read: LogRead { max_entries: 7, ..log_read(&["#"], 0) },
-                    from,
-                    stored: false,
-                })
-                .await?
+            let ReadResult::Page(LogPage { entries, upto, .. }) =
+                self.read(page_read(LogRead { max_entries: 7, after: from, ..log_read(&["#"], 0) })).await?
             else {
                 return None;
             };
@@ -159,13 +154,13 @@ impl Edge {
         let mut after = None;
         // A page ends early at a message that a damaged follower lacks.
         loop {
-            let query = Query::Retained { tenant: ACME, filter: "#".into(), after };
-            let Response::Retained { entries, next } = self.read(query).await? else { return None };
+            let query = Read::Retained { tenant: ACME, filter: "#".into(), after };
+            let ReadResult::Retained { entries, next } = self.read(query).await? else { return None };
             retained.extend(entries);
             if next.is_none() {
                 return Some((log, retained));
             }
-            after = next;
+            after = next.map(|next| next.place);
         }
     }
 
@@ -183,7 +178,7 @@ impl Edge {
             .collect();
         self.request(
             Request::Resume { filter, from: from.clone() },
-            Query::Log { read, from, stored: false },
+            page_read(LogRead { after: from, ..read }),
         );
     }
 }
@@ -238,7 +233,7 @@ async fn scenario(seed: u64, colliding_batch_ids: bool) -> Result<(), String> {
             if draw.chance(40) {
                 edge.request(
                     Request::Other,
-                    Query::Session {
+                    Read::Session {
                         tenant: ACME,
                         client: (*draw.pick(&[&*format!("round{round}"), "checked"])).into(),
                     },

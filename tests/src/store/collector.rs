@@ -42,8 +42,9 @@ impl Sink for ShardSink {
                 Event::CommitDone { op, result } => StoreEvent::Commit(op, result),
                 Event::ReadDone { op, result } => StoreEvent::Read(op, result),
                 Event::Committed(committed) => StoreEvent::Committed(committed),
+                Event::Notices(notices) => StoreEvent::Notices(notices),
             };
-            state.completed += u64::from(!matches!(event, StoreEvent::Committed(_)));
+            state.completed += u64::from(matches!(event, StoreEvent::Commit(..) | StoreEvent::Read(..)));
             state.events[self.shard].push_back(event);
         }
         changed.notify_all();

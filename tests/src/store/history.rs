@@ -4,13 +4,15 @@
 //! A *sink* receives the store's events for one shard.
 
 use super::{Inline, TestClock, options};
+use crate::contract::page_read;
 use crate::contract::{
     ACME, SHARDS, StoreEvent, StoreUnderTest, delete, key, log_read, logged, message, put, retained, seqs,
 };
 use mast_core::ids::{OpId, ShardIx};
 use mast_core::rng::Rng;
-use mast_core::store::port::{CommitResult, Durability, Expect, LogRead, Read, ReadResult, Restored, Write};
+use mast_core::store::port::{CommitResult, Durability, Expect, Restored, Write};
 use mast_core::store::position::{Partition, Position, Seq};
+use mast_core::store::read::{LogRead, ReadResult};
 use mast_store::files::fault::FaultFiles;
 use mast_store::{InlineStore, StoreError, StoreOptions};
 use std::collections::BTreeMap;
@@ -231,7 +233,7 @@ pub fn read_image(disk: &FaultFiles, options: &StoreOptions, clock: &TestClock) 
     }
     let read = LogRead { max_entries: u32::MAX, max_bytes: u32::MAX, ..log_read(&["#"], 0) };
     let op = OpId { idx: 0, generation: 0 };
-    store.client().read(ShardIx(0), op, Read::Log(read)).expect("the store runs");
+    store.client().read(ShardIx(0), op, page_read(read)).expect("the store runs");
     store.pump();
     for event in collector.take(ShardIx(0)) {
         match event {
@@ -246,7 +248,7 @@ pub fn read_image(disk: &FaultFiles, options: &StoreOptions, clock: &TestClock) 
                 let reason = format!("expected a page, got {result:?}");
                 return Err(StoreError::State { place: "log".to_owned(), reason });
             }
-            StoreEvent::Commit(..) | StoreEvent::Committed(_) => {}
+            StoreEvent::Commit(..) | StoreEvent::Committed(_) | StoreEvent::Notices(_) => {}
         }
     }
     assert!(image.keys.keys().all(|k| k.starts_with(&key("").as_bytes()[..])));

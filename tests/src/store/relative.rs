@@ -12,11 +12,9 @@ use crate::contract::{SHARDS, StoreEvent, StoreUnderTest};
 use crate::nats::Servers;
 use mast_core::ids::{OpId, ShardIx, TenantId};
 use mast_core::message::Message;
-use mast_core::store::port::{
-    Append, CommitResult, Committed, Durability, Expect, LogFilter, LogRead, Read, ReadResult, Refusal,
-    Restored, Write,
-};
+use mast_core::store::port::{Append, CommitResult, Committed, Durability, Expect, Refusal, Restored, Write};
 use mast_core::store::position::{Partition, Position, Seq};
+use mast_core::store::read::{LogFilter, LogRead, Read, ReadResult};
 use mast_core::time::Wall;
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
@@ -116,7 +114,7 @@ impl Relative {
         };
         LogRead {
             filters: read.filters.iter().map(filter).collect(),
-            after: self.store_position(read.after).get(LOG_PARTITION),
+            after: self.store_position(read.after_seq()),
             now: Wall(read.now.0 + self.epoch_ms),
             ..read
         }
@@ -124,18 +122,23 @@ impl Relative {
 
     fn rule_result(&self, mut result: ReadResult) -> ReadResult {
         let translate = |seq: &mut Seq| *seq = self.rule_number(*seq);
+        let rule_position =
+            |position: &Position| Position::from(self.rule_number(position.get(LOG_PARTITION)));
         match &mut result {
             ReadResult::Page(page) => {
                 for entry in &mut page.entries {
                     translate(&mut entry.seq);
                     entry.message = self.rule_message(&entry.message);
                 }
-                [&mut page.upto, &mut page.first].into_iter().for_each(translate);
+                page.upto = rule_position(&page.upto);
             }
-            ReadResult::Bound { floor, upto, .. } => [floor, upto].into_iter().for_each(translate),
+            ReadResult::Bound(measured) => {
+                measured.floor = rule_position(&measured.floor);
+                measured.upto = rule_position(&measured.upto);
+            }
             ReadResult::Client { records } => records.iter_mut().for_each(|(.., seq)| translate(seq)),
             ReadResult::Barrier { at } => translate(at),
-            ReadResult::Failed(_) | ReadResult::Partitioned(_) => {}
+            _ => {}
         }
         result
     }
@@ -149,7 +152,7 @@ impl Relative {
                 let current = current.map(|seq| self.rule_number(seq));
                 StoreEvent::Commit(op, CommitResult::Refused(Refusal::Conflict { part, current }))
             }
-            StoreEvent::Commit(op, result) => StoreEvent::Commit(op, result),
+            event @ (StoreEvent::Commit(..) | StoreEvent::Notices(_)) => event,
             StoreEvent::Read(op, result) => StoreEvent::Read(op, self.rule_result(result)),
             StoreEvent::Committed(committed) => {
                 let mut committed = Committed::clone(&committed);
@@ -181,7 +184,7 @@ impl Relative {
                     StoreEvent::Committed(committed) => {
                         announced.extend(committed.entries.iter().map(|e| (e.seq, e.append.message.clone())));
                     }
-                    StoreEvent::Read(..) => {}
+                    StoreEvent::Read(..) | StoreEvent::Notices(_) => {}
                 }
                 self.pending[usize::from(shard)].push(event);
             }
@@ -214,18 +217,17 @@ impl StoreUnderTest for Relative {
 
     fn read(&mut self, shard: ShardIx, op: OpId, read: Read) {
         let read = match read {
-            Read::Log(read) => Read::Log(self.store_read(read)),
-            Read::At { partition, seqs } => Read::At {
-                partition,
-                seqs: seqs.into_iter().map(|n| self.store_seq(n, LOG_PARTITION)).collect(),
-            },
-            Read::Bound { read, max_count, max_bytes } => {
-                Read::Bound { read: self.store_read(read), max_count, max_bytes }
+            Read::Log { read, scope, stored } => Read::Log { read: self.store_read(read), scope, stored },
+            Read::At { read, seqs } => {
+                Read::At { read, seqs: seqs.into_iter().map(|n| self.store_seq(n, LOG_PARTITION)).collect() }
+            }
+            Read::Bound { read, scope, measurement } => {
+                Read::Bound { read: self.store_read(read), scope, measurement }
             }
             Read::Client { tenant, client, at_least } => {
                 Read::Client { tenant, client, at_least: self.store_seq(at_least, Partition(0)) }
             }
-            other @ (Read::Barrier | Read::Partitioned(_)) => other,
+            other => other,
         };
         self.node.read(shard, op, read);
     }

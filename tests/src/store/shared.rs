@@ -1,21 +1,20 @@
 //! Adapts a node of the cluster store to the contract.
 //!
-//! The contract uses the reads of a store with a single log. For the partitioned store, [`Node`] does what shards do: it
-//! turns those reads into queries, declares its interest in topics, responds to low-water requests, and queries the sessions
-//! and retained messages that opening does not return. Its log has one partition, so that a position is a single sequence.
+//! [`Node`] does what shards do: it declares its interest in topics, responds to low-water requests, and reads the sessions and
+//! retained messages that opening does not return. Its log has one partition, so that a position is a single sequence.
 
 use super::EventCollector;
+use crate::contract::page_read;
 use crate::contract::shared::SharedStore;
 use crate::contract::{ACME, SHARDS, StoreEvent, StoreUnderTest, TENANTS, ZETA, log_read};
 use crate::nats::Servers;
 use mast_core::ids::{OpId, SessionUid, ShardIx, TenantId};
 use mast_core::store::key::Space;
-use mast_core::store::partitioned::{ALL_TOPICS, Measured, Notice, Query, Response};
-use mast_core::store::port::{
-    CommitResult, Committed, Durability, LogEntry, LogPage, LogRead, Read, ReadResult, Refusal, Restored,
-    Write,
-};
+use mast_core::store::notice::StoreNotice;
+use mast_core::store::partitioned::ALL_TOPICS;
+use mast_core::store::port::{CommitResult, Durability, Refusal, Restored, Write};
 use mast_core::store::position::{Partition, Position, Seq};
+use mast_core::store::read::{LogEntry, LogPage, LogRead, Read, ReadResult};
 use mast_core::time::Wall;
 use mast_core::topic::Shapes;
 use mast_nats::{LogSettings, NatsClient, NatsOptions, NatsStore};
@@ -127,17 +126,6 @@ impl Node {
         self.pending.iter_mut().flat_map(std::mem::take).collect()
     }
 
-    /// Sends a query to the partitioned store and waits for the response.
-    ///
-    /// # Errors
-    /// The store could not read.
-    pub fn query(&mut self, query: Query) -> Result<Response, Refusal> {
-        match self.read_and_wait(query.into())? {
-            ReadResult::Partitioned(response) => Ok(*response),
-            other => panic!("a query returned {other:?}"),
-        }
-    }
-
     /// Closes the store if it is open, opens it, and returns the records that opening restores.
     fn restart(&mut self, trim_interval: Duration) -> Vec<Restored> {
         if let Some((store, _)) = self.running.take() {
@@ -164,31 +152,30 @@ impl Node {
         self.collector.wait(count);
         for shard in (0..SHARDS).map(ShardIx) {
             for event in self.collector.take(shard) {
-                self.completed += u64::from(!matches!(event, StoreEvent::Committed(_)));
+                self.completed += u64::from(matches!(event, StoreEvent::Commit(..) | StoreEvent::Read(..)));
                 match event {
                     StoreEvent::Read(OpId { generation: INTERNAL, idx: 0 }, result) => {
                         self.internal_result = Some(result);
                     }
                     StoreEvent::Read(OpId { generation: INTERNAL, .. }, _) => {}
-                    StoreEvent::Committed(committed) => self.handle_announcement(shard, &committed),
-                    event => self.pending[usize::from(shard.0)].push(event),
+                    StoreEvent::Notices(notices) => {
+                        for notice in notices {
+                            if let StoreNotice::ReportLowWater { request } = notice {
+                                self.report_low_water(shard, request);
+                            }
+                        }
+                    }
+                    event => {
+                        if let StoreEvent::Committed(committed) = &event
+                            && committed.partition == LOG_PARTITION
+                        {
+                            self.head = self.head.max(committed.upto);
+                        }
+                        self.pending[usize::from(shard.0)].push(event);
+                    }
                 }
             }
         }
-    }
-
-    /// Handles the notices in an announcement, and passes on the rest.
-    fn handle_announcement(&mut self, shard: ShardIx, committed: &Committed) {
-        let mut committed = committed.clone();
-        if committed.partition == LOG_PARTITION {
-            self.head = self.head.max(committed.upto);
-        }
-        for record in committed.records.extract_if(.., |record| Notice::parse(record).is_some()) {
-            if let Some(Notice::ReportLowWater(request)) = Notice::parse(&record) {
-                self.report_low_water(shard, request);
-            }
-        }
-        self.pending[usize::from(shard.0)].push(StoreEvent::Committed(Arc::new(committed)));
     }
 
     fn report_low_water(&mut self, shard: ShardIx, request: u64) {
@@ -196,8 +183,8 @@ impl Node {
         let Some((_, client)) = &self.running else { return };
         let floor_of = |tenant| self.floors.get(&(shard, tenant)).cloned().unwrap_or(Some(Position::start()));
         let floors = [ACME, ZETA].map(|tenant| Some(((tenant, ALL_TOPICS.into()), floor_of(tenant)?)));
-        let query = Query::LowWater { request, floors: floors.into_iter().flatten().collect() };
-        client.read(shard, OpId { idx: 1, generation: INTERNAL }, query.into()).expect("the store is open");
+        let query = Read::LowWater { request, floors: floors.into_iter().flatten().collect() };
+        client.read(shard, OpId { idx: 1, generation: INTERNAL }, query).expect("the store is open");
         self.submitted += 1;
         self.low_water_requests.insert(request);
     }
@@ -207,7 +194,11 @@ impl Node {
         self.client().read(shard, op, read).expect("the store is open");
     }
 
-    fn read_and_wait(&mut self, read: Read) -> Result<ReadResult, Refusal> {
+    /// Sends a read to the store as it is, and waits for the result.
+    ///
+    /// # Errors
+    /// The store could not read.
+    pub fn read_and_wait(&mut self, read: Read) -> Result<ReadResult, Refusal> {
         self.submit_read(ShardIx(0), OpId { idx: 0, generation: INTERNAL }, read);
         self.collect(self.submitted);
         match self.internal_result.take().expect("every read has a result") {
@@ -216,60 +207,39 @@ impl Node {
         }
     }
 
-    /// [`Read::Log`] as queries. A slow query ends its page early, so this continues up to a limit or the head.
+    /// A slow read ends its page early, so this continues up to a limit or the head.
     fn read_page(&mut self, read: LogRead) -> Result<ReadResult, Refusal> {
-        let mut page = LogPage { upto: read.after, ..LogPage::default() };
+        let mut page = LogPage::default();
         let (mut read, head) = (for_session(read), self.head);
         loop {
-            let query =
-                Query::Log { read: read.clone(), from: Position::from_iter([page.upto]), stored: false };
-            let Response::Log { entries, upto, .. } = self.query(query)? else { panic!("expected a page") };
+            let LogPage { entries, upto, .. } =
+                self.read_and_wait(page_read(read.clone()))?.into_page().expect("a page");
             let (count, bytes) =
                 (entries.len() as u32, entries.iter().map(|e| e.message.size() as u32).sum::<u32>());
             page.entries.extend(entries);
-            page.upto = upto.get(LOG_PARTITION);
-            if page.upto >= head || count >= read.max_entries.max(1) || bytes > read.max_bytes {
+            page.upto = upto.get(LOG_PARTITION).into();
+            if upto.covers(LOG_PARTITION, head) || count >= read.max_entries.max(1) || bytes > read.max_bytes
+            {
                 return Ok(ReadResult::Page(page));
             }
+            read.after = page.upto.clone();
             read.max_entries -= count;
             read.max_bytes -= bytes;
         }
     }
 
-    /// [`Read::At`] as one query per tenant.
+    /// [`Read::At`] for all tenants, as on a single node.
     fn read_at(&mut self, seqs: &[Seq]) -> Result<ReadResult, Refusal> {
         let mut page = LogPage::default();
         for tenant in [ACME, ZETA] {
             let read = LogRead { tenant, now: Wall(0), ..log_read(&["#"], 0) };
-            let ReadResult::Page(found) =
-                self.read_and_wait(Query::At { read, seqs: seqs.to_vec() }.into())?
-            else {
+            let ReadResult::Page(found) = self.read_and_wait(Read::At { read, seqs: seqs.to_vec() })? else {
                 panic!("expected a page")
             };
             page.entries.extend(found.entries);
         }
         page.entries.sort_by_key(|entry| entry.seq);
         Ok(ReadResult::Page(page))
-    }
-
-    /// Serves [`Read::Bound`], which asks how much of a backlog must be dropped to fit the limits. The partitioned
-    /// store does not report the dropped bytes, so a second query without limits measures the whole backlog, and the
-    /// kept bytes are subtracted from that.
-    fn read_bound(&mut self, read: &LogRead, max_count: u64, max_bytes: u64) -> Result<ReadResult, Refusal> {
-        let mut measure = |max_count, max_bytes| {
-            let (from, read) = (Position::from_iter([read.after]), for_session(read.clone()));
-            match self.query(Query::Bound { read, from, max_count, max_bytes })? {
-                Response::Bound(measured) => Ok(measured),
-                other => panic!("expected a measurement, got {other:?}"),
-            }
-        };
-        let Measured { floor, dropped, kept, kept_bytes, upto } = measure(max_count, max_bytes)?;
-        let whole = measure(u64::MAX, u64::MAX)?;
-        let dropped_bytes = whole.kept_bytes - kept_bytes;
-        // Unlike this read, the query also counts the expired messages before the cut.
-        let dropped = dropped.min(whole.kept - kept);
-        let (floor, upto) = (floor.get(LOG_PARTITION), upto.get(LOG_PARTITION));
-        Ok(ReadResult::Bound { floor, dropped, dropped_bytes, kept, kept_bytes, upto })
     }
 
     /// The session records of a tenant, in key order.
@@ -294,12 +264,12 @@ impl Node {
     fn retained_messages(&mut self, tenant: TenantId) -> Vec<Restored> {
         let (mut updates, mut after) = (Vec::<LogEntry>::new(), None);
         loop {
-            let response = self.query(Query::Retained { tenant, filter: ALL_TOPICS.into(), after });
-            let Ok(Response::Retained { entries, next }) = response else {
+            let response = self.read_and_wait(Read::Retained { tenant, filter: ALL_TOPICS.into(), after });
+            let Ok(ReadResult::Retained { entries, next }) = response else {
                 panic!("expected retained messages, got {response:?}")
             };
             updates.extend(entries);
-            after = next;
+            after = next.map(|next| next.place);
             if after.is_none() {
                 break;
             }
@@ -330,9 +300,11 @@ impl StoreUnderTest for Node {
 
     fn read(&mut self, shard: ShardIx, op: OpId, read: Read) {
         let result = match read {
-            Read::Log(read) => self.read_page(read),
+            Read::Log { read, .. } => self.read_page(read),
             Read::At { seqs, .. } => self.read_at(&seqs),
-            Read::Bound { read, max_count, max_bytes } => self.read_bound(&read, max_count, max_bytes),
+            Read::Bound { read, scope, measurement } => {
+                self.read_and_wait(Read::Bound { read: for_session(read), scope, measurement })
+            }
             read => return self.submit_read(shard, op, read),
         };
         self.pending[usize::from(shard.0)]

@@ -135,7 +135,7 @@ impl Edge {
         sleep(WAIT).await;
         self.collector.take(ShardIx(0)).into_iter().find_map(|event| match event {
             StoreEvent::Commit(_, result) => Some(result),
-            StoreEvent::Read(..) | StoreEvent::Committed(_) => None,
+            StoreEvent::Read(..) | StoreEvent::Committed(_) | StoreEvent::Notices(_) => None,
         })
     }
 }

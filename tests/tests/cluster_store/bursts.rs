@@ -2,9 +2,9 @@
 
 use super::metered_edge::{Backlog, read_of, simulate};
 use async_nats::HeaderMap;
-use mast_core::store::partitioned::{Query, Response};
 use mast_core::store::port::Write;
 use mast_core::store::position::{Position, Seq};
+use mast_core::store::read::{BacklogScope, LogRead, Measurement, Read, ReadResult};
 use mast_tests::contract::{ACME, logged, message};
 use std::collections::BTreeSet;
 use std::ops::Range;
@@ -88,8 +88,14 @@ fn a_long_backlog_is_counted_exactly_wherever_its_bursts_are() {
             for (max_count, kept) in [(1_000_000, waiting), (LIMIT, LIMIT)] {
                 let read = read_of(&["t/+".to_owned()]);
                 let from = Position::from_iter([sequences[2]]);
-                let response = edge.query(Query::Bound { read, from, max_count, max_bytes: 1 << 30 }).await;
-                let Response::Bound(measured) = response else { panic!("{response:?}") };
+                let response = edge
+                    .query(Read::Bound {
+                        read: LogRead { after: from, ..read },
+                        scope: BacklogScope::All,
+                        measurement: Measurement::Limit { max_count, max_bytes: 1 << 30 },
+                    })
+                    .await;
+                let ReadResult::Bound(measured) = response else { panic!("{response:?}") };
                 assert_eq!((measured.kept, measured.dropped), (kept, waiting - kept), "{singles:?}");
             }
         });

@@ -4,13 +4,15 @@
 use bytes::Bytes;
 use mast_core::ids::{OpId, ShardIx};
 use mast_core::store::key::{Key, Space};
-use mast_core::store::port::{CommitResult, Durability, Expect, Read, ReadResult, Refusal, Write};
+use mast_core::store::port::{CommitResult, Durability, Expect, Refusal, Write};
 use mast_core::store::position::Seq;
+use mast_core::store::read::{Read, ReadResult};
 use mast_tests::broker::DEADLINE;
 use mast_tests::contract::shared::SharedStore;
 use mast_tests::contract::{
     ACME, SHARDS, StoreDriver, StoreEvent, StoreUnderTest, TENANTS, log_read, logged, message, seqs,
 };
+use mast_tests::contract::{page_read, seq_of};
 use mast_tests::nats::Servers;
 use mast_tests::store::shared::{Node, Nodes, commit_streams, fresh_root, options};
 use std::collections::HashMap;
@@ -110,7 +112,7 @@ fn read(bench: &mut StoreDriver<Node>, read: &Read) -> ReadResult {
 fn whole_log(bench: &mut StoreDriver<Node>) -> Vec<(u64, String, Vec<u8>)> {
     let (mut all, mut after) = (Vec::new(), 0);
     loop {
-        let result = read(bench, &Read::Log(log_read(&["#"], after)));
+        let result = read(bench, &page_read(log_read(&["#"], after)));
         let ReadResult::Page(page) = result else { panic!("expected a page, got {result:?}") };
         all.extend(
             page.entries
@@ -120,7 +122,7 @@ fn whole_log(bench: &mut StoreDriver<Node>) -> Vec<(u64, String, Vec<u8>)> {
         if page.entries.is_empty() {
             return all;
         }
-        after = page.upto.0;
+        after = seq_of(&page.upto).0;
     }
 }
 

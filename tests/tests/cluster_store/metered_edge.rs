@@ -5,9 +5,9 @@ use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use mast_core::ids::{OpId, ShardIx};
 use mast_core::store::key::{Key, Space};
-use mast_core::store::partitioned::{Measured, Query, Response};
-use mast_core::store::port::{CommitResult, Durability, Expect, LogRead, Read, ReadResult, Write};
+use mast_core::store::port::{CommitResult, Durability, Expect, Write};
 use mast_core::store::position::{Position, Seq};
+use mast_core::store::read::{BacklogScope, LogPage, LogRead, Measured, Measurement, Read, ReadResult};
 use mast_core::time::Wall;
 use mast_nats::{LogSettings, NatsClient, NatsOptions, Transport, open_in_memory};
 use mast_sim::jetstream::{Change, Model};
@@ -133,7 +133,9 @@ impl Edge {
         for _ in 0..30_000 {
             sleep(Duration::from_millis(1)).await;
             let mut events = self.events.take(ShardIx(0)).into_iter();
-            if let Some(event) = events.find(|event| !matches!(event, StoreEvent::Committed(_))) {
+            if let Some(event) =
+                events.find(|event| matches!(event, StoreEvent::Commit(..) | StoreEvent::Read(..)))
+            {
                 return event;
             }
         }
@@ -145,10 +147,10 @@ impl Edge {
         assert_matches!(self.completion().await, StoreEvent::Commit(_, CommitResult::Done { .. }));
     }
 
-    pub async fn query(&self, query: Query) -> Response {
-        self.store.read(ShardIx(0), OP, query.into()).expect("the store is open");
+    pub async fn query(&self, query: Read) -> ReadResult {
+        self.store.read(ShardIx(0), OP, query).expect("the store is open");
         match self.completion().await {
-            StoreEvent::Read(_, ReadResult::Partitioned(response)) => *response,
+            StoreEvent::Read(_, result) if !matches!(result, ReadResult::Failed(_)) => result,
             other => panic!("{other:?}"),
         }
     }
@@ -215,8 +217,14 @@ impl Edge {
         let (mut backlog, mut from, before) =
             (Backlog::of(0..0), Position::start(), self.received.load(Relaxed));
         loop {
-            let page = self.query(Query::Log { read: read_of(filters), from, stored: true }).await;
-            let Response::Log { entries, upto, trimmed } = page else { panic!("{page:?}") };
+            let page = self
+                .query(Read::Log {
+                    read: LogRead { after: from, ..read_of(filters) },
+                    scope: BacklogScope::All,
+                    stored: true,
+                })
+                .await;
+            let ReadResult::Page(LogPage { entries, upto, trimmed, .. }) = page else { panic!("{page:?}") };
             let numbers = entries.iter().filter_map(|entry| entry.message.payload().first_chunk().copied());
             backlog.numbers.extend(numbers.map(usize::from_be_bytes));
             backlog.lost += trimmed as usize;
@@ -229,9 +237,11 @@ impl Edge {
 
     /// Measures a backlog against limits that it meets, and returns the result with the bytes received for it.
     pub async fn measure(&self, filters: &[String]) -> (Measured, usize) {
-        let (read, from, before) = (read_of(filters), Position::start(), self.received.load(Relaxed));
-        match self.query(Query::Bound { read, from, max_count: 100_000, max_bytes: 100 << 20 }).await {
-            Response::Bound(measured) => (measured, self.received.load(Relaxed) - before),
+        let before = self.received.load(Relaxed);
+        let measurement = Measurement::Limit { max_count: 100_000, max_bytes: 100 << 20 };
+        match self.query(Read::Bound { read: read_of(filters), scope: BacklogScope::All, measurement }).await
+        {
+            ReadResult::Bound(measured) => (measured, self.received.load(Relaxed) - before),
             other => panic!("{other:?}"),
         }
     }

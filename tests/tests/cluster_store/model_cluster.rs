@@ -2,12 +2,14 @@
 
 use mast_core::ids::{OpId, ShardIx, TenantId};
 use mast_core::message::Message;
-use mast_core::store::partitioned::{Notice, Query, Response};
-use mast_core::store::port::{CommitResult, Durability, LogFilter, LogRead, ReadResult, Refusal, Write};
-use mast_core::store::position::{Partition, Position, Seq};
+use mast_core::store::notice::StoreNotice;
+use mast_core::store::port::{CommitResult, Durability, Refusal, Write};
+use mast_core::store::position::Position;
+use mast_core::store::read::{LogFilter, LogPage, LogRead, Read, ReadResult};
 use mast_core::time::Wall;
 use mast_nats::{LogSettings, NatsClient, NatsOptions, open_in_memory};
 use mast_sim::jetstream::{Change, LinkId, LinkState, Model};
+use mast_tests::contract::page_read;
 use mast_tests::contract::{ACME, StoreEvent};
 use mast_tests::store::{EventCollector, registry};
 use std::collections::BTreeSet;
@@ -99,7 +101,7 @@ impl Cluster {
 struct ShardState {
     announced: Vec<Arc<Message>>,
     needs_nothing: bool,
-    page: Option<Response>,
+    page: Option<LogPage>,
 }
 
 async fn run_shard(
@@ -116,22 +118,20 @@ async fn run_shard(
                 StoreEvent::Committed(committed) => {
                     let messages = committed.entries.iter().map(|entry| Arc::clone(&entry.append.message));
                     shard.lock().unwrap().announced.extend(messages);
-                    for notice in committed.records.iter().filter_map(Notice::parse) {
-                        let Notice::ReportLowWater(request) = notice else { continue };
+                }
+                StoreEvent::Notices(notices) => {
+                    for notice in notices {
+                        let StoreNotice::ReportLowWater { request } = notice else { continue };
                         let floors = if shard.lock().unwrap().needs_nothing {
                             Vec::new()
                         } else {
                             vec![((ACME, "".into()), Position::start())]
                         };
-                        store
-                            .read(SHARD, OP, Query::LowWater { request, floors }.into())
-                            .expect("the store is open");
+                        store.read(SHARD, OP, Read::LowWater { request, floors }).expect("the store is open");
                     }
                 }
-                StoreEvent::Read(_, ReadResult::Partitioned(response))
-                    if matches!(*response, Response::Log { .. }) =>
-                {
-                    shard.lock().unwrap().page = Some(*response);
+                StoreEvent::Read(_, ReadResult::Page(page)) => {
+                    shard.lock().unwrap().page = Some(page);
                 }
                 StoreEvent::Read(..) => {}
             }
@@ -181,17 +181,14 @@ impl Edge {
             tenant: ACME,
             filters: [LogFilter { filter: "#".into(), start: Position::start() }].into(),
             spill_of: None,
-            partition: Partition(0),
-            after: Seq(0),
+            after: from.clone(),
             max_entries: 1,
             max_bytes: 1,
             now: Wall(0),
         };
-        self.store
-            .read(SHARD, OP, Query::Log { read, from: from.clone(), stored: false }.into())
-            .expect("the store is open");
+        self.store.read(SHARD, OP, page_read(read)).expect("the store is open");
         sleep(Duration::from_secs(1)).await;
-        let Some(Response::Log { entries, upto, trimmed }) = self.shard.lock().unwrap().page.take() else {
+        let Some(LogPage { entries, upto, trimmed, .. }) = self.shard.lock().unwrap().page.take() else {
             panic!("no page")
         };
         *from = upto;

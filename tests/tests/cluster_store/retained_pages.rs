@@ -1,9 +1,9 @@
 //! How the cluster store pages through a large set of retained messages, on the JetStream model.
 
 use mast_core::ids::{OpId, ShardIx};
-use mast_core::store::partitioned::{CURRENT_PAGE, Query, Response};
-use mast_core::store::port::{Append, CommitResult, Durability, LogEntry, Read, ReadResult, Write};
+use mast_core::store::port::{Append, CommitResult, Durability, Write};
 use mast_core::store::position::{Partition, Seq};
+use mast_core::store::read::{LogEntry, Read, ReadResult};
 use mast_core::tenant::registry::Registry;
 use mast_core::time::Wall;
 use mast_nats::{LogSettings, NatsClient, NatsOptions, open_on_current_runtime};
@@ -80,19 +80,18 @@ impl Edge {
         self.read(Read::Barrier).await;
         let (mut all, mut current, mut after) = (Vec::new(), BTreeMap::new(), None::<Seq>);
         loop {
-            let result = self.read(Query::Retained { tenant: ACME, filter: "#".into(), after }.into()).await;
-            let ReadResult::Partitioned(response) = result else { panic!("{result:?}") };
-            let Response::Retained { entries, next } = *response else { panic!("{response:?}") };
+            let result = self.read(Read::Retained { tenant: ACME, filter: "#".into(), after }).await;
+            let ReadResult::Retained { entries, next } = result else { panic!("{result:?}") };
             let bytes: usize = entries.iter().map(|entry| entry.message.payload().len()).sum();
             assert!(bytes <= if after.is_none() { 512 << 10 } else { 3 << 20 }, "a page of {bytes} bytes");
-            if next.is_some_and(|next| next.0 & CURRENT_PAGE != 0) {
+            if next.is_some_and(|next| next.is_current) {
                 for (topic, payload) in latest(entries.clone()) {
                     assert!(payload == self.written[&topic], "a current page has an old value of {topic}");
                     current.insert(topic, payload);
                 }
             }
             all.extend(entries);
-            after = next;
+            after = next.map(|next| next.place);
             if after.is_none() {
                 break;
             }

@@ -2,12 +2,12 @@
 //! messages are old, or when shards fall behind.
 
 use mast_core::ids::ShardIx;
-use mast_core::store::partitioned::{Query, Response};
 use mast_core::store::port::{CommitResult, Expect, Refusal, Restored};
-use mast_core::store::position::Position;
+use mast_core::store::read::{LogPage, ReadResult};
 use mast_core::tenant::registry::Registry;
 use mast_nats::{NatsError, NatsOptions, NatsStore};
 use mast_tests::broker::DEADLINE;
+use mast_tests::contract::page_read;
 use mast_tests::contract::{
     ACME, SHARDS, StoreDriver, StoreEvent, StoreUnderTest, log_read, logged, message, put, retained, seqs,
 };
@@ -145,8 +145,8 @@ fn messages_past_the_maximum_age_are_deleted_and_a_read_reports_how_many_it_miss
     assert_eq!(seqs(&bench.log(log_read(&["t"], 0))).len(), 1);
     let started = Instant::now();
     loop {
-        let query = Query::Log { read: log_read(&["#"], 0), from: Position::start(), stored: false };
-        let Ok(Response::Log { entries, trimmed, .. }) = bench.store.query(query) else {
+        let query = page_read(log_read(&["#"], 0));
+        let Ok(ReadResult::Page(LogPage { entries, trimmed, .. })) = bench.store.read_and_wait(query) else {
             panic!("the read failed")
         };
         assert_eq!(entries.len() as u64 + trimmed, 1, "the message is either read or counted as lost");
@@ -168,7 +168,7 @@ fn new_message_notifications_pause_while_shards_are_behind_and_none_is_lost() {
     let announced = |node: &mut Node| -> Vec<u64> {
         let entries = node.take_events(ShardIx(1)).into_iter().flat_map(|event| match event {
             StoreEvent::Committed(committed) => committed.entries.iter().map(|entry| entry.seq.0).collect(),
-            StoreEvent::Commit(..) | StoreEvent::Read(..) => Vec::new(),
+            StoreEvent::Commit(..) | StoreEvent::Read(..) | StoreEvent::Notices(_) => Vec::new(),
         });
         entries.collect()
     };

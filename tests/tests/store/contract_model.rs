@@ -3,8 +3,9 @@
 
 use mast_core::ids::{OpId, ShardIx, TenantId};
 use mast_core::shard::input::Input;
-use mast_core::store::port::{Durability, Read, Restored, Write};
+use mast_core::store::port::{Durability, Restored, Write};
 use mast_core::store::position::Position;
+use mast_core::store::read::Read;
 use mast_sim::draw::Draw;
 use mast_sim::world::state::PARTITION;
 use mast_sim::world::store::SimStore;

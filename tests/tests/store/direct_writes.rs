@@ -1,7 +1,8 @@
 //! Journal writes that a shard starts itself. The crash tests cover them too, with two of three seeds.
 
 use mast_core::ids::{OpId, ShardIx};
-use mast_core::store::port::{CommitResult, Durability, Expect, LogRead, Refusal};
+use mast_core::store::port::{CommitResult, Durability, Expect, Refusal};
+use mast_core::store::read::LogRead;
 use mast_store::files::fault::FaultFiles;
 use mast_store::files::os::OsFiles;
 use mast_store::{Store, StoreClient};
@@ -133,7 +134,7 @@ fn direct_writes_and_the_writer_thread_keep_one_order_that_concurrent_readers_an
                 client.poll_direct_write();
                 results.extend(collector.take(ShardIx(0)).into_iter().filter_map(|event| match event {
                     StoreEvent::Commit(op, result) => Some((op.idx, result)),
-                    StoreEvent::Read(..) | StoreEvent::Committed(_) => None,
+                    StoreEvent::Read(..) | StoreEvent::Committed(_) | StoreEvent::Notices(_) => None,
                 }));
             }
         }

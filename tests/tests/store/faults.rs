@@ -2,8 +2,9 @@
 
 use mast_core::ids::ShardIx;
 use mast_core::rng::Rng;
-use mast_core::store::port::{CommitResult, Durability, Expect, Read, ReadResult, Refusal};
+use mast_core::store::port::{CommitResult, Durability, Expect, Refusal};
 use mast_core::store::position::{Partition, Position, Seq};
+use mast_core::store::read::ReadResult;
 use mast_core::tenant::registry::Registry;
 use mast_store::files::Files;
 use mast_store::files::fault::FaultFiles;
@@ -12,6 +13,7 @@ use mast_store::{InlineStore, StoreError};
 use mast_tests::contract::{
     ACME, StoreDriver, StoreUnderTest, ZETA, log_read, logged, message, put, retained, seqs,
 };
+use mast_tests::contract::{page_read, read_at};
 use mast_tests::store::history::{History, crash_options, read_image};
 use mast_tests::store::{EventCollector, Inline, TestClock, registry};
 use std::assert_matches;
@@ -122,7 +124,7 @@ fn a_damaged_record_is_reported_and_later_records_are_still_read() {
         assert_eq!(page.lost, [intact[0].seq]);
         assert_eq!(page.entries[..], intact[1..], "the other records are intact");
     }
-    let page = b.page(Read::At { partition: Partition(0), seqs: vec![intact[0].seq, intact[1].seq] });
+    let page = b.page(read_at(vec![intact[0].seq, intact[1].seq]));
     assert_eq!((page.lost, page.entries), (vec![intact[0].seq], vec![intact[1].clone()]));
     let damaged = b.store.client.health().damaged.expect("it is reported");
     assert!(damaged.contains(&segments[0]), "{damaged}");
@@ -150,7 +152,7 @@ fn a_failed_read_is_retried_before_it_counts_as_damage() {
     b.store.files.fail_reads(4);
     let mut refused = 0;
     let page = loop {
-        match b.read(Read::Log(log_read(&["#"], 0))) {
+        match b.read(page_read(log_read(&["#"], 0))) {
             ReadResult::Page(page) => break page,
             ReadResult::Failed(Refusal::Unavailable) => refused += 1,
             other => panic!("{other:?}"),
@@ -160,7 +162,7 @@ fn a_failed_read_is_retried_before_it_counts_as_damage() {
     b.store.files.fail_reads(u32::MAX);
     for tries in 0.. {
         assert!(tries < 100, "the read was retried without limit");
-        if let ReadResult::Page(page) = b.read(Read::Log(log_read(&["#"], 0))) {
+        if let ReadResult::Page(page) = b.read(page_read(log_read(&["#"], 0))) {
             assert_eq!((page.lost.len(), page.entries.len()), (3, 0));
             break;
         }
@@ -511,10 +513,7 @@ fn a_commit_larger_than_a_segment_is_refused() {
     for _ in 0..5 {
         b.done(vec![logged(message(ACME, "t", &almost))]);
     }
-    let page = b.page(Read::At {
-        partition: Partition(0),
-        seqs: (1..=5).map(mast_core::store::position::Seq).collect(),
-    });
+    let page = b.page(read_at((1..=5).map(mast_core::store::position::Seq).collect()));
     assert_eq!(page.entries.len(), 5);
     assert!(page.entries.iter().all(|e| e.message.payload() == almost));
 }

@@ -4,9 +4,11 @@
 use super::victim;
 use mast_core::ids::{OpId, ShardIx};
 use mast_core::rng::Rng;
-use mast_core::store::port::{LogRead, Read, ReadResult, Restored};
+use mast_core::store::port::Restored;
+use mast_core::store::read::{LogRead, ReadResult};
 use mast_store::files::os::OsFiles;
 use mast_store::{InlineStore, StoreClient};
+use mast_tests::contract::page_read;
 use mast_tests::contract::{StoreEvent, log_read};
 use mast_tests::store::dir::TempDir;
 use mast_tests::store::{EventCollector, TestClock, options, registry};
@@ -37,7 +39,7 @@ fn run_and_kill(dir: &TempDir, first: u64, acks: u64) -> u64 {
 
 fn read_all(client: &StoreClient, store: &mut InlineStore, collector: &EventCollector) -> Vec<u64> {
     let read = LogRead { max_entries: u32::MAX, max_bytes: u32::MAX, ..log_read(&["t/#"], 0) };
-    client.read(ShardIx(0), OpId { idx: 0, generation: 0 }, Read::Log(read)).expect("the store runs");
+    client.read(ShardIx(0), OpId { idx: 0, generation: 0 }, page_read(read)).expect("the store runs");
     store.pump();
     let told = collector.take(ShardIx(0)).into_iter().next().expect("an answer");
     let StoreEvent::Read(_, ReadResult::Page(page)) = told else { panic!("{told:?}") };

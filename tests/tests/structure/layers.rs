@@ -24,10 +24,9 @@ fn sources(path: PathBuf) -> Vec<PathBuf> {
     }
 }
 
-/// The text without comments, unit tests and the re-exports that keep released paths working.
+/// The text without comments and unit tests.
 fn code_of(source: &str) -> String {
     let source = source.split("#[cfg(test)]\nmod tests {").next().unwrap_or_default();
-    let source = source.replace("// Released path.\npub use", "//");
     source.lines().filter(|line| !line.trim_start().starts_with("//")).collect::<Vec<_>>().join(" ")
 }
 
@@ -66,7 +65,7 @@ fn check(directory: &str, heading: &str) {
         let path = file.strip_prefix(&root).expect("below the root").with_extension("");
         let modules: Vec<&str> =
             path.iter().filter_map(|part| part.to_str()).filter(|part| *part != "mod").collect();
-        if matches!(modules[..], [] | ["lib" | "main" | "released", ..]) {
+        if matches!(modules[..], [] | ["lib" | "main", ..]) {
             continue;
         }
         let rank = order.iter().position(|name| name == modules[0]);
@@ -138,7 +137,7 @@ fn shell_crates_log_with_the_macros_that_keep_their_targets_under_mast() {
 #[test]
 fn the_layering_check_finds_grouped_inline_and_relative_imports() {
     let source = "use crate::{\n a::{x, y},\n b,\n};\nuse super::super::c;\nuse super::sibling;\n\
-                  fn f() { crate::d::g() }\n// crate::comment\n// Released path.\npub use crate::moved;\npub use crate::e;";
+                  fn f() { crate::d::g() }\n// crate::comment\npub use crate::e;";
     assert_eq!(Vec::from_iter(imports(source, 2)), ["a", "b", "c", "d", "e"]);
 }
 
@@ -167,15 +166,12 @@ fn impl_shard_blocks_exist_only_in_the_shard_module() {
 #[test]
 fn the_core_reads_the_log_through_one_interface() {
     let root = Path::new(ROOT).join("core/src");
-    let messages = ["Read::Log", "Read::At", "Read::Bound", "Query::Log", "Query::At", "Query::Bound"];
-    let messages =
-        [&messages[..], &["ReadResult::Page", "ReadResult::Bound", "Response::Log", "Response::Bound"]]
-            .concat();
+    let messages = ["Read::Log", "Read::At", "Read::Bound", "ReadResult::Page", "ReadResult::Bound"];
     for file in sources(root.clone()) {
         if !["store", "recording"].iter().any(|module| file.starts_with(root.join(module))) {
             let code = code_of(&std::fs::read_to_string(&file).expect("a source file"));
             let used = Vec::from_iter(messages.iter().filter(|message| code.contains(**message)));
-            assert!(used.is_empty(), "{} names {used:?}; use store::reads", file.display());
+            assert!(used.is_empty(), "{} names {used:?}; use store::reader", file.display());
         }
     }
 }

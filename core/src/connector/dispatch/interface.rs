@@ -2,7 +2,7 @@
 
 use crate::time::Mono;
 use alloc::string::String;
-use smallvec_released::SmallVec;
+use smallvec::SmallVec;
 
 /// A connector's timing. Times are in milliseconds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -147,7 +147,7 @@ pub struct Request {
     /// 0 in a pipeline.
     pub lane: usize,
     /// The messages, in order.
-    pub items: SmallVec<[Item; 1]>,
+    pub items: SmallVec<Item, 1>,
 }
 
 /// A message in a [`Request`].

@@ -7,10 +7,10 @@ use crate::ids::{SessionUid, TenantId};
 use crate::session::feed::Source;
 use crate::session::{Session, Subscription};
 use crate::store::needs::{LogNeeds, Progress};
-use crate::store::partitioned::{ALL_TOPICS, BacklogScope};
-use crate::store::port::{LogEntry, LogFilter, LogRead, Read};
+use crate::store::partitioned::ALL_TOPICS;
 use crate::store::position::{EMBEDDED, Position, Seq};
-use crate::store::reads::{Page, Reader};
+use crate::store::read::{BacklogScope, LogEntry, LogFilter, LogPage, LogRead, Read};
+use crate::store::reader::Reader;
 use crate::sys::discards::Cause;
 use crate::sys::drops::{Party, Role};
 use crate::tenant::memory::subscription_bytes;
@@ -136,7 +136,7 @@ impl Backlog {
 
     /// Adds the messages that the count reads on a single node.
     pub fn add_needs(&self, cx: &Context, needs: &mut LogNeeds) {
-        if cx.options.erasures(self.tenant).is_some() {
+        if cx.policies.of(self.tenant).erasures().is_some() {
             needs.add_discarded(self.end.get(EMBEDDED).0);
         }
         let after = self.from.get(EMBEDDED).0;
@@ -167,13 +167,12 @@ impl Backlog {
             tenant: self.tenant,
             filters: Arc::clone(&self.filters),
             spill_of: Some(self.uid),
-            partition: EMBEDDED,
-            after: self.from.get(EMBEDDED),
+            after: self.from.clone(),
             max_entries: PAGE_MESSAGES as u32,
             max_bytes: PAGE_BYTES,
             now: cx.clients.now.wall,
         };
-        Reader::new(read, &self.from, cx.is_partitioned(), self.is_persistent).page()
+        Reader::new(read, self.scope(), self.is_persistent).page()
     }
 
     pub(super) fn count_in_memory(&mut self, cx: &mut Context) {
@@ -182,7 +181,7 @@ impl Backlog {
     }
 
     /// Returns false if the page made no progress.
-    pub(super) fn count_page(&mut self, cx: &mut Context, page: &Page) -> bool {
+    pub(super) fn count_page(&mut self, cx: &mut Context, page: &LogPage) -> bool {
         if self.from.covers_all(&page.upto) {
             return false;
         }

@@ -17,9 +17,9 @@ use crate::pending::turns::TenantTurns;
 use crate::session::Session;
 use crate::session::feed::{Queued, Source};
 use crate::session::window::Stage;
-use crate::store::port::{CommitResult, Committed, ReadResult, Refusal};
+use crate::store::port::{CommitResult, Committed, Refusal};
 use crate::store::position::Position;
-use crate::store::reads;
+use crate::store::read::ReadResult;
 use crate::sys::discards::Cause;
 use crate::sys::drops::{Party, Role};
 use crate::topic;
@@ -110,11 +110,6 @@ impl Discards {
             .chain(self.waiting.iter())
             .chain(self.committing.values())
             .filter(|backlog| backlog.has_unread())
-    }
-
-    /// The backlog of the pending [`Op::Discarded`].
-    pub const fn reading(&self) -> Option<&Backlog> {
-        self.reading.as_ref()
     }
 
     fn of_session(&self, cx: &Context, session: &Session, cause: Cause) -> Backlog {
@@ -223,7 +218,7 @@ impl Discards {
     /// Handles the result of an [`Op::Discarded`].
     pub fn page_read(&mut self, cx: &mut Context, result: ReadResult) {
         let Some(mut backlog) = self.reading.take() else { return };
-        let has_advanced = reads::page(result).is_some_and(|page| backlog.count_page(cx, &page));
+        let has_advanced = result.into_page().is_some_and(|page| backlog.count_page(cx, &page));
         if backlog.has_unread() {
             self.waiting.push(backlog.tenant(), backlog);
         } else {

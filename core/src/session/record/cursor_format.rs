@@ -15,7 +15,6 @@
 
 use super::{CursorRecord, GroupCursor, Stamp, StoredInflight, StoredReplay, UnfinishedDelivery};
 use super::{FORMAT, FORMAT_PARTITIONS, FORMAT_REPLAYS, filter_or_cursor_format};
-use crate::field::{Added, Field, Sink, Source};
 use crate::ids::SessionUid;
 use crate::message::QoS;
 use crate::raw::{In, Out};
@@ -44,31 +43,9 @@ struct RawCursor {
 crate::field::fields! { RawCursor { owner, base, stamp, inflight, replays_upto, replays } }
 crate::field::in_raw_form!(CursorRecord);
 
-/// Like a [`RawCursor`]. The added field precedes the stamp, which is 0 for a group and so differs from the marker.
-impl Field for GroupCursor {
-    fn put(&self, out: &mut Sink) {
-        let RawCursor { owner, base, stamp, inflight, replays_upto, replays } = self.to_raw();
-        let reread: Added<Reread> = Added::new(self.rewinds.reread().clone());
-        owner.put(out);
-        base.put(out);
-        reread.put(out);
-        stamp.put(out);
-        inflight.put(out);
-        replays_upto.put(out);
-        replays.put(out);
-    }
-
-    fn take(from: &mut Source<'_>) -> Option<GroupCursor> {
-        let owner = Field::take(from)?;
-        let base = Field::take(from)?;
-        let reread: Added<Reread> = Field::take(from)?;
-        let stamp = Field::take(from)?;
-        let inflight = Field::take(from)?;
-        let replays_upto = Field::take(from)?;
-        let replays = Field::take(from)?;
-        let raw = RawCursor { owner, base, stamp, inflight, replays_upto, replays };
-        Some(GroupCursor::from_raw(raw, Reread::clone(&reread)))
-    }
+crate::field::fields! {
+    GroupCursor { restored_uid, base, unfinished, rewinds }
+    UnfinishedDelivery { pos, qos, retain, is_started }
 }
 
 fn list_entry(name: &str, number: u64, position: &Position) -> StoredReplay {

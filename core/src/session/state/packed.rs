@@ -64,7 +64,7 @@ impl Session {
             && !self.subscriptions.keys().any(|filter| filter.starts_with("$share/"))
     }
 
-    /// `scratch` comes from [`Sink::packing`].
+    /// `scratch` comes from [`Sink::whole`].
     pub fn pack(mut self: Box<Self>, scratch: &mut Sink) -> PackedSession {
         debug_assert!(self.is_at_rest());
         scratch.bytes.clear();
@@ -133,7 +133,7 @@ impl PackedSession {
     }
 
     pub fn outline(&self) -> Outline<'_> {
-        let mut from = Source::unpacking(&self.0);
+        let mut from = Source::new(&self.0);
         let mut read = || {
             Some(Outline {
                 uid: Field::take(&mut from)?,
@@ -166,18 +166,18 @@ impl<'a> Outline<'a> {
 
     /// Its filters, each with whether the session reads the log for it.
     pub fn filters(&self) -> impl Iterator<Item = (&'a str, bool)> + use<'a> {
-        let mut from = Source::unpacking(self.rest);
+        let mut from = Source::new(self.rest);
         (0..self.subscriptions).map_while(move |_| Some((text(&mut from)?, bool::take(&mut from)?)))
     }
 
     fn complete(&self) -> Option<Box<Session>> {
-        let mut from = Source::unpacking(self.rest);
+        let mut from = Source::new(self.rest);
         for _ in 0..self.subscriptions {
             from.raw()?;
             from.u8()?;
         }
         let rest = restore_zeros(from.rest)?;
-        let mut from = Source::unpacking(&rest);
+        let mut from = Source::new(&rest);
         let mut subscriptions = Sparse::<BTreeMap<_, _>>::default();
         for (filter, _) in self.filters() {
             subscriptions.insert(Box::from(filter), Subscription::take(&mut from)?);

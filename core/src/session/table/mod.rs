@@ -135,7 +135,7 @@ impl Default for SessionTable {
             by_tenant: BTreeMap::new(),
             to_pack: Vec::new(),
             watch: Watch::default(),
-            scratch: Sink::packing(),
+            scratch: Sink::whole(),
         }
     }
 }

@@ -11,7 +11,6 @@ use crate::cluster::node_key;
 use crate::codec::Reason;
 use crate::ids::{ConnId, NodeId, ShardIx};
 use crate::invariant::DebugExpect;
-use crate::options::ShardOptions;
 use crate::peer::PeerMsg;
 use crate::peer::sequenced::Letter;
 use crate::pending::ops::Op;
@@ -21,8 +20,9 @@ use crate::raw::{In, Out};
 use crate::session::ClientKey;
 use crate::shard::Shard;
 use crate::shard::cluster::{RemoteSession, dormant};
-use crate::store::port::{Expect, ReadResult, Write};
+use crate::store::port::{Expect, Write};
 use crate::store::position::{Position, Seq};
+use crate::store::read::ReadResult;
 use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 use bytes::Bytes;
@@ -90,12 +90,10 @@ impl Shard {
 
     /// Starts the search for the sessions of a node that has no lease, and after `delay_ms` its grace period.
     fn depart(&mut self, node: NodeId, delay_ms: u64) {
-        if self.cx.options.is_loader(node) {
+        if self.cx.loaders.contains(&node) {
             return;
         }
-        if self.cx.is_partitioned()
-            && let Some(cluster) = self.cluster.as_mut()
-        {
+        if let Some(cluster) = self.cluster.as_mut() {
             cluster.owner_index.add(node);
         }
         let now = self.cx.clients.now.mono;
@@ -110,7 +108,7 @@ impl Shard {
     }
 
     /// Repeats the search for a departed node's sessions, without extending a grace period that is running.
-    pub(super) fn search_again(&mut self, node: NodeId) {
+    pub(crate) fn search_again(&mut self, node: NodeId) {
         if !self.cx.membership.as_ref().is_some_and(|membership| membership.is_departed(node)) {
             self.depart(node, 0);
         } else if let Some(cluster) = &mut self.cluster {
@@ -118,26 +116,17 @@ impl Shard {
         }
     }
 
-    /// Takes over the sessions of the restores that have ended.
-    pub(crate) fn follow_loaders(&mut self, former: &ShardOptions) {
-        for node in former.loaders() {
-            if !self.cx.options.is_loader(node) {
-                self.search_again(node);
-            }
-        }
-    }
-
     /// Shortens the lease while a group is declared, and restores it afterwards.
     pub(crate) fn adapt_lease(&mut self) {
         let now = self.cx.clients.now.mono;
-        let is_wanted = self.cx.options.has_groups();
+        let is_wanted = self.cx.policies.has_groups();
         let Some(membership) = &mut self.cx.membership else { return };
         let lease_ms = membership.config().lease_ms;
         if let Some((configured_ms, _)) = self.cx.short_lease.take_if(|_| !is_wanted) {
             membership.set_lease_ms(configured_ms, now);
         } else if is_wanted && lease_ms > GROUP_LEASE_MS {
             membership.set_lease_ms(GROUP_LEASE_MS, now);
-            *self.cx.short_lease = Some((lease_ms, now));
+            self.cx.short_lease = Some((lease_ms, now));
             if self.renews_lease() && !self.cx.restoring {
                 self.cx.set_timer(now, Timer::Lease);
             }
@@ -153,7 +142,7 @@ impl Shard {
         };
         let expired = membership.expired(now);
         let period = membership.config().lease_ms * 1000;
-        if let Some((_, due)) = &mut *self.cx.short_lease {
+        if let Some((_, due)) = &mut self.cx.short_lease {
             if now < *due {
                 // This timer predates `adapt_lease`, which has set another.
                 return;
@@ -176,12 +165,8 @@ impl Shard {
         let Some(node) = self.cx.node() else { return };
         let leaving = self.redirects.is_active();
         let mut value = Out(alloc::vec![FORMAT]);
-        if self.cx.is_partitioned() {
-            value.u8(if leaving { LEAVING } else { 0 });
-            value.position(&self.cx.clients.head);
-        } else if leaving {
-            value.u8(LEAVING);
-        }
+        value.u8(if leaving { LEAVING } else { 0 });
+        value.position(&self.cx.clients.head);
         let value = Bytes::from(value.0);
         let put = Write::Put { key: node_key(node), value, expect: Expect::Any };
         let durability = self.cx.durability();
@@ -221,7 +206,7 @@ impl Shard {
             && let Some(last_renewal) = membership.revoke(node)
         {
             // Connected clients keep the configured lease. A node that was not silent has given its lease up.
-            let delay_ms = match *self.cx.short_lease {
+            let delay_ms = match self.cx.short_lease {
                 Some((configured_ms, _)) if silent_ms > GROUP_LEASE_MS / 2 => {
                     configured_ms.saturating_sub(silent_ms)
                 }

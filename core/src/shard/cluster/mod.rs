@@ -31,19 +31,17 @@ use crate::peer::cast::Cast;
 use crate::peer::delivery::Outcome;
 use crate::pending::ops::Op;
 use crate::session::ClientKey;
-use crate::session::record::{SessionRecord, decode_watermark};
+use crate::session::record::SessionRecord;
 use crate::shard::Shard;
 use crate::shard::cluster::takeover::Takeover;
 use crate::store::key::Space;
-use crate::store::partitioned::{Query, Response, RetainedTotals, parse_owner_key};
-use crate::store::port::{CommittedRecord, ReadResult};
+use crate::store::partitioned::{RetainedTotals, parse_owner_key};
+use crate::store::port::CommittedRecord;
 use crate::store::position::{Position, Seq};
+use crate::store::read::{Read, ReadResult};
 use crate::time::Mono;
 use alloc::boxed::Box;
-use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
-
-/// Number of watermarks kept per shard run. About one is written per second.
-const WATERMARKS_KEPT: usize = 64;
+use alloc::collections::{BTreeMap, BTreeSet};
 
 /// A session that another node owns.
 #[derive(Clone, Copy, Debug)]
@@ -60,13 +58,11 @@ pub(crate) struct RemoteSession {
 /// Sessions that other nodes own. Each shard tracks the clients that would be its own.
 #[derive(Debug, Default)]
 pub(crate) struct Cluster {
-    /// With a partitioned store, only the recent changes that can race with a lookup or a write.
+    /// Only the recent changes that can race with a lookup or a write.
     remote_sessions: BTreeMap<ClientKey, RemoteSession>,
-    /// Watermarks by the run of the shard that wrote them, with their revisions.
-    watermarks: BTreeMap<u64, VecDeque<(Seq, Position)>>,
     takeovers: BTreeMap<ClientKey, Takeover>,
     owner_index: owner_index::OwnerIndexScans,
-    /// Each node's head in a partitioned log at its last lease renewal.
+    /// Each node's head in the log at its last lease renewal.
     heads: BTreeMap<NodeId, Position>,
     /// No session lookup is in progress after this time.
     lookups_until: Mono,
@@ -74,7 +70,7 @@ pub(crate) struct Cluster {
     unverified: BTreeSet<ClientKey>,
 }
 
-crate::field::fields! { Cluster { remote_sessions, watermarks, takeovers, owner_index, heads, lookups_until, unverified } }
+crate::field::fields! { Cluster { remote_sessions, takeovers, owner_index, heads, lookups_until, unverified } }
 
 impl Cluster {
     pub fn is_unverified(&self, client: &ClientKey) -> bool {
@@ -86,24 +82,10 @@ impl Cluster {
         self.takeovers.keys()
     }
 
-    /// The last watermark of a shard's run that was written before `seq`. A later one may cover messages that
-    /// arrived after the session had left that shard.
-    pub fn watermark_before(&self, run: u64, seq: Seq) -> Option<&Position> {
-        self.watermarks.get(&run)?.iter().rev().find(|(at, _)| *at < seq).map(|(_, position)| position)
-    }
-
     /// Drops the state of a tenant that has been deleted on all nodes.
     pub fn forget_tenant(&mut self, tenant: TenantId) {
         self.remote_sessions.retain(|client, _| client.0 != tenant);
         self.takeovers.retain(|client, _| client.0 != tenant);
-    }
-
-    fn add_watermark(&mut self, run: u64, seq: Seq, position: Position) {
-        let watermarks = self.watermarks.entry(run).or_default();
-        watermarks.push_back((seq, position));
-        if watermarks.len() > WATERMARKS_KEPT {
-            watermarks.pop_front();
-        }
     }
 }
 
@@ -165,10 +147,6 @@ impl Shard {
             Space::Watermark => {
                 if let Some((tenant, totals)) = RetainedTotals::decode(record) {
                     self.retained_totals_seen(tenant, totals);
-                } else if let (Some(cluster), Some((run, position))) =
-                    (&mut self.cluster, record.value.as_deref().and_then(decode_watermark))
-                {
-                    cluster.add_watermark(run, record.seq, position);
                 }
             }
             Space::Node => self.node_seen(rest, record.value.as_deref(), record.seq),
@@ -197,11 +175,8 @@ impl Shard {
         }
     }
 
-    /// With a partitioned store, forgets old changes of ownership and looks up the unverified clients.
+    /// Forgets old changes of ownership and looks up the unverified clients.
     pub(crate) fn review_directory(&mut self) {
-        if !self.cx.is_partitioned() {
-            return;
-        }
         let Some(cluster) = self.cluster.as_mut() else { return };
         let now = self.cx.clients.now.mono;
         let keep_ms = 2 * self.cx.clients.settings.gate_deadline_ms;
@@ -212,11 +187,11 @@ impl Shard {
         self.cx.custody.forget_outdated(&self.cx.clients);
         cluster.unverified.retain(|client| self.cx.tenants.session_of(client).is_some());
         while !self.cx.is_cut_off()
-            && !*self.cx.lacks_quorum
+            && !self.cx.lacks_quorum
             && let Some(client) = cluster.unverified.pop_first()
         {
-            let query = Query::Session { tenant: client.0, client: client.1.clone() };
-            self.cx.read(Op::Verify { client }, query.into());
+            let query = Read::Session { tenant: client.0, client: client.1.clone() };
+            self.cx.read(Op::Verify { client }, query);
         }
     }
 
@@ -228,10 +203,10 @@ impl Shard {
             .session_of(&client)
             .filter(|id| self.cx.clients.session(*id).is_some_and(|s| !s.is_busy() && !s.is_stored()));
         let (Some(id), Some(cluster)) = (unstored, &mut self.cluster) else { return };
-        match result.into_response() {
-            Some(Response::Session { stored: true, .. }) => self.disown_session(id),
-            Some(_) => self.store_will(id),
-            None => cluster.unverified.extend([client]),
+        match result {
+            ReadResult::Session { stored: true, .. } => self.disown_session(id),
+            ReadResult::Session { stored: false, .. } => self.store_will(id),
+            _ => cluster.unverified.extend([client]),
         }
     }
 
@@ -290,15 +265,13 @@ impl Shard {
             // The local session is newer than this record, or was loaded from it.
             return;
         }
-        let partitioned = self.cx.is_partitioned();
         let owner = remote_sessions.owner;
         let is_departed = self.cx.membership.as_ref().is_some_and(|membership| membership.is_departed(owner));
-        if partitioned && (is_departed || self.cx.custody.has_owner(owner)) {
+        if is_departed || self.cx.custody.has_owner(owner) {
             self.search_again(owner);
         }
         if let Some(cluster) = &mut self.cluster
-            && (!partitioned
-                || here.is_some()
+            && (here.is_some()
                 || remote_sessions.seen < cluster.lookups_until
                 || cluster.remote_sessions.contains_key(&client)
                 || cluster.takeovers.contains_key(&client)

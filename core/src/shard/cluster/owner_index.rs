@@ -8,9 +8,8 @@ use crate::context::Context;
 use crate::ids::NodeId;
 use crate::pending::ops::Op;
 use crate::session::ClientKey;
-use crate::store::partitioned::{Query, Response};
-use crate::store::port::ReadResult;
 use crate::store::position::Seq;
+use crate::store::read::{Read, ReadResult};
 use crate::time::Mono;
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
@@ -80,7 +79,7 @@ impl OwnerIndexScans {
             if sweep.last.is_none_or(|found| found.due || found.any && departed[node] <= cx.clients.now.mono)
             {
                 sweep.reading = true;
-                cx.read(Op::Owned { node: *node }, Query::Owned { node: *node, after: sweep.after }.into());
+                cx.read(Op::Owned { node: *node }, Read::Owned { node: *node, after: sweep.after });
             }
         }
     }
@@ -95,7 +94,7 @@ impl OwnerIndexScans {
         let sweep = self.nodes.get_mut(&node)?;
         let membership = cx.membership.as_ref()?;
         sweep.reading = false;
-        let Response::Owned { sessions, next } = result.into_response()? else { return None };
+        let ReadResult::Owned { sessions, next } = result else { return None };
         let is_custodian = membership.is_custodian_of(node);
         let mut due = Vec::new();
         for entry in sessions {

@@ -9,8 +9,8 @@ use crate::cluster::custody::mark_dormant;
 use crate::cluster::records::{owner, owner_put};
 use crate::codec::{Connect, Reason};
 use crate::conn::handshake::Admission;
+use crate::conn::owner::OwnerStatus;
 use crate::effect::{Effect, LogEvent};
-use crate::field::Added;
 use crate::ids::{ConnId, NodeId, SessionId, TenantId};
 use crate::invariant::DebugExpect;
 use crate::peer::cast::Cast;
@@ -22,11 +22,12 @@ use crate::session::ClientKey;
 use crate::session::maybe_sent::has_unlisted_deliveries;
 use crate::session::record::SessionRecord;
 use crate::shard::Shard;
-use crate::shard::owner_checks::{self, OwnerStatus};
+use crate::shard::owner_checks;
 use crate::store::key::{Key, Space};
-use crate::store::partitioned::{Query, owner_key};
-use crate::store::port::{CommitResult, Expect, Read, ReadResult, Refusal, Write};
+use crate::store::partitioned::owner_key;
+use crate::store::port::{CommitResult, Expect, Refusal, Write};
 use crate::store::position::Seq;
+use crate::store::read::{Read, ReadResult};
 use crate::time::Mono;
 use alloc::boxed::Box;
 use alloc::vec::Vec;
@@ -40,11 +41,11 @@ pub(crate) struct Takeover {
     /// The revision at which this node claimed the record, or found it dormant.
     claimed: Option<Seq>,
     /// Until then, a node that still lists the client as connected may finish with it.
-    handover_ends: Added<Mono, 3>,
+    handover_ends: Mono,
     /// It waits for `handover_ends`, or for a change of the record.
-    awaits_owner: Added<bool>,
+    awaits_owner: bool,
     /// The record has changed since the last read began.
-    has_changed: Added<bool, 4>,
+    has_changed: bool,
     /// A store operation is in flight.
     in_flight: bool,
     /// The client was connected to the other node until now or very recently.
@@ -78,28 +79,24 @@ impl Shard {
         {
             conn.set_arrival(conn.arrival().max(seen));
         }
-        if self.cx.is_cut_off() || *self.cx.lacks_quorum && !self.needs_store(&admission) {
+        if self.cx.is_cut_off() || self.cx.lacks_quorum && !self.needs_store(&admission) {
             self.connect_while_cut_off(id, &admission);
             return;
         }
         let client: ClientKey = (admission.identity.tenant, Box::from(&*admission.client_id));
-        if self.cx.is_partitioned() && dormant::unload(self, &client) {
+        if self.cx.is_clustered() && dormant::unload(self, &client) {
             self.take_over(client, Some((id, admission)));
         } else if self.needs_end_of_log(&client, &admission) {
             self.cx.read(Op::ConnectBarrier { conn: id, admission }, Read::Barrier);
         } else if !self.cx.is_clustered() || self.is_owned(&client) {
             self.continue_connect(id, &admission);
-        } else if self.cx.is_partitioned()
-            && let Some(cluster) = self.cluster.as_mut()
-        {
+        } else if let Some(cluster) = self.cluster.as_mut() {
             cluster.lookups_until =
                 self.cx.clients.now.mono.after_millis(2 * self.cx.clients.settings.gate_deadline_ms);
             self.cx.read(
                 Op::ConnectBarrier { conn: id, admission },
-                Query::Session { tenant: client.0, client: client.1 }.into(),
+                Read::Session { tenant: client.0, client: client.1 },
             );
-        } else {
-            self.cx.read(Op::ConnectBarrier { conn: id, admission }, Read::Barrier);
         }
     }
 
@@ -133,7 +130,7 @@ impl Shard {
         else {
             return;
         };
-        if found.is_none() && self.cx.is_partitioned() {
+        if found.is_none() {
             if !owned && admission.packet().is_ok_and(|connect| !connect.clean_start) {
                 return self.refuse_admission(id, Reason::SERVER_UNAVAILABLE);
             }
@@ -156,9 +153,7 @@ impl Shard {
         if self.needs_store(admission) {
             return self.refuse_admission(id, Reason::SERVER_UNAVAILABLE);
         }
-        if self.cx.is_partitioned()
-            && let Some(cluster) = &mut self.cluster
-        {
+        if let Some(cluster) = &mut self.cluster {
             cluster.unverified.insert((admission.identity.tenant, Box::from(&*admission.client_id)));
         }
         self.continue_connect(id, admission);
@@ -176,9 +171,9 @@ impl Shard {
         let is_kept = here.is_some_and(|s| s.is_persistent() || s.is_busy() || s.is_stored());
         let caps = self.quotas.caps(&self.cx.clients.settings, tenant);
         let needs = |connect: &Connect<'_>| {
-            connect.will.is_some() && !*self.cx.lacks_quorum
+            connect.will.is_some() && !self.cx.lacks_quorum
                 || caps.expiry(connect, admission, &self.cx.clients.settings) > 0
-                || self.cx.is_partitioned() && !connect.clean_start
+                || !connect.clean_start
         };
         is_elsewhere || is_kept || admission.packet().is_ok_and(|connect| needs(&connect))
     }
@@ -192,7 +187,7 @@ impl Shard {
     /// Whether a CONNECT resumes a session whose previous node may have delivered messages that this shard has yet to see.
     /// They need the DUP flag [MQTT-3.3.1-1].
     fn needs_end_of_log(&mut self, client: &ClientKey, admission: &Admission) -> bool {
-        if !self.cx.is_clustered() || *self.cx.lacks_quorum {
+        if !self.cx.is_clustered() || self.cx.lacks_quorum {
             return false;
         }
         let here = self.cx.tenants.session_of(client).and_then(|id| self.cx.clients.session(id));
@@ -225,7 +220,7 @@ impl Shard {
         if is_new && let Some((_, admission)) = &waiting {
             self.takeover_turns.request(&client, self.cx.shards);
             if admission.packet().is_ok_and(|connect| !connect.clean_start) {
-                *takeover.handover_ends = self.cx.clients.now.mono.after_millis(HANDOVER_MS);
+                takeover.handover_ends = self.cx.clients.now.mono.after_millis(HANDOVER_MS);
             }
         }
         let begins = !takeover.in_flight && !self.takeover_turns.is_waiting(&client);
@@ -270,7 +265,7 @@ impl Shard {
     /// Starts the takeovers whose turn has come.
     pub(crate) fn start_waiting_takeovers(&mut self) {
         while let Some(client) = self.takeover_turns.start_next(self.cx.shards) {
-            if self.cx.is_cut_off() || *self.cx.lacks_quorum {
+            if self.cx.is_cut_off() || self.cx.lacks_quorum {
                 self.takeover_failed(&client);
                 continue;
             }
@@ -284,8 +279,8 @@ impl Shard {
     /// Notes that a session's record has changed, and continues a takeover that waits for the previous node.
     pub(super) fn takeover_record_changed(&mut self, client: &ClientKey, revision: Seq) {
         let Some(takeover) = self.takeover_mut(client) else { return };
-        *takeover.has_changed |= takeover.claimed != Some(revision);
-        if *takeover.awaits_owner {
+        takeover.has_changed |= takeover.claimed != Some(revision);
+        if takeover.awaits_owner {
             self.read_session_records(client.clone());
         }
     }
@@ -299,11 +294,11 @@ impl Shard {
         let Some(cluster) = &mut self.cluster else { return false };
         let has_changed = cluster.remote_sessions.get(client).is_some_and(|seen| seen.revision > revision);
         let Some(takeover) = cluster.takeovers.get_mut(client) else { return false };
-        *takeover.awaits_owner = is_connected_elsewhere
+        takeover.awaits_owner = is_connected_elsewhere
             && record.persistent
             && !has_changed
-            && self.cx.clients.now.mono < *takeover.handover_ends;
-        if *takeover.awaits_owner {
+            && self.cx.clients.now.mono < takeover.handover_ends;
+        if takeover.awaits_owner {
             self.cx.arm_retry();
             let (tenant, client) = client.clone();
             self.cx.effects.push(Effect::Cast(Cast::Claim {
@@ -313,7 +308,7 @@ impl Shard {
                 at: revision,
             }));
         }
-        *takeover.awaits_owner
+        takeover.awaits_owner
     }
 
     /// Cancels the takeovers of a tenant that is being deleted. Those with an operation in flight end when it
@@ -342,8 +337,8 @@ impl Shard {
             return;
         };
         takeover.in_flight = true;
-        *takeover.awaits_owner = false;
-        *takeover.has_changed = false;
+        takeover.awaits_owner = false;
+        takeover.has_changed = false;
         let at_least = takeover.claimed.unwrap_or_default();
         let read = Read::Client { tenant: client.0, client: client.1.clone(), at_least };
         self.cx.read(Op::Takeover { client }, read);
@@ -360,7 +355,7 @@ impl Shard {
         let Some(takeover) = self.takeover_mut(&client) else { return };
         takeover.in_flight = false;
         let claimed = takeover.claimed;
-        let has_changed = *takeover.has_changed;
+        let has_changed = takeover.has_changed;
         let is_wanted = takeover.waiting.is_some();
         if !self.cx.serves(client.0) {
             self.refuse_takeover(&client, Reason::NOT_AUTHORIZED);
@@ -402,7 +397,7 @@ impl Shard {
                 {
                     return self.read_session_records(client);
                 }
-                let id = self.rebuild_from(&client, records, claimed);
+                let id = self.rebuild_from(&client, records);
                 if let Some((id, node)) = id.zip(departed) {
                     self.cx.custody.add_session(key, id, node, revision);
                 }
@@ -518,8 +513,7 @@ impl Shard {
         record.moved |= record.away_since.is_none() && self.cx.is_leaving(record.node);
         self.cx.custody.forget_claimed(&key);
         let mut writes = Vec::from_iter(copy_from_page(records));
-        if self.cx.is_partitioned()
-            && record.node != me
+        if record.node != me
             && let Some((_, tenant, name)) = key.split()
         {
             writes.push(owner_put(tenant, me, name));
@@ -527,16 +521,14 @@ impl Shard {
         }
         record.node = me;
         record.owner = shard;
-        *record.cursor_page = None;
+        record.cursor_page = None;
         record.epoch += 1;
         if has_unlisted_deliveries(&record) {
             record.flags.has_unlisted_deliveries = true;
         }
         let away_since = *record.away_since.get_or_insert(wall);
         record.flags.is_dormant = false;
-        if self.cx.options.has_cursor_pages() {
-            mark_dormant(&mut record, &client.1, has_groups);
-        }
+        mark_dormant(&mut record, &client.1, has_groups);
         writes.push(Write::Put { key, value: record.encode(), expect: Expect::Revision(revision) });
         if let Some(takeover) = self.takeover_mut(&client) {
             takeover.in_flight = true;

@@ -10,8 +10,9 @@ use crate::ids::TenantId;
 use crate::pending::ops::Op;
 use crate::quota::Quotas;
 use crate::session::Subscription;
-use crate::store::partitioned::{ALL_TOPICS, Query};
+use crate::store::partitioned::ALL_TOPICS;
 use crate::store::position::Position;
+use crate::store::read::Read;
 use crate::sys::Drop;
 use crate::sys::drops::{Lost, Role};
 use alloc::boxed::Box;
@@ -42,7 +43,7 @@ pub(crate) fn report_low_water(cx: &mut Context, groups: &mut Groups, discards: 
     {
         floors.entry((tenant, filter.into())).or_insert_with(|| floor.clone()).lower_to(&floor);
     }
-    cx.read(Op::LowWaterReport, Query::LowWater { request, floors: floors.into_iter().collect() }.into());
+    cx.read(Op::LowWaterReport, Read::LowWater { request, floors: floors.into_iter().collect() });
 }
 
 /// Moves the head to `end`. Persistent sessions read the skipped messages from their offline queues. How many a clean session

@@ -356,13 +356,11 @@ impl Shard {
         Some(id)
     }
 
-    /// Builds a session that this node has taken over from its stored `records`. `claimed` is the revision at
-    /// which this node made itself the owner.
+    /// Builds a session that this node has taken over from its stored `records`.
     pub(crate) fn rebuild_from(
         &mut self,
         client: &ClientKey,
         records: Vec<(Key, Bytes, Seq)>,
-        claimed: Seq,
     ) -> Option<SessionId> {
         let mut parts = SessionRecords::default();
         for (key, value, revision) in records {
@@ -374,13 +372,10 @@ impl Shard {
             }
             parts.keys.push(key);
         }
-        let run = parts.cursor.as_ref().map_or(0, |c| c.stamp.idle_run());
-        let mark = self.cluster.as_ref().and_then(|c| c.watermark_before(run, claimed)).cloned();
-        let watermark = mark.map(|position| (run, position));
         let mut orphans = Vec::new();
         let mut changes = Vec::new();
         let (tenant, name) = client.clone();
-        let id = self.assemble_session(tenant, name, parts, watermark.as_ref(), &mut orphans, &mut changes);
+        let id = self.assemble_session(tenant, name, parts, None, &mut orphans, &mut changes);
         self.cx.announce(changes);
         if let Some(session) = id.and_then(|id| self.cx.clients.session(id)) {
             let filters = session.counted_subscriptions();

@@ -64,7 +64,7 @@ impl Sink for CommitSink {
                 Event::CommitDone { op, result } => self.0.end(op, result),
                 Event::Committed(committed) => self.1.tell(&committed),
                 // The admin layer issues no reads through this sink.
-                Event::ReadDone { .. } => {}
+                Event::ReadDone { .. } | Event::Notices(_) => {}
             }
         }
     }

@@ -12,9 +12,11 @@ use mast_base::sync::lock;
 use mast_config::{Config, Listener};
 use mast_core::authz::Principal;
 use mast_core::authz::{Request, RuleList, Verdict, Who};
+use mast_core::config::ShardConfig;
 use mast_core::conn::handshake::Identity;
+use mast_core::ids::NodeId;
 use mast_core::ids::TenantId;
-use mast_core::options::ShardOptions;
+use mast_core::policy::TenantPolicies;
 use mast_core::store::key::Key;
 use mast_core::store::port::CommitResult;
 use mast_core::tenant::Tenancy;
@@ -79,8 +81,8 @@ pub struct Control {
     policies: Mutex<Policies>,
     /// The tenants that the configuration defines.
     of_file: ArcSwap<BTreeSet<String>>,
-    /// The client events that connectors want, by tenant.
-    client_events: ArcSwap<BTreeMap<String, u8>>,
+    /// What the shards were last sent. It changes only under the lock of `policies`.
+    shard_config: ArcSwap<ShardConfig>,
     store: StoreHandle,
     /// A copy of `Tenants::all`, for inter-node messages.
     served: Arc<ArcSwap<Registry>>,
@@ -99,12 +101,13 @@ pub fn registry_of(config: &Config, state: &State) -> Result<Registry, (Box<str>
 impl Control {
     pub fn new(
         config: &Arc<Config>,
-        registry: Registry,
+        shard_config: ShardConfig,
         state: &State,
         (auth, store, served): (Arc<AuthState>, StoreHandle, Arc<ArcSwap<Registry>>),
         acceptor: Arc<Acceptor>,
         mailboxes: Vec<Arc<Mailbox>>,
     ) -> Control {
+        let registry = shard_config.tenancy.registry.clone();
         let ending = state.tenants.values().filter(|stored| stored.value.ending);
         let closed = ending.filter_map(|stored| registry.id(&stored.value.name)).collect();
         let restoring = RestoreObject::table(state).keys().flatten().cloned().collect();
@@ -128,7 +131,7 @@ impl Control {
             auth,
             policies: Mutex::new(policies),
             of_file,
-            client_events: ArcSwap::default(),
+            shard_config: ArcSwap::from_pointee(shard_config),
             store,
             served,
             acceptor,
@@ -205,20 +208,17 @@ impl Control {
     fn send_policies(&self, mut policies: MutexGuard<'_, Policies>) {
         let (config, served) = (self.config.load(), lock(&self.tenants).served());
         policies.update(served, &config, &self.auth.permissions());
-        let Tenancy { registry, rules, limits } = policies.active();
-        self.store.set_log_limits(registry, limits);
+        let tenancy = policies.active().clone();
+        self.store.set_log_limits(&tenancy.registry, &tenancy.limits);
         if let Some(log) = self.shared_store().map(NatsClient::log) {
             log.configure(mast_nats::LogSettings::of(&config, self.mailboxes.len()));
         }
-        let mut settings = mast_obs::budget::settings(&config);
-        let events = self.client_events.load();
-        settings.client_events =
-            events.iter().filter_map(|(tenant, kinds)| Some((registry.id(tenant)?, *kinds))).collect();
+        let settings = mast_obs::budget::settings(&config);
+        let shard_config = ShardConfig { settings, tenancy, ..ShardConfig::clone(&self.shard_config.load()) };
         for mailbox in &self.mailboxes {
-            let tenancy =
-                Tenancy { registry: registry.clone(), rules: rules.clone(), limits: limits.clone() };
-            mailbox.push(ShardMessage::Reconfigure(Box::new(settings.clone()), tenancy));
+            mailbox.push(ShardMessage::Reconfigure(Box::new(shard_config.clone())));
         }
+        self.shard_config.store(Arc::new(shard_config));
         self.note_change();
     }
 
@@ -231,27 +231,21 @@ impl Control {
         self.changes.send_replace(());
     }
 
-    /// The options that the shards have.
-    pub fn active_shard_options(&self) -> Option<Arc<ShardOptions>> {
-        self.mailboxes.first().map(|mailbox| mailbox.shard_options())
+    /// The configuration that the shards have.
+    pub fn shard_config(&self) -> Arc<ShardConfig> {
+        self.shard_config.load_full()
     }
 
-    /// Sends new options to the shards. Returns false if they had them already.
-    pub fn set_shard_options(&self, shard_options: ShardOptions) -> bool {
-        let is_new = self.mailboxes.first().is_some_and(|mailbox| *mailbox.shard_options() != shard_options);
-        if is_new {
-            let shard_options = Arc::new(shard_options);
-            self.mailboxes.iter().for_each(|mailbox| mailbox.set_shard_options(Arc::clone(&shard_options)));
+    /// Sends new policies and loaders to the shards. Returns false if they had them already.
+    pub(crate) fn set_tenant_policies(&self, policies: TenantPolicies, loaders: BTreeSet<NodeId>) -> bool {
+        let guard = lock(&self.policies);
+        let active = self.shard_config();
+        if loaders == active.loaders && policies.changed_since(&active.policies).is_empty() {
+            return false;
         }
-        is_new
-    }
-
-    /// Tells the shards which client events to append, if that has changed.
-    pub(crate) fn set_client_events(&self, events: BTreeMap<String, u8>) {
-        if **self.client_events.load() != events {
-            self.client_events.store(Arc::new(events));
-            self.update_shards();
-        }
+        self.shard_config.store(Arc::new(ShardConfig { policies, loaders, ..ShardConfig::clone(&active) }));
+        self.send_policies(guard);
+        true
     }
 
     /// The tenants, rules and limits that the shards have.

@@ -75,7 +75,7 @@ async fn lock_out(admin: &Admin, tenants: BTreeMap<String, Targets>) -> Result<(
     for _ in 0..MAX_ATTEMPTS {
         let mut unfinished = Vec::new();
         for (shard, request) in requests {
-            let (answer, _) = admin.shard_rpc().lock_out(shard, request.clone()).await?;
+            let (answer, _) = admin.shard_rpc().ask(shard, Ask::Lockout(request.clone())).await?;
             if matches!(answer, Answer::Busy) {
                 unfinished.push((shard, request));
             }

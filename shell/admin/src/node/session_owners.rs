@@ -5,8 +5,8 @@ use mast_base::model::records::UserObject;
 use mast_config::UsernameFrom;
 use mast_config::tenant_identity::Part;
 use mast_core::authz::client_binding::binds;
+use mast_core::conn::owner::{OwnerCheck, OwnerStatus};
 use mast_core::identity::CONSOLE_USER_PREFIX;
-use mast_core::shard::owner_checks::{OwnerCheck, OwnerStatus};
 use mast_core::time::Wall;
 use mast_net::auth::changing_names::is_renewal;
 
@@ -37,13 +37,14 @@ fn is_bound(admin: &Admin, tenant: &str, user: &str, client_id: &str) -> bool {
 }
 
 /// It runs on a shard's thread, and therefore only looks names up.
-pub fn status(admin: &Admin, check: OwnerCheck<'_>) -> OwnerStatus {
-    let Some(owner) = check.owner else { return OwnerStatus::Gone };
+pub fn status(admin: &Admin, check: &OwnerCheck) -> OwnerStatus {
+    let Some(owner) = check.owner.as_deref() else { return OwnerStatus::Gone };
     let registry = admin.control.registry();
     let Some(tenant) = registry.name(check.tenant) else { return OwnerStatus::Protected };
     let auth = &admin.control.auth;
-    let is_bound_to = |user: &str| is_bound(admin, tenant, user, check.client_id);
-    let is_displaced = check.newcomer.is_some_and(|newcomer| is_bound_to(newcomer) && !is_bound_to(owner));
+    let is_bound_to = |user: &str| is_bound(admin, tenant, user, &check.client_id);
+    let is_displaced =
+        check.newcomer.as_deref().is_some_and(|newcomer| is_bound_to(newcomer) && !is_bound_to(owner));
     let existing = if is_displaced { OwnerStatus::Displaced } else { OwnerStatus::Protected };
     let is_stored = admin.state().get::<UserObject>(&[tenant, owner]).is_some();
     if is_stored || auth.has_password_user(tenant, owner) || owner.starts_with(CONSOLE_USER_PREFIX) {
@@ -53,7 +54,7 @@ pub fn status(admin: &Admin, check: OwnerCheck<'_>) -> OwnerStatus {
         return OwnerStatus::Gone;
     }
     let has_service = auth.http().is_some() || auth.identities().http(tenant).is_some();
-    match check.newcomer {
+    match check.newcomer.as_deref() {
         Some(newcomer) if has_service && is_renewal(owner, newcomer, Wall(admin.now())) => {
             OwnerStatus::Renamed
         }

@@ -1,4 +1,4 @@
-//! Builds the shards' [`ShardOptions`] from the configuration, the connectors, and the tenants' groups, streams and presence.
+//! Builds the shards' [`TenantPolicies`] from the configuration, the connectors, and the tenants' groups, streams and presence.
 
 use crate::Admin;
 use crate::objects::restores::RestoreObject;
@@ -11,13 +11,15 @@ use mast_base::model::erasure::ErasureObject;
 use mast_base::model::problem::Problem;
 use mast_base::sync::lock;
 use mast_config::Config;
+use mast_core::config::ShardConfig;
 use mast_core::declared::StreamPolicy;
 use mast_core::ids::NodeId;
-use mast_core::options::ShardOptions;
+use mast_core::policy::{History, ServicePolicy, TenantPolicies, TenantPolicy};
+use mast_core::tenant::Tenancy;
 use mast_core::tenant::registry::Registry;
 use mast_core::time::Wall;
 use mast_core::timeline::Timeline;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::Mutex;
 use std::time::Duration;
@@ -31,10 +33,18 @@ pub struct Sources {
     streams_changed: watch::Sender<()>,
 }
 
+/// What the running connectors need from the shards.
+#[derive(Default, PartialEq)]
+pub(crate) struct ConnectorNeeds {
+    /// The tenants and filters whose QoS 0 messages are stored.
+    pub qos0_filters: Vec<(String, String)>,
+    /// By tenant, the bits of the wanted client events.
+    pub client_events: BTreeMap<String, u8>,
+}
+
 #[derive(Default)]
 struct Inputs {
-    /// The tenants and filters whose QoS 0 messages connectors store.
-    connector_filters: Vec<(String, String)>,
+    connectors: ConnectorNeeds,
     /// By stream ID: the receive time of the newest message that was deleted before its time.
     evicted: BTreeMap<String, Wall>,
     /// By tenant: the revision of its authorization service's settings, and how long decisions are cached.
@@ -43,10 +53,10 @@ struct Inputs {
 
 impl Sources {
     /// Returns whether they have changed.
-    pub(crate) fn set_connector_filters(&self, filters: Vec<(String, String)>) -> bool {
-        let current = &mut lock(&self.inputs).connector_filters;
-        let has_changed = *current != filters;
-        *current = filters;
+    pub(crate) fn set_connector_needs(&self, needs: ConnectorNeeds) -> bool {
+        let current = &mut lock(&self.inputs).connectors;
+        let has_changed = *current != needs;
+        *current = needs;
         has_changed
     }
 
@@ -76,78 +86,96 @@ impl Inputs {
         stream.policy(self.evicted.get(&stream.id).copied().unwrap_or_default())
     }
 
-    fn build(&self, config: &Config, registry: &Registry, state: &State) -> ShardOptions {
-        let mut options = ShardOptions::default();
-        options.set_emqx_prefixes(config.mqtt.emqx_prefixes);
-        options.hide_usernames(!config.messages.show_usernames);
-        config.messages.keep_qos0_topics.iter().for_each(|filter| options.store_qos0(None, filter));
-        for (tenant, filter) in &self.connector_filters {
-            registry.id(tenant).into_iter().for_each(|tenant| options.store_qos0(Some(tenant), filter));
+    fn build(&self, config: &Config, registry: &Registry, state: &State) -> TenantPolicies {
+        let mut policies = TenantPolicies::default();
+        let mut edit = |tenant: &str, change: &dyn Fn(&mut TenantPolicy)| {
+            if let Some(tenant) = registry.id(tenant) {
+                change(policies.entry(tenant));
+            }
+        };
+        for (tenant, filter) in &self.connectors.qos0_filters {
+            edit(tenant, &|policy| policy.queued_qos0.insert(filter));
+        }
+        for (tenant, kinds) in &self.connectors.client_events {
+            edit(tenant, &|policy| policy.client_events = *kinds);
         }
         for stream in state.streams.values().map(|stored| &stored.value) {
-            let Some(tenant) = registry.id(&stream.tenant) else { continue };
-            options.declare_stream(tenant, self.policy_of(stream));
-            options.identify_stream(tenant, &stream.filter, stream.identity());
-            options.start_history_after(tenant, &stream.filter, stream.history_start());
-            if let Some(before) = stream.gap_before {
-                options.add_history_gap(tenant, &stream.filter, Wall(before));
-            }
-            if stream.keep_qos0 {
-                options.store_qos0_in_history(tenant, &stream.filter);
-            }
+            edit(&stream.tenant, &|policy| self.declare_stream(policy, stream));
         }
         for group in state.groups.values().map(|stored| &stored.value) {
-            let Some(tenant) = registry.id(&group.tenant) else { continue };
-            options.declare_group(tenant, &group.name, group.policy());
+            edit(&group.tenant, &|policy| policy.declare_group(&group.name, group.policy()));
         }
         for group in state.service_groups().filter(|group| group.phase != Phase::Ending) {
-            if let (Some(tenant), Some(service)) = (registry.id(&group.tenant), state.service(&group.service))
-            {
-                let declared = service.group(&group.tenant, &group.filter);
-                options.declare_group(tenant, &declared.name, declared.policy());
+            let Some(service) = state.service(&group.service) else { continue };
+            let declared = service.group(&group.tenant, &group.filter);
+            edit(&group.tenant, &|policy| policy.declare_group(&declared.name, declared.policy()));
+        }
+        for tenant in config.declared.presence.iter().chain(state.presence.keys().flatten()) {
+            edit(tenant, &|policy| policy.presence = true);
+        }
+        for tenant in ReceiptsObject::table(state).keys().flatten() {
+            edit(tenant, &|policy| policy.receipts = true);
+        }
+        for tenant in SparkplugObject::table(state).keys().flatten() {
+            edit(tenant, &|policy| policy.sparkplug = true);
+        }
+        for plan in state.plans().filter(|plan| plan.presence || plan.receipts) {
+            for tenant in state.tenants_of_plan(&plan.name).iter() {
+                edit(tenant, &|policy| {
+                    policy.presence |= plan.presence;
+                    policy.receipts |= plan.receipts;
+                });
             }
         }
-        let presence = config.declared.presence.iter().chain(state.presence.keys().flatten());
-        presence.filter_map(|tenant| registry.id(tenant)).for_each(|tenant| options.show_presence(tenant));
-        for plan in state.plans().filter(|plan| plan.presence) {
-            for tenant in state.tenants_of_plan(&plan.name).iter().filter_map(|tenant| registry.id(tenant)) {
-                options.show_presence(tenant);
-            }
-        }
-        let receipts = ReceiptsObject::table(state).keys().flatten();
-        receipts.filter_map(|tenant| registry.id(tenant)).for_each(|tenant| options.send_receipts(tenant));
-        for plan in state.plans().filter(|plan| plan.receipts) {
-            for tenant in state.tenants_of_plan(&plan.name).iter().filter_map(|tenant| registry.id(tenant)) {
-                options.send_receipts(tenant);
-            }
-        }
-        let sparkplug = SparkplugObject::table(state).keys().flatten();
-        sparkplug.filter_map(|tenant| registry.id(tenant)).for_each(|tenant| options.keep_births(tenant));
         for (tenant, (revision, cache_ttl)) in &self.services {
-            let Some(tenant) = registry.id(tenant) else { continue };
-            options.use_service(tenant, *revision, cache_ttl.as_millis() as u64);
+            let service = ServicePolicy { revision: *revision, cache_ttl_ms: cache_ttl.as_millis() as u64 };
+            edit(tenant, &|policy| policy.service = Some(service));
         }
         for object in ErasureObject::table(state).values().map(|stored| &stored.value) {
-            let Some(tenant) = registry.id(&object.tenant) else { continue };
-            if let Some(number) = object.number {
-                options.raise_erasure_number(tenant, number);
-            }
-            if object.finished.is_none() {
-                object.add_to(&mut options, tenant, config.cluster.role != mast_config::Role::AllInOne);
-            }
+            edit(&object.tenant, &|policy| {
+                policy.erasure_number = policy.erasure_number.max(object.number.unwrap_or(0));
+                if object.finished.is_none() {
+                    object.add_to(policy, is_clustered(config));
+                }
+            });
         }
-        if config.cluster.role != mast_config::Role::AllInOne {
-            for marker in RestoreObject::table(state).values() {
-                options.add_loader(NodeId(marker.value.attempt));
-            }
+        policies
+    }
+
+    fn declare_stream(&self, policy: &mut TenantPolicy, stream: &StreamObject) {
+        let history = History {
+            identity: stream.identity(),
+            start: stream.history_start(),
+            gap_before: stream.gap_before.map(Wall),
+        };
+        policy.declare_stream(self.policy_of(stream), history);
+        if stream.keep_qos0 {
+            policy.history_qos0.insert(&stream.filter);
         }
-        options
     }
 }
 
+fn is_clustered(config: &Config) -> bool {
+    config.cluster.role != mast_config::Role::AllInOne
+}
+
+/// See [`ShardConfig::loaders`].
+fn loaders(config: &Config, state: &State) -> BTreeSet<NodeId> {
+    if !is_clustered(config) {
+        return BTreeSet::new();
+    }
+    RestoreObject::table(state).values().map(|marker| NodeId(marker.value.attempt)).collect()
+}
+
 /// What the shards start with. In a cluster, they can lead a group before the node is ready.
-pub fn initial(config: &Config, registry: &Registry, state: &State) -> ShardOptions {
-    Inputs::default().build(config, registry, state)
+pub fn initial(config: &Config, tenancy: Tenancy, state: &State) -> ShardConfig {
+    let policies = Inputs::default().build(config, &tenancy.registry, state);
+    ShardConfig {
+        settings: mast_obs::budget::settings(config),
+        tenancy,
+        policies,
+        loaders: loaders(config, state),
+    }
 }
 
 impl Admin {
@@ -168,8 +196,11 @@ impl Admin {
     /// Returns whether the result is new to the shards.
     fn send_shard_options(&self, inputs: &Inputs) -> bool {
         let (config, registry) = (self.control.config(), self.control.registry());
-        let options = inputs.build(&config, &registry, &self.state());
-        self.control.set_shard_options(options)
+        let state = self.state();
+        let policies = inputs.build(&config, &registry, &state);
+        let loaders = loaders(&config, &state);
+        drop(state);
+        self.control.set_tenant_policies(policies, loaders)
     }
 
     /// Once this returns, all shards use the current settings.
@@ -177,7 +208,6 @@ impl Admin {
         if !self.send_shard_options(&lock(&self.shard_options.inputs)) {
             return Ok(());
         }
-        self.control.update_shards();
         self.settle().await
     }
 

@@ -1,12 +1,11 @@
 //! The RPC client through which admin code sends requests to this node's shards and awaits their responses.
 
-use mast_core::ask::lockout::Lockout;
 use mast_core::ask::{Answer, Ask};
 use mast_core::conn::handshake::shard_of;
 use mast_core::ids::{NodeId, ShardIx, TenantId};
 use mast_core::store::port::Restored;
 use mast_core::store::position::Position;
-use mast_mailbox::{Entry, Mailbox, ShardMessage};
+use mast_mailbox::{Mailbox, ShardMessage};
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
@@ -74,22 +73,6 @@ impl ShardRpc {
         let mailbox = self.mailboxes.get(usize::from(shard.0)).ok_or(TimedOut)?;
         let (token, answer) = self.pending.begin();
         mailbox.push(ShardMessage::Ask(token, ask));
-        self.await_response(token, answer).await
-    }
-
-    /// Like [`ShardRpc::ask`], for a lockout.
-    pub(crate) async fn lock_out(&self, shard: ShardIx, request: Lockout) -> Result<ShardResponse, TimedOut> {
-        let mailbox = self.mailboxes.get(usize::from(shard.0)).ok_or(TimedOut)?;
-        let (token, answer) = self.pending.begin();
-        mailbox.push_entries([Entry::Lockout(token, request)]);
-        self.await_response(token, answer).await
-    }
-
-    async fn await_response(
-        &self,
-        token: u64,
-        answer: oneshot::Receiver<ShardResponse>,
-    ) -> Result<ShardResponse, TimedOut> {
         let answer = tokio::time::timeout(REQUEST_TIMEOUT, answer).await;
         self.pending.forget(token);
         answer.map_err(|_| TimedOut)?.map_err(|_| TimedOut)
@@ -129,7 +112,7 @@ impl ShardRpc {
         let end: Arc<[Restored]> = Arc::new([Restored::End { head: Position::default() }]);
         for part in [records, end] {
             for mailbox in &self.mailboxes {
-                mailbox.push_entries([Entry::Restored(Arc::clone(&part))]);
+                mailbox.push(ShardMessage::Restored(Arc::clone(&part)));
             }
         }
     }

@@ -2,8 +2,7 @@
 
 use super::Failure;
 use mast_base::user_file;
-use mast_core::recording::{Difference, End, FORMAT, Listing, Played, Player, Seen};
-use mast_core::shard::input::Input;
+use mast_core::recording::{Difference, End, FORMAT, Listing, Played, Player, Seen, input_name};
 use mast_core::time::{Mono, Now};
 use mast_recording::file::{Blocks, Ends, Head};
 use mast_recording::trace::Trace;
@@ -55,13 +54,16 @@ struct Report {
 /// Reads the steps of a recording.
 enum Steps {
     Replayed(Box<Player>),
-    /// The recording begins with the snapshot of another build.
+    /// The recording has an earlier format, or begins with the snapshot of another build.
     Listed(Listing),
 }
 
 impl Steps {
     /// Consumes the start of the first block. A snapshot is a block of its own.
     fn open(rest: &mut &[u8], head: &Head, is_same_build: bool) -> Option<Steps> {
+        if head.format != FORMAT {
+            return Listing::new(head.format, rest).map(Steps::Listed);
+        }
         let first = *rest;
         let has_foreign_snapshot = Player::begins_later(first) && !is_same_build;
         let may_decode = !has_foreign_snapshot || head.version == env!("CARGO_PKG_VERSION");
@@ -71,8 +73,8 @@ impl Steps {
         {
             return Some(Steps::Replayed(Box::new(player)));
         }
-        *rest = &[];
-        if has_foreign_snapshot { Listing::after(first).map(Steps::Listed) } else { None }
+        *rest = first;
+        if has_foreign_snapshot { Listing::new(FORMAT, rest).map(Steps::Listed) } else { None }
     }
 
     fn step(&mut self, rest: &mut &[u8], until: Mono, see: &mut dyn FnMut(Now, Seen<'_>)) -> Option<Played> {
@@ -102,9 +104,9 @@ pub fn run(args: &ReplayArgs) -> Result<(), Failure> {
         return Err(Failure::new(format!("{}: this is not a mast recording", args.file.display())));
     };
     let Head { format, version, .. } = &head;
-    if *format != FORMAT {
+    if !(1..=FORMAT).contains(format) {
         return Err(Failure::new(format!(
-            "{}: recorded by mast {version} in format {format}, and this version reads format {FORMAT}; replay it with mast {version}",
+            "{}: recorded by mast {version} in format {format}, and this version reads formats up to {FORMAT}; replay it with mast {version}",
             args.file.display()
         )));
     }
@@ -175,8 +177,10 @@ fn play(
         while !rest.is_empty() {
             let mut lines = String::new();
             let mut see = |time: Now, seen: Seen<'_>| {
-                if let Seen::Input(input) = seen {
-                    *inputs.entry(kind(input)).or_insert(0) += 1;
+                match seen {
+                    Seen::Input(input) => *inputs.entry(input_name(input)).or_insert(0) += 1,
+                    Seen::Skipped(name) => *inputs.entry(name).or_insert(0) += 1,
+                    Seen::Effect(_) | Seen::Wrote { .. } => {}
                 }
                 if let Some(trace) = &mut trace {
                     lines.push_str(&trace.lines(&since(begin, time), seen));
@@ -253,8 +257,19 @@ impl Report {
             Stop::Panic => format!("end: the core panicked in step {} at {} s\n", self.steps, time(self.now)),
         });
         match self.difference {
-            None if self.is_listed => text.push_str(&format!("not verified: it begins with a snapshot, so its inputs were only listed; replay it with mast {}, whose executable has the CRC-32 {:08x}\n", head.version, head.build)),
-None => text.push_str("identical: the core's output matches the recording\n"),
+            None if self.is_listed => {
+                let cause = if head.format == FORMAT {
+                    "it begins with a snapshot"
+                } else {
+                    "it has an earlier format"
+                };
+                text.push_str(&format!(
+                    "not verified: {cause}, so its inputs were only listed; replay it with mast {}, whose executable has the \
+                     CRC-32 {:08x}\n",
+                    head.version, head.build
+                ));
+            }
+            None => text.push_str("identical: the core's output matches the recording\n"),
             Some(Difference { step, at }) => {
                 text.push_str(&format!("different: from step {step} on, at {} s\n", time(at)));
                 text.push_str(if is_same_build {
@@ -265,27 +280,5 @@ None => text.push_str("identical: the core's output matches the recording\n"),
             }
         }
         text
-    }
-}
-
-const fn kind(input: &Input<'_>) -> &'static str {
-    match input {
-        Input::Admit { .. } => "connections",
-        Input::Received { .. } => "received",
-        Input::Ended { .. } => "ended",
-        Input::Closed { .. } => "closed",
-        Input::Peer { .. } => "from shards",
-        Input::Committed(_) => "committed",
-        Input::CommitDone { .. } => "commits",
-        Input::ReadDone { .. } => "reads",
-        Input::AuthDone { .. } => "authentications",
-        Input::Restore(_) => "restored",
-        Input::Cast { .. } | Input::Letter { .. } => "from nodes",
-        Input::Tick => "ticks",
-        Input::Reconfigure { .. } => "configurations",
-        Input::Ask { .. } => "questions",
-        Input::Relieve => "short of memory",
-        Input::Move(_) => "moves",
-        Input::Drain { .. } => "drains",
     }
 }

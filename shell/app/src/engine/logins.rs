@@ -5,10 +5,10 @@ use mast_admin::Admin;
 use mast_admin::node::session_owners;
 use mast_base::clock::Clock;
 use mast_core::conn::handshake::AuthQuestion;
+use mast_core::conn::owner::{OwnerCheck, OwnerStatus};
 use mast_core::conn::service::{Decision, ServiceRequest};
 use mast_core::ids::{OpId, TenantId};
-use mast_core::shard::owner_checks::{OwnerCheck, OwnerStatus};
-use mast_mailbox::{Entry, Mailbox, ShardMessage};
+use mast_mailbox::{Mailbox, ShardMessage};
 use mast_net::auth::Attempt;
 use mast_net::auth::login_basis::LoginBasis;
 use mast_runtime::accept::authenticate::Authenticator;
@@ -64,7 +64,7 @@ impl TenantLogins for ShardLogins {
                 decision = authenticator.authorize(tenant, request, clock.now()) => decision,
                 _ = cancelled => Decision::Failed,
             };
-            mailbox.push_entries([Entry::Decided(op, decision)]);
+            mailbox.push(ShardMessage::Decided(op, decision));
         });
     }
 
@@ -86,7 +86,7 @@ impl TenantLogins for ShardLogins {
         self.authenticator.is_password_user(identity)
     }
 
-    fn owner_status(&self, check: OwnerCheck<'_>) -> OwnerStatus {
+    fn owner_status(&self, check: &OwnerCheck) -> OwnerStatus {
         self.admin().map_or(OwnerStatus::Protected, |admin| session_owners::status(&admin, check))
     }
 

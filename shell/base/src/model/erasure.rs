@@ -3,8 +3,7 @@
 use super::records::Object;
 use crate::clock::Clock;
 use mast_core::erasure::{Boundary, Erasure};
-use mast_core::ids::TenantId;
-use mast_core::options::ShardOptions;
+use mast_core::policy::TenantPolicy;
 use mast_core::time::Wall;
 use serde::{Deserialize, Serialize};
 
@@ -41,17 +40,17 @@ impl ErasureObject {
 
     /// Makes shards withhold the messages that it covers.
     ///
-    /// Shards keep their options while the clock runs into a span, so new messages then need a number. A cluster ignores
+    /// Shards keep their policies while the clock runs into a span, so new messages then need a number. A cluster ignores
     /// spans: it can have them only from a backup, which omits their messages.
-    pub fn add_to(&self, options: &mut ShardOptions, tenant: TenantId, is_cluster: bool) {
+    pub fn add_to(&self, policy: &mut TenantPolicy, is_cluster: bool) {
         let mut object = self.clone();
         if is_cluster {
             object.clock_ahead.clear();
         }
         if !object.clock_ahead.is_empty() {
-            options.raise_erasure_number(tenant, 1);
+            policy.erasure_number = policy.erasure_number.max(1);
         }
-        options.add_erasure(tenant, object.erasure());
+        policy.add_erasure(object.erasure());
     }
 
     /// As in 0.1.3, a span spares the times that the clock has shown again, because later messages can have them.

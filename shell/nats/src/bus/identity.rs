@@ -5,10 +5,10 @@
 //! discards a message unless its own tenant has the same suffix, or both have none.
 
 use crate::shared::Shared;
-use mast_core::cluster::cast::Cast;
 use mast_core::cluster::wire::Mail;
 use mast_core::ids::TenantId;
-use mast_core::shard::peer::PeerMsg;
+use mast_core::peer::PeerMsg;
+use mast_core::peer::cast::Cast;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
 

@@ -1,9 +1,9 @@
 //! Collects one turn's QoS 0 messages for other nodes. The bus sends whatever it has when it wakes, so messages that were
 //! handed over one by one would travel in many small packs. A turn grows with the load, and so do the packs.
 
-use mast_core::cluster::cast::Cast;
 use mast_core::cluster::wire::Mail;
 use mast_core::ids::NodeId;
+use mast_core::peer::cast::Cast;
 use mast_nats::bus::Bus;
 
 /// A batch with this many messages or bytes does not wait for the end of the turn.

@@ -7,7 +7,6 @@ use crate::driver::rounds::Ticket;
 use crate::driver::{Driver, EARLY_FLUSH_BYTES, READ_BUFFER_BYTES};
 use mast_core::codec::Reason;
 use mast_core::ids::{ConnId, TenantId};
-use mast_core::shard::event::Event;
 use mast_core::shard::input::Input;
 use mast_mailbox::{Arrival, Permit};
 use mast_net::auth::login_basis::LoginBasis;
@@ -138,7 +137,7 @@ impl Driver {
         self.slots[id.idx as usize].io = Some(io);
         self.trace_arrival(id, &admission);
         if self.setup.logins.as_ref().is_some_and(|logins| logins.is_listed(&admission.identity)) {
-            self.shard.apply(self.now, mast_core::shard::event::Event::ListedUser(id));
+            self.shard.handle(self.now, Input::ListedUser(id));
         }
         self.feed(Input::Admit { conn: id, admission });
         self.mark_dirty(id);
@@ -376,14 +375,14 @@ impl Driver {
     fn suspend_keep_alive(&mut self, id: ConnId) {
         if self.slot(id).is_some_and(|io| !std::mem::replace(&mut io.unread, true)) {
             let now = self.now();
-            self.shard.apply(now, Event::Unread { conn: id, unread: true });
+            self.shard.handle(now, Input::Unread { conn: id, unread: true });
         }
     }
 
     fn resume_reading(&mut self, id: ConnId) {
         if self.slot(id).is_some_and(|io| std::mem::take(&mut io.unread)) {
             let now = self.now();
-            self.shard.apply(now, Event::Unread { conn: id, unread: false });
+            self.shard.handle(now, Input::Unread { conn: id, unread: false });
         }
     }
 

@@ -3,7 +3,7 @@
 //! After a crash, a session drops and counts the messages after its stored cursor again. A count that is stored before the
 //! cursor can therefore be doubled, and one that is stored after it can be lost, so both writes start together.
 
-use mast_core::shard::input::Effect;
+use mast_core::effect::Effect;
 use mast_core::store::key::Space;
 use mast_core::store::port::Write;
 use mast_core::sys::drops::DropCounts;

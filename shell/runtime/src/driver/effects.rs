@@ -4,12 +4,12 @@ use crate::driver::Driver;
 use crate::store_handle::StoreHandle;
 use mast_core::ask::{Answer, SessionInfo};
 use mast_core::cluster::wire;
+use mast_core::conn::owner::OwnerStatus;
+use mast_core::effect::{Effect, LogEvent};
 use mast_core::ids::OpId;
-use mast_core::shard::event::{DriverRequest, Event};
-use mast_core::shard::input::{Effect, Input, LogEvent};
-use mast_core::shard::owner_checks::OwnerStatus;
-use mast_core::store::port::{CommitResult, Durability, Read, ReadResult, Write};
-use mast_core::time::Now;
+use mast_core::shard::input::Input;
+use mast_core::store::port::{CommitResult, Durability, Write};
+use mast_core::store::read::{Read, ReadResult};
 use mast_mailbox::ShardMessage;
 use mast_net::auth::refused::{Attempt, RefusalReason};
 use std::iter;
@@ -38,16 +38,6 @@ impl Driver {
         while let Some((tenant, shapes)) = self.outbox.interest.pop() {
             self.store.set_interest(self.setup.shard, tenant, shapes);
         }
-        for DriverRequest::Authorize { op, conn, request } in self.shard.take_requests() {
-            let tenant = self.slot(conn).map(|io| io.tenant);
-            let (guard, cancelled) = tokio::sync::oneshot::channel();
-            if let Some(io) = self.slot(conn) {
-                drop(io.authorization.replace(Box::new(guard)));
-            }
-            if let Some(logins) = &self.setup.logins {
-                logins.authorize(op, tenant, request, cancelled);
-            }
-        }
         if self.drop_reports.poll(self.shard.drop_counts(), &self.outbox.effects) {
             self.report_drops();
         }
@@ -64,19 +54,6 @@ impl Driver {
         // The flusher task sends the messages for other shards and nodes.
         if !self.bus_batch.is_empty() || self.outgoing.iter().any(|mail| !mail.is_empty()) {
             self.wake_flusher();
-        }
-    }
-
-    pub(super) fn check_owners(&mut self, now: Now) {
-        while let Some(check) = self.shard.owner_check() {
-            let status = self
-                .setup
-                .logins
-                .as_ref()
-                .map_or(OwnerStatus::Protected, |logins| logins.owner_status(check));
-            let event = Event::OwnerChecked { conn: check.conn, status };
-            self.shard.apply(now, event);
-            self.poll_again = true;
         }
     }
 
@@ -144,7 +121,9 @@ impl Driver {
                     self.poll_again = true;
                 }
             }
-            Effect::Read { op, read: Read::Log(read) } => {
+            Effect::Read { op, read: read @ Read::Log { .. } }
+                if matches!(self.store, StoreHandle::Own(_)) =>
+            {
                 let was_waiting = self.page_reads.is_waiting();
                 self.page_reads.push(op, read);
                 self.start_page_reads();
@@ -159,6 +138,26 @@ impl Driver {
                     Some(logins) => logins.reauthenticate(op, tenant, question),
                     None => (self.setup.auth)(op, question),
                 }
+            }
+            Effect::Authorize { op, conn, request } => {
+                let tenant = self.slot(conn).map(|io| io.tenant);
+                let (guard, cancelled) = tokio::sync::oneshot::channel();
+                if let Some(io) = self.slot(conn) {
+                    drop(io.authorization.replace(Box::new(guard)));
+                }
+                if let Some(logins) = &self.setup.logins {
+                    logins.authorize(op, tenant, *request, cancelled);
+                }
+            }
+            Effect::CheckOwner(check) => {
+                let status = self
+                    .setup
+                    .logins
+                    .as_ref()
+                    .map_or(OwnerStatus::Protected, |logins| logins.owner_status(&check));
+                let now = self.now();
+                self.shard.handle(now, Input::OwnerChecked { conn: check.conn, status });
+                self.poll_again = true;
             }
             // The floor is the position up to which this shard no longer needs the tenant's log.
             Effect::Floor { tenant, floor } => {
@@ -202,8 +201,7 @@ impl Driver {
     }
 
     fn read(&mut self, op: OpId, read: Read) {
-        let scope = self.shard.backlog_scope(op);
-        if let Err(refusal) = self.store.read_scoped(self.setup.shard, op, read, scope) {
+        if let Err(refusal) = self.store.read(self.setup.shard, op, read) {
             let failed = ReadResult::Failed(refusal);
             let now = self.now();
             self.page_reads.finished(op);
@@ -214,7 +212,7 @@ impl Driver {
 
     pub(super) fn start_page_reads(&mut self) {
         while let Some((op, read)) = self.page_reads.start(self.now.mono, self.setup.pressure.pauses()) {
-            self.read(op, Read::Log(read));
+            self.read(op, read);
         }
     }
 
@@ -233,6 +231,7 @@ impl Driver {
             | Answer::Nodes { .. }
             | Answer::Busy
             | Answer::Failed(_)
+            | Answer::ReadFailed
             | Answer::Subscriptions { .. }
             | Answer::Retained { .. }
             | Answer::Usage(_)

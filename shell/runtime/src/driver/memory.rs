@@ -4,7 +4,8 @@ use crate::driver::{Driver, READ_BUFFER_BYTES, ShardSetup, Shared};
 use mast_base::ticks::until_tick;
 use mast_core::ids::ConnId;
 use mast_core::shard::MemorySweep;
-use mast_core::shard::event::Event;
+use mast_core::shard::input::Input;
+use mast_core::tenant::memory::Qos0Allowance;
 use mast_core::time::Now;
 use std::sync::Arc;
 use std::time::Duration;
@@ -24,11 +25,11 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 pub(super) async fn account(driver: Shared, setup: Arc<ShardSetup>) {
     let (mut measured, mut pause) = (Instant::now(), Duration::ZERO);
     // The first measurement may have preceded this task.
-    driver.lock().apply_shard_options();
+    driver.lock().apply_restrictions();
     loop {
         let is_tight = tokio::time::timeout(until_tick(POLL_INTERVAL), setup.pressure.tight()).await.is_ok();
         driver.lock().apply_restrictions();
-        driver.lock().apply_shard_options();
+        driver.lock().follow_clock_steps();
         driver.lock().report_activity(0);
         if measured.elapsed() < if is_tight { pause.min(MAX_TIGHT_PAUSE) } else { pause * RELAXED_FACTOR } {
             continue;
@@ -79,9 +80,12 @@ impl Driver {
 
     fn restrict(&mut self, now: Now) {
         let mut restrictions = Arc::unwrap_or_clone(self.setup.pressure.tenants().restrictions());
+        let pressure = &self.setup.pressure;
+        restrictions.qos0 =
+            Qos0Allowance { bytes: pressure.qos0_backlog_bytes(), spared: pressure.spared_backlog_bytes() };
         self.output_meter.add_restrictions(&mut restrictions, now.mono);
         if restrictions != *self.shard.restrictions() {
-            self.shard.apply(now, Event::Restrict(restrictions));
+            self.shard.handle(now, Input::Restrict(restrictions));
         }
     }
 }

@@ -20,13 +20,12 @@ mod memory;
 mod reads;
 mod revocation;
 mod rounds;
-mod shard_options;
 mod tasks;
 mod thread;
 mod threads;
 mod trace;
 
-pub use thread::{ShardHandle, ShardSetup, TenantLogins, spawn};
+pub use thread::{ShardHandle, ShardSetup, TenantLogins};
 pub use {thread::spawn_among, threads::Threads};
 
 use crate::driver::conn::ConnIo;
@@ -92,7 +91,8 @@ pub(crate) struct Driver {
     large_sessions: large_sessions::LargeSessions,
     input_meter: InputMeter,
     output_meter: OutputMeter,
-    shard_options: shard_options::Applied,
+    /// The steps of the clock that the shard knows.
+    timeline: Arc<mast_core::timeline::Timeline>,
     /// The shard has more to do than its slice allowed. That work waits for the next round, while inputs are still handled.
     has_deferred_work: bool,
     /// Other shards have been told that this one has too many deliveries waiting.
@@ -154,6 +154,16 @@ impl Driver {
         self.shard.handle(now, input);
     }
 
+    /// Must precede the result of a read, whose messages may have been stamped after a step of the clock.
+    fn follow_clock_steps(&mut self) {
+        let timeline = self.store.timeline();
+        if timeline != self.timeline {
+            let now = self.now();
+            self.shard.handle(now, Input::Timeline(timeline.as_ref().clone()));
+            self.timeline = timeline;
+        }
+    }
+
     fn run(&mut self, now: Now) {
         if let Some(recording) = &mut self.recording {
             recording.take_from(&mut self.shard, false);
@@ -165,7 +175,6 @@ impl Driver {
                 self.shard.poll(now, &mut self.outbox)
             };
             self.execute();
-            self.check_owners(now);
             self.report_fanouts();
             self.report_activity(ACTIVITY_BATCH);
             match step {

@@ -1,8 +1,8 @@
-//! Paces a shard's reads of backlogs. Each page stays in memory until its client has taken it, so when many clients return at
+//! Paces a shard's reads of backlogs on a single node. Each page stays in memory until its client has taken it, so when many clients return at
 //! once, memory pressure has to be able to stop further pages.
 
 use mast_core::ids::OpId;
-use mast_core::store::port::LogRead;
+use mast_core::store::read::Read;
 use mast_core::time::Mono;
 use std::collections::VecDeque;
 
@@ -14,13 +14,13 @@ const TRICKLE_MESSAGES: u32 = 16;
 
 #[derive(Default)]
 pub(super) struct PageReads {
-    waiting: VecDeque<(OpId, LogRead)>,
+    waiting: VecDeque<(OpId, Read)>,
     running: Vec<OpId>,
     next_trickle: Mono,
 }
 
 impl PageReads {
-    pub fn push(&mut self, op: OpId, read: LogRead) {
+    pub fn push(&mut self, op: OpId, read: Read) {
         self.waiting.push_back((op, read));
     }
 
@@ -34,14 +34,16 @@ impl PageReads {
     }
 
     /// The next read that may start.
-    pub fn start(&mut self, now: Mono, pressure: bool) -> Option<(OpId, LogRead)> {
+    pub fn start(&mut self, now: Mono, pressure: bool) -> Option<(OpId, Read)> {
         if self.running.len() >= MAX_RUNNING || pressure && now < self.next_trickle {
             return None;
         }
         let (op, mut read) = self.waiting.pop_front()?;
         if pressure {
             self.next_trickle = now.after_micros(TRICKLE_MICROS);
-            read.max_entries = read.max_entries.min(TRICKLE_MESSAGES);
+            if let Read::Log { read, .. } = &mut read {
+                read.max_entries = read.max_entries.min(TRICKLE_MESSAGES);
+            }
         }
         self.running.push(op);
         Some((op, read))

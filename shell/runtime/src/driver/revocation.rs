@@ -6,7 +6,6 @@ use mast_core::ask::Ask;
 use mast_core::ask::lockout::{Lockout, LockoutAction};
 use mast_core::codec::Reason;
 use mast_core::ids::ConnId;
-use mast_core::shard::event::Event;
 use mast_core::shard::input::Input;
 use mast_core::time::Now;
 use mast_net::auth::login_basis::LoginBasis;
@@ -89,7 +88,7 @@ impl Driver {
             action: LockoutAction::RefuseConnect(applicant.conn),
         }));
         for request in requests {
-            self.shard.apply(now, Event::Lockout { token: NO_RESPONSE, request });
+            self.shard.handle(now, Input::Ask { token: NO_RESPONSE, ask: Ask::Lockout(request) });
         }
     }
 

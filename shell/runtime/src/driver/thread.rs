@@ -9,20 +9,19 @@ use mast_base::clock::Clock;
 use mast_base::shares::Shares;
 use mast_base::ticks::until_tick;
 use mast_core::ask::Answer;
+use mast_core::config::{ShardConfig, ShardIdentity};
 use mast_core::conn::handshake::AuthQuestion;
+use mast_core::conn::owner::{OwnerCheck, OwnerStatus};
 use mast_core::conn::service::ServiceRequest;
 use mast_core::ids::{ConnId, OpId, ShardIx, TenantId};
 use mast_core::recording::Recorded;
-use mast_core::shard::ShardConfig;
-use mast_core::shard::event::Event as ShardEvent;
 use mast_core::shard::input::{Input, Outbox};
-use mast_core::shard::owner_checks::{OwnerCheck, OwnerStatus};
 use mast_core::store::port::Restored;
 use mast_core::sys::discards::DiscardTotals;
 use mast_core::sys::drops::DropTotals;
 use mast_core::sys::{Counters, TenantCounters, TenantUsage};
 use mast_core::time::Now;
-use mast_mailbox::{Entry, Mailbox, ShardMessage};
+use mast_mailbox::{Mailbox, ShardMessage};
 use mast_nats::bus::Bus;
 use mast_net::auth::login_basis::LoginBasis;
 use mast_obs::memory::Pressure;
@@ -77,7 +76,7 @@ pub trait TenantLogins: Send + Sync {
         false
     }
     /// Looks up the user whose session another user's CONNECT would take over.
-    fn owner_status(&self, _check: OwnerCheck<'_>) -> OwnerStatus {
+    fn owner_status(&self, _check: &OwnerCheck) -> OwnerStatus {
         OwnerStatus::Protected
     }
     /// The number of reloads so far. Each is followed by [`ShardMessage::Reconfigure`].
@@ -151,25 +150,13 @@ pub struct ShardHandle {
     pub thread: Option<JoinHandle<()>>,
 }
 
-/// Starts a shard.
+/// Starts a shard. With `threads`, it shares a thread with others while the load is low.
 ///
 /// # Errors
 /// The operating system refuses the thread.
-pub fn spawn(
-    platform: &dyn Platform,
-    config: ShardConfig,
-    setup: Arc<ShardSetup>,
-    store: StoreHandle,
-    restored: Arc<Vec<Restored>>,
-    recording: Option<RecordingWriter>,
-) -> std::io::Result<ShardHandle> {
-    spawn_among((platform, None, Arc::default()), config, setup, store, restored, recording)
-}
-
-/// Like [`spawn`]. With `threads`, the shard shares a thread with others while the load is low.
 pub fn spawn_among(
     (platform, threads, shares): (&dyn Platform, Option<Arc<Threads>>, Arc<Shares>),
-    config: ShardConfig,
+    (identity, config): (ShardIdentity, ShardConfig),
     setup: Arc<ShardSetup>,
     store: StoreHandle,
     restored: Arc<Vec<Restored>>,
@@ -178,10 +165,10 @@ pub fn spawn_among(
     let (drained_tx, drained) = oneshot::channel();
     let (restored_tx, restored_rx) = oneshot::channel();
     let shard_setup = Arc::clone(&setup);
-    let name = format!("mast-shard-{}", config.shard.0);
+    let name = format!("mast-shard-{}", identity.shard.0);
     let main = move || {
         run_shard(
-            config,
+            (identity, config),
             shard_setup,
             store,
             restored,
@@ -195,7 +182,7 @@ pub fn spawn_among(
 }
 
 async fn run_shard(
-    config: ShardConfig,
+    (identity, config): (ShardIdentity, ShardConfig),
     setup: Arc<ShardSetup>,
     store: StoreHandle,
     restored: Arc<Vec<Restored>>,
@@ -214,7 +201,12 @@ async fn run_shard(
     let large_sessions = super::large_sessions::LargeSessions::new(Arc::clone(&shares));
     let rounds = Rounds::new(shares, &config.tenancy.registry);
     let mut driver = Driver {
-        shard: Recorded::new(config, clock.now(), recording.as_ref().map(|recording| recording.payloads)),
+        shard: Recorded::new(
+            identity,
+            config,
+            clock.now(),
+            recording.as_ref().map(|recording| recording.payloads),
+        ),
         recording,
         clock,
         now: clock.now(),
@@ -238,7 +230,7 @@ async fn run_shard(
         wake_at: None,
         parked: VecDeque::new(),
         paused: 0,
-        shard_options: super::shard_options::Applied::default(),
+        timeline: Arc::default(),
         closing: VecDeque::new(),
         traces: super::trace::Traces::default(),
         page_reads: super::reads::PageReads::default(),
@@ -253,7 +245,8 @@ async fn run_shard(
         checked_evictions: 0,
         drained: Some(drained_tx),
     };
-    driver.apply_shard_options();
+    driver.follow_clock_steps();
+    driver.apply_restrictions();
     if setup.logins.is_some() {
         driver.shard.activity().enable();
     }
@@ -459,18 +452,12 @@ fn spawn_connections(tasks: &Arc<Tasks>, place: Place, driver: &Shared, connecti
 }
 
 /// Handles the messages in bounded batches. Returns the new connections.
-fn handle_messages(driver: &mut Driver, mail: &mut Vec<Entry>) -> Vec<ConnId> {
+fn handle_messages(driver: &mut Driver, mail: &mut Vec<ShardMessage>) -> Vec<ConnId> {
     let mut arrived = Vec::new();
     let mut left = MESSAGES_PER_TURN;
     let mut now = driver.now();
-    for entry in mail.drain(..) {
-        match entry {
-            Entry::Message(message) => arrived.extend(handle_message(driver, now, message)),
-            Entry::Notices(notices) => driver.shard.apply(now, ShardEvent::Notices(notices)),
-            Entry::Lockout(token, request) => driver.shard.apply(now, ShardEvent::Lockout { token, request }),
-            Entry::Decided(op, decision) => driver.shard.apply(now, ShardEvent::Decided(op, decision)),
-            Entry::Restored(records) => driver.shard.restore_all(now, &records),
-        }
+    for message in mail.drain(..) {
+        arrived.extend(handle_message(driver, now, message));
         left -= 1;
         if left == 0 {
             driver.run(now);
@@ -499,16 +486,18 @@ fn handle_message(driver: &mut Driver, now: Now, mail: ShardMessage) -> Option<C
             driver.follow_clock_steps();
             driver.feed_batched(now, Input::ReadDone { op, result });
         }
+        ShardMessage::Store(Event::Notices(notices)) => driver.feed_batched(now, Input::Notices(notices)),
+        ShardMessage::Decided(op, decision) => driver.feed_batched(now, Input::Decided { op, decision }),
+        ShardMessage::Restored(records) => driver.shard.restore_all(now, &records),
         ShardMessage::Peer(from, msg) => driver.feed_batched(now, Input::Peer { from, msg }),
         ShardMessage::Cast(from, cast) => driver.feed_batched(now, Input::Cast { from, cast }),
         ShardMessage::Letter(from, shard, letter) => {
             driver.feed_batched(now, Input::Letter { from, shard, letter })
         }
         ShardMessage::Auth(op, answer) => driver.feed_batched(now, Input::AuthDone { op, answer }),
-        ShardMessage::Reconfigure(settings, tenancy) => {
-            driver.rounds.set_tenants(&tenancy.registry);
-            driver.apply_shard_options();
-            driver.feed_batched(now, Input::Reconfigure { settings, tenancy });
+        ShardMessage::Reconfigure(config) => {
+            driver.rounds.set_tenants(&config.tenancy.registry);
+            driver.feed_batched(now, Input::Reconfigure(config));
             driver.close_withdrawn_logins();
         }
         ShardMessage::Ask(token, ask) => {

@@ -7,8 +7,8 @@ use super::Index;
 use super::evicted::name_of_reader;
 use super::tenants::Tenant;
 use mast_core::ids::SessionUid;
-use mast_core::store::port::LogRead;
 use mast_core::store::position::Partition;
+use mast_core::store::read::LogRead;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -152,8 +152,8 @@ mod tests {
     use super::*;
     use crate::history::read_of;
     use mast_core::ids::TenantId;
-    use mast_core::store::port::LogFilter;
     use mast_core::store::position::{Position, Seq};
+    use mast_core::store::read::LogFilter;
 
     #[test]
     fn a_cut_survives_a_checkpoint_and_applies_only_to_the_readers_of_its_queue() {

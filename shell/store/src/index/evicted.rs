@@ -3,9 +3,8 @@
 //! The store knows no subscriptions, so it keeps the sequences by topic. A checkpoint stores them too.
 
 use mast_core::ids::SessionUid;
-use mast_core::store::partitioned::BacklogScope;
-use mast_core::store::port::LogRead;
 use mast_core::store::position::Partition;
+use mast_core::store::read::{BacklogScope, LogRead};
 use mast_core::topic::matches;
 use std::collections::BTreeMap;
 use std::ops::Bound;
@@ -229,7 +228,7 @@ impl Evicted {
         for (topic, start) in starts {
             let runs = self.topics.get(topic).into_iter().flatten();
             for run in runs.filter(|run| !run.is_history_only || scope.includes_history_only()) {
-                count += run.count_up_to(upto).saturating_sub(run.count_up_to(start.max(read.after.0)));
+                count += run.count_up_to(upto).saturating_sub(run.count_up_to(start.max(read.after_seq().0)));
             }
         }
         (
@@ -238,7 +237,7 @@ impl Evicted {
                 && read
                     .filters
                     .iter()
-                    .all(|own| own.start.get(Partition(0)).max(read.after).0 >= self.unknown_upto),
+                    .all(|own| own.start.get(Partition(0)).max(read.after_seq()).0 >= self.unknown_upto),
         )
     }
 }

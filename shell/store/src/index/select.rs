@@ -14,7 +14,8 @@ use hashbrown::HashMap;
 use mast_core::ids::SessionUid;
 use mast_core::message::Message;
 use mast_core::store::partitioned::ALL_TOPICS;
-use mast_core::store::port::LogRead;
+use mast_core::store::position::Partition;
+use mast_core::store::read::LogRead;
 use mast_core::time::Wall;
 use mast_core::topic::matches;
 use std::cmp::Reverse;
@@ -123,7 +124,7 @@ impl Wanted {
     pub fn resolve(&mut self, index: &Index, read: &LogRead, from: usize, budget: usize) -> Option<usize> {
         let mut left = budget;
         for (i, filter) in read.filters.iter().enumerate().skip(from) {
-            let start = filter.start.get(read.partition).0;
+            let start = filter.start.get(Partition(0)).0;
             if has_wildcard(&filter.filter) {
                 left = left.saturating_sub(self.resolve_wildcard(index, &filter.filter, start));
             } else if let Some(ix) = index.tenants.find(self.slot, &filter.filter) {

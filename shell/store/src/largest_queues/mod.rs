@@ -15,8 +15,8 @@ use crate::release::{STEPS, forget_spills};
 use crate::shared::Shared;
 use level::{Cutter, Queue, Survey};
 use mast_core::store::notice::StoreNotice;
-use mast_core::store::port::LogRead;
 use mast_core::store::position::Seq;
+use mast_core::store::read::LogRead;
 use queues::Queues;
 use std::collections::BTreeMap;
 

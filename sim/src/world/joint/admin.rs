@@ -111,9 +111,13 @@ impl Sink for AdminSink {
     fn deliver(&mut self, events: Vec<Event>) {
         let Some(admin) = self.0.upgrade() else { return };
         for event in events {
-            let Event::Committed(batch) = event else {
-                admin.committed.notify_one();
-                continue;
+            let batch = match event {
+                Event::Committed(batch) => batch,
+                Event::CommitDone { .. } | Event::ReadDone { .. } => {
+                    admin.committed.notify_one();
+                    continue;
+                }
+                Event::Notices(_) => continue,
             };
             for record in batch.records.iter().filter(|record| tenant_of(&record.key).is_some()) {
                 let mut state = lock(&admin.state);

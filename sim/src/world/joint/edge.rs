@@ -14,10 +14,11 @@ use futures_util::FutureExt as _;
 use mast_core::ask::{Answer, Ask};
 use mast_core::cluster::FilterReport;
 use mast_core::cluster::wire;
+use mast_core::effect::Effect;
 use mast_core::ids::{OpId, ShardIx, TenantId};
-use mast_core::shard::input::{Effect, Input};
-use mast_core::store::partitioned::Response;
-use mast_core::store::port::{CommitResult, LogEntry, ReadResult, Refusal, Restored, Write};
+use mast_core::shard::input::Input;
+use mast_core::store::port::{CommitResult, Refusal, Restored, Write};
+use mast_core::store::read::{LogEntry, ReadResult};
 use mast_core::topic::Shapes;
 use mast_mailbox::{Mailbox, ShardMessage, StoreSink};
 use mast_nats::bus::Bus;
@@ -245,6 +246,7 @@ impl World {
             self.remark(format!("the store sends shard {shard} {event:?}"));
         }
         let input = match event {
+            mast_store::Event::Notices(notices) => Input::Notices(notices),
             mast_store::Event::Committed(batch) => Input::Committed(batch),
             mast_store::Event::CommitDone { op, result } => {
                 let deletes = self.edge_of(shard).0.pending.remove(&key_of(shard, op));
@@ -265,12 +267,8 @@ impl World {
             }
             mast_store::Event::ReadDone { op, result } => {
                 self.edge_of(shard).0.pending.remove(&key_of(shard, op));
-                match &result {
-                    ReadResult::Page(page) => self.note_queued(&page.entries),
-                    ReadResult::Partitioned(response) if let Response::Log { entries, .. } = &**response => {
-                        self.note_queued(entries);
-                    }
-                    _ => {}
+                if let ReadResult::Page(page) = &result {
+                    self.note_queued(&page.entries);
                 }
                 Input::ReadDone { op, result }
             }

@@ -7,7 +7,7 @@ use crate::scenario::{Fault, LinkFault};
 use crate::world::World;
 use crate::world::event::Event;
 use crate::world::node::LEASE_MS;
-use mast_core::options::ShardOptions;
+use mast_core::policy::TenantPolicy;
 
 /// While the cores lose messages, one in this many is lost.
 const LOSE_ONE_IN: u64 = 30;
@@ -139,9 +139,9 @@ impl World {
                 {
                     self.marks.hit("the log got more partitions");
                     // Declared groups keep their order only within a partition key.
-                    let mut declared = ShardOptions::default();
+                    let mut declared = TenantPolicy::default();
                     self.scenario.declare(&mut declared);
-                    let levels = if declared == ShardOptions::default() { 3 } else { 2 };
+                    let levels = if declared == TenantPolicy::default() { 3 } else { 2 };
                     tokio::spawn(
                         async move { store.log().set_partitions(count.into(), Some(levels)).await.ok() },
                     );

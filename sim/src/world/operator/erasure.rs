@@ -18,7 +18,7 @@ impl World {
         self.operator.erasure_number += 1;
         let boundary = Boundary::Number(self.operator.erasure_number);
         self.operator.erasures.insert(index, Erasure::new(client, filter, boundary));
-        let applied = self.send_options();
+        let applied = self.send_policies();
         self.schedule(applied, Event::ErasureApplied(index));
         self.schedule(applied + ms * 1000, Event::EndErasure(index));
     }
@@ -31,7 +31,7 @@ impl World {
     pub(in crate::world) fn end_erasure(&mut self, index: usize) {
         let Some(erasure) = self.operator.erasures.remove(&index) else { return };
         self.marks.many("an erased message was blanked", self.store.erase(TENANT_ID, &[erasure]));
-        self.send_options();
+        self.send_policies();
     }
 
     /// The messages in the shards' output buffers and in the network, by link.

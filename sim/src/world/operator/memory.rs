@@ -5,7 +5,6 @@ use crate::interventions::TENANT;
 use crate::ledger::Known;
 use crate::scenario::operated::RestrictionSpec;
 use crate::world::World;
-use mast_core::shard::event::Event as ShardEvent;
 use mast_core::shard::input::Input;
 use mast_core::tenant::memory::{Restriction, Restrictions};
 
@@ -15,6 +14,10 @@ const LARGE_BYTES: usize = 16 * 1024;
 impl World {
     pub(in crate::world) fn restrictions(&self) -> Restrictions {
         let mut restrictions = Restrictions::default();
+        // The smallest socket buffer stands for a node that is short of memory.
+        if self.scenario.knobs.out_high_water > 128 {
+            restrictions.qos0.bytes = 8 * self.scenario.knobs.out_high_water;
+        }
         if let Some(spec) = self.ledger.interventions.memory.current() {
             let mut restriction = Restriction::default();
             restriction.subscriptions = spec.subscriptions;
@@ -30,7 +33,7 @@ impl World {
     pub(in crate::world) fn restrict(&mut self, restriction: Option<RestrictionSpec>) {
         self.ledger.interventions.memory.set(restriction, self.now);
         for shard in 0..self.shards() {
-            self.apply(shard, ShardEvent::Restrict(self.restrictions()));
+            self.feed(shard, Input::Restrict(self.restrictions()));
         }
     }
 

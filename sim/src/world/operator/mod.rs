@@ -14,8 +14,8 @@ use crate::interventions::TENANT;
 use crate::scenario::operated::{Action, ServiceSpec};
 use mast_core::erasure::Erasure;
 use mast_core::ids::TenantId;
-use mast_core::options::ShardOptions;
-use mast_core::shard::event::Event as ShardEvent;
+use mast_core::policy::{ServicePolicy, TenantPolicies};
+use mast_core::shard::input::Input;
 use std::collections::BTreeMap;
 
 const TENANT_ID: TenantId = TenantId(TENANT as u32);
@@ -41,16 +41,15 @@ impl Operator {
         }
     }
 
-    pub fn declare(&self, options: &mut ShardOptions) {
-        if self.erasure_number > 0 {
-            options.raise_erasure_number(TENANT_ID, self.erasure_number);
-        }
+    pub fn declare(&self, policies: &mut TenantPolicies) {
+        let policy = policies.entry(TENANT_ID);
+        policy.erasure_number = self.erasure_number;
         for erasure in self.erasures.values() {
-            options.add_erasure(TENANT_ID, erasure.clone());
+            policy.add_erasure(erasure.clone());
         }
-        if let Some(service) = self.service {
-            options.use_service(TENANT_ID, self.service_revision, service.cache_ttl_ms);
-        }
+        let revision = self.service_revision;
+        policy.service =
+            self.service.map(|service| ServicePolicy { revision, cache_ttl_ms: service.cache_ttl_ms });
     }
 }
 
@@ -69,12 +68,12 @@ impl World {
         }
     }
 
-    /// Sends the current options to every shard, and returns a time at which all have them.
-    fn send_options(&mut self) -> u64 {
+    /// Sends the current configuration to every shard, and returns a time at which all have them.
+    fn send_policies(&mut self) -> u64 {
         let mut latest = self.now;
         for shard in 0..self.shards() {
-            let event = ShardEvent::Options(self.shard_options());
-            latest = latest.max(self.enqueue(InputQueue::General, shard, event).unwrap_or(0));
+            let input = Input::Reconfigure(Box::new(self.shard_config(self.node_of(shard))));
+            latest = latest.max(self.enqueue(InputQueue::General, shard, input).unwrap_or(0));
         }
         latest + 1
     }

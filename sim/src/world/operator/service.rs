@@ -5,27 +5,33 @@ use crate::interventions::service::Response;
 use crate::scenario::operated::ServiceSpec;
 use crate::world::World;
 use crate::world::event::Event;
-use mast_core::conn::service::Decision;
-use mast_core::shard::event::{DriverRequest, Event as ShardEvent};
+use mast_core::conn::service::{Decision, ServiceRequest};
+use mast_core::ids::{ConnId, OpId};
+use mast_core::shard::input::Input;
 
 impl World {
     pub(super) fn use_service(&mut self, spec: ServiceSpec) {
         self.operator.service = Some(spec);
         self.operator.service_revision += 1;
-        let applied = self.send_options();
+        let applied = self.send_policies();
         self.ledger.interventions.service.changed(applied);
     }
 
-    pub(in crate::world) fn ask_service(&mut self, shard: u16, request: DriverRequest) {
+    pub(in crate::world) fn ask_service(
+        &mut self,
+        shard: u16,
+        op: OpId,
+        conn: ConnId,
+        request: Box<ServiceRequest>,
+    ) {
         let Some(spec) = self.operator.service else {
             return self.fail("authorization service", "a shard asked a service that does not exist");
         };
         let at = self.now + self.operator.service_draw.delay(spec.delay_ms * 1000);
-        self.schedule(at, Event::Decide { life: self.life_of(shard), shard, request: Box::new(request) });
+        self.schedule(at, Event::Decide { life: self.life_of(shard), shard, op, conn, request });
     }
 
-    pub(in crate::world) fn decide(&mut self, shard: u16, request: DriverRequest) {
-        let DriverRequest::Authorize { op, conn, request } = request;
+    pub(in crate::world) fn decide(&mut self, shard: u16, op: OpId, conn: ConnId, request: ServiceRequest) {
         let Some(spec) = self.operator.service else { return };
         // A group's first member has to get in, or nobody would drain its backlog before the final checks.
         let is_needed = request.operation.is_subscribe
@@ -53,6 +59,6 @@ impl World {
             let response = Response { client, link, operation: request.operation, decision, valid_until };
             self.ledger.interventions.service.responded(response);
         }
-        self.apply(shard, ShardEvent::Decided(op, decision));
+        self.feed(shard, Input::Decided { op, decision });
     }
 }

@@ -22,6 +22,7 @@ use crate::Admin;
 use crate::changes::reconcile::{Cause, Resource};
 use crate::node::control::Control;
 use crate::node::internal_client::connector_identity;
+use crate::node::shard_options::ConnectorNeeds;
 use crate::objects::connector_name::ConnectorName;
 use crate::objects::connectors::ConnectorObject;
 use mast_base::model::problem::Problem;
@@ -137,8 +138,10 @@ async fn apply_shard_inputs(admin: &Admin) -> Result<(), Problem> {
             filters.extend(own.map(|filter| (target.tenant.clone(), filter.to_owned())));
         }
     }
-    admin.control.set_client_events(events);
-    if admin.shard_options.set_connector_filters(filters) {
+    if admin
+        .shard_options
+        .set_connector_needs(ConnectorNeeds { qos0_filters: filters, client_events: events })
+    {
         admin.apply_shard_options().await
     } else {
         Ok(())

@@ -12,8 +12,8 @@ use mast_core::ask::{Answer, Ask};
 use mast_core::identity::{ClientType, ConnectorOwner};
 use mast_core::ids::{SessionUid, TenantId};
 use mast_core::message::Message;
-use mast_core::store::port::{LogEntry, LogFilter, LogRead};
-use mast_core::store::position::{Partition, Position};
+use mast_core::store::position::Position;
+use mast_core::store::read::{LogEntry, LogFilter, LogRead};
 use mast_core::sys::Drop;
 use mast_core::sys::discards::Cause;
 use mast_core::sys::drops::Role;
@@ -128,8 +128,7 @@ impl OwnTenant for TenantAccess {
                 .map(|filter| LogFilter { filter: Box::from(*filter), start: Position::start() })
                 .collect(),
             spill_of: Some(NO_SESSION),
-            partition: Partition(0),
-            after: after.get(Partition(0)),
+            after: after.clone(),
             max_entries: PAGE_MESSAGES,
             max_bytes: PAGE_BYTES,
             now: LogRead::WITH_EXPIRED,
@@ -141,7 +140,7 @@ impl OwnTenant for TenantAccess {
                     let peek = move || store.peek_log(&read);
                     tokio::task::spawn_blocking(peek).await.map_err(io::Error::other)?
                 }
-                StoreHandle::Shared(store) => store.log().peek(&read, after).await,
+                StoreHandle::Shared(store) => store.log().peek(&read).await,
             };
             page.ok_or_else(unreadable_log)
         })

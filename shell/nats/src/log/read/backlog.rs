@@ -16,9 +16,10 @@ use crate::ring::CachedMessage;
 use futures_util::future::try_join_all;
 use mast_base::sync::lock;
 use mast_core::history::is_since;
-use mast_core::store::partitioned::{ALL_TOPICS, Response};
-use mast_core::store::port::{CommittedEntry, LogEntry, LogRead};
+use mast_core::store::partitioned::ALL_TOPICS;
+use mast_core::store::port::CommittedEntry;
 use mast_core::store::position::{Partition, Position, Seq};
+use mast_core::store::read::{LogEntry, LogPage, LogRead};
 use mast_core::time::Wall;
 use mast_core::topic::Shapes;
 use serde_json::json;
@@ -97,7 +98,7 @@ impl Reader {
         let covered = filters.iter().map(|(_, start)| *start).min().unwrap_or(partition.end());
         Ok(Reader {
             token,
-            read: LogRead { after: Seq(0), ..read.clone() },
+            read: LogRead { after: Position::start(), ..read.clone() },
             filters,
             stored,
             history: Selection::default(),
@@ -389,15 +390,15 @@ pub(in crate::log) fn ranges(from: &Position, head: &Position) -> Vec<(Seq, Seq)
         .collect()
 }
 
-/// Reads the next page of a backlog after `from`, for [`Query::Log`]. Older generations come first; the partitions of
+/// Reads the next page of a backlog, for [`Read::Log`]. Older generations come first; the partitions of
 /// the newest take turns.
 pub(in crate::log) async fn page(
     log: &Log,
     read: &LogRead,
-    from: &Position,
     stored: bool,
     history: &Selection,
-) -> Result<Response, ApiError> {
+) -> Result<LogPage, ApiError> {
+    let from = &read.after;
     let from = &history.start(from);
     let mut entries = Vec::new();
     let mut upto = from.clone();
@@ -424,7 +425,7 @@ pub(in crate::log) async fn page(
             if slow || entries.len() >= read.max_entries.max(1) as usize || bytes > read.max_bytes as usize {
                 upto.raise(end.partition(), reader.position);
                 log.queries.paused.put(reader);
-                return Ok(Response::Log { entries, upto, trimmed });
+                return Ok(LogPage { entries, upto, trimmed, ..LogPage::default() });
             }
             match reader.next(log, end.min(reader.covered)).await? {
                 Some(found) => {
@@ -446,10 +447,10 @@ pub(in crate::log) async fn page(
     );
     debug_assert!(upto.covers_all(from), "a page never moves its reader back");
     debug_assert!(entries.len() <= read.max_entries.max(1) as usize, "a page keeps its limit");
-    Ok(Response::Log { entries, upto, trimmed })
+    Ok(LogPage { entries, upto, trimmed, ..LogPage::default() })
 }
 
-/// Reads the messages with the given sequences, for [`Query::At`]. Those that no longer exist are omitted.
+/// Reads the messages with the given sequences, for [`Read::At`]. Those that no longer exist are omitted.
 pub(in crate::log) async fn at(log: &Log, read: &LogRead, seqs: &[Seq]) -> Result<Vec<LogEntry>, ApiError> {
     let token = &log.token(read.tenant)?;
     let mut entries = Vec::new();

@@ -12,16 +12,14 @@ use crate::log::Log;
 use crate::log::format::records::{Amount, Layout};
 use futures_util::future::try_join_all;
 use mast_core::origin::{self, Origin};
-use mast_core::store::partitioned::{BacklogScope, Measured, Measurement};
-use mast_core::store::port::{LogEntry, LogRead};
 use mast_core::store::position::{Position, Seq};
+use mast_core::store::read::{BacklogScope, LogEntry, LogRead, Measured, Measurement};
 use mast_core::time::Wall;
 use std::time::Duration;
 use tokio::time::Instant;
 
 /// A backlog of up to this many messages, or bytes, is measured exactly.
 const SHORT: Amount = Amount { count: 10_000, bytes: 16 << 20 };
-const UNLIMITED: Amount = Amount { count: u64::MAX, bytes: u64::MAX };
 /// A backlog that takes longer than this to read is not short either, so that a slow link does not time the measurement out.
 const SHORT_TIME: Duration = Duration::from_secs(4);
 /// That applies only once this many bytes have arrived. A pause of the servers is no reason to estimate.
@@ -242,8 +240,13 @@ async fn tail(
     Ok(end)
 }
 
+const fn limit_of(purpose: Measurement) -> Amount {
+    let (count, bytes) = purpose.limits();
+    Amount { count, bytes }
+}
+
 /// Drops the oldest messages until the rest is within the limit.
-fn cut(layout: &Layout, partitions: &[Sizes], limit: Amount) -> Measured {
+fn cut(layout: &Layout, partitions: &[Sizes], purpose: Measurement) -> Measured {
     // Sort by generation, time of arrival and relative position in the partition. Positive floats sort like their bits.
     let mut order = Vec::new();
     for sizes in partitions {
@@ -263,6 +266,7 @@ fn cut(layout: &Layout, partitions: &[Sizes], limit: Amount) -> Measured {
         }
     }
     order.sort_unstable();
+    let limit = limit_of(purpose);
     // Keep the newest messages while they fit. Those that remain in `order` are dropped.
     let mut kept = Amount::default();
     while let Some((.., bytes)) =
@@ -276,7 +280,7 @@ fn cut(layout: &Layout, partitions: &[Sizes], limit: Amount) -> Measured {
         .flat_map(|sizes| &sizes.skipped)
         .filter(|(seq, _)| floor.covers(seq.partition(), *seq));
     // A purge keeps nothing, and skips to the end.
-    let is_purge = Measurement::decode(limit.count, limit.bytes) == Measurement::Purge;
+    let is_purge = purpose == Measurement::Purge;
     let trailing: u64 = if is_purge { partitions.iter().map(|sizes| sizes.trimmed).sum() } else { 0 };
     Measured {
         dropped: order.len() as u64 + trailing + skipped.map(|(_, count)| count).sum::<u64>(),
@@ -287,20 +291,20 @@ fn cut(layout: &Layout, partitions: &[Sizes], limit: Amount) -> Measured {
     }
 }
 
-/// Measures the backlog after `from` against `limit`, for [`Query::Bound`].
+/// Measures a backlog, for [`Read::Bound`].
 pub(in crate::log) async fn measure(
     log: &Log,
     read: &LogRead,
-    from: &Position,
-    limit: Amount,
+    purpose: Measurement,
     reader: BacklogScope,
 ) -> Result<Measured, ApiError> {
-    let counting = Counting { purpose: Measurement::decode(limit.count, limit.bytes), reader };
+    let limit = limit_of(purpose);
+    let counting = Counting { purpose, reader };
     let upto = log.head();
-    let ranges = ranges(from, &upto);
+    let ranges = ranges(&read.after, &upto);
     let mut partitions = Vec::new();
     let mut is_short = true;
-    if limit == UNLIMITED {
+    if purpose == Measurement::Size {
         for &(after, upto) in &ranges {
             partitions.push(sizes(log, read, after, upto, counting).await?);
         }
@@ -331,5 +335,5 @@ pub(in crate::log) async fn measure(
         partitions = try_join_all(tails).await?;
     }
     let layout = log.catalog.layout.borrow().clone();
-    Ok(Measured { upto, ..cut(&layout, &partitions, limit) })
+    Ok(Measured { upto, ..cut(&layout, &partitions, purpose) })
 }

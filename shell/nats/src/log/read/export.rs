@@ -20,8 +20,8 @@ use mast_core::ids::TenantId;
 use mast_core::message::Message;
 use mast_core::store::key::Key;
 use mast_core::store::partitioned::ALL_TOPICS;
-use mast_core::store::port::{LogFilter, LogRead};
-use mast_core::store::position::{Partition, Position, Seq};
+use mast_core::store::position::{Position, Seq};
+use mast_core::store::read::{LogFilter, LogRead};
 use mast_core::tenant::registry::OWN;
 use mast_core::time::Wall;
 use mast_core::transfer::Transfer;
@@ -49,8 +49,7 @@ fn read_of<'a>(tenant: TenantId, filters: impl Iterator<Item = (&'a str, Seq)>) 
         tenant,
         filters: filters.collect(),
         spill_of: None,
-        partition: Partition(0),
-        after: Seq(0),
+        after: Position::start(),
         max_entries: u32::MAX,
         max_bytes: u32::MAX,
         now: LogRead::WITH_EXPIRED,

@@ -16,9 +16,8 @@ use mast_base::model::declared::{HistoryUse, StreamObject};
 use mast_base::model::records::{Object, decode, parts_of};
 use mast_base::sync::lock;
 use mast_core::store::key::Key;
-use mast_core::store::partitioned::{Response, SeekResult};
-use mast_core::store::port::LogRead;
 use mast_core::store::position::{Partition, Position, Seq};
+use mast_core::store::read::{LogRead, SeekResult};
 use mast_core::time::Wall;
 use mast_core::topic;
 use serde::{Deserialize, Serialize};
@@ -247,8 +246,8 @@ async fn list(
     Ok(Some((part, found.iter().filter_map(parse).filter(is_wanted).collect())))
 }
 
-/// Responds to `Query::Seek`.
-pub(in crate::log) async fn seek(log: &Log, read: &LogRead, since: Wall) -> Result<Response, ApiError> {
+/// Responds to `Read::Seek`.
+pub(in crate::log) async fn seek(log: &Log, read: &LogRead, since: Wall) -> Result<SeekResult, ApiError> {
     let token = log.token(read.tenant)?;
     let selection = Selection::new(log, read, since, true);
     let mut upto = log.head();
@@ -267,7 +266,7 @@ pub(in crate::log) async fn seek(log: &Log, read: &LogRead, since: Wall) -> Resu
         let first = chunks.iter().rfind(|chunk| chunk.amount().is_some());
         upto.lower(start.partition(), first.map_or(end, |chunk| Seq(chunk.first().0 - 1)));
     }
-    Ok(SeekResult { position: selection.start(&upto), has_gap }.encode())
+    Ok(SeekResult { position: selection.start(&upto), has_gap })
 }
 
 impl Log {

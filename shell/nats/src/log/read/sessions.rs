@@ -18,10 +18,10 @@ use mast_core::conn::handshake::shard_of;
 use mast_core::ids::NodeId;
 use mast_core::ids::ShardIx;
 use mast_core::store::key::{Key, Space};
-use mast_core::store::partitioned::{Response, parse_owner_key};
-use mast_core::store::port::ReadResult;
+use mast_core::store::partitioned::parse_owner_key;
 use mast_core::store::port::Restored;
 use mast_core::store::position::Seq;
+use mast_core::store::read::ReadResult;
 
 /// Whether a client has a stored session, and the fence's sequence. Its outbox is forwarded first, so that the messages of its
 /// previous connection precede those of the next.
@@ -86,13 +86,13 @@ pub(in crate::log) fn key_of(subjects: &Subjects, stored: &Stored) -> Option<Key
     subjects.read(&stored.subject)
 }
 
-/// Responds to [`Query::Owned`].
+/// Responds to [`Read::Owned`].
 pub(in crate::log) async fn owned(
     log: &Log,
     shard: ShardIx,
     node: NodeId,
     after: Seq,
-) -> Result<Response, ApiError> {
+) -> Result<ReadResult, ApiError> {
     let mut scan = owner_keys(&log.reads, node, after.0);
     let page = scan.next().await?.unwrap_or_default();
     let registry = log.state.registry.load_full();
@@ -113,7 +113,10 @@ pub(in crate::log) async fn owned(
         let record = records.get(&record).map_or(&[][..], |record| &record.body);
         OwnedSession::encode(tenant, client, record)
     });
-    Ok(Response::Owned { sessions: sessions.collect(), next: (!scan.is_done()).then(|| Seq(scan.covered())) })
+    Ok(ReadResult::Owned {
+        sessions: sessions.collect(),
+        next: (!scan.is_done()).then(|| Seq(scan.covered())),
+    })
 }
 
 /// The node ID in a deleted lease. While the node may still own sessions, the tombstone's body is empty or [`ALL_DORMANT`].

@@ -14,8 +14,8 @@ use super::format::records::position;
 use super::streams::scan::Scan;
 use crate::wire::{Stored, append_of};
 use mast_core::ids::TenantId;
-use mast_core::store::port::LogEntry;
 use mast_core::store::position::{Position, Seq};
+use mast_core::store::read::LogEntry;
 use serde::Deserialize;
 use serde_json::Value;
 

@@ -19,9 +19,9 @@ use crate::log::streams::scan::{last_of, retry};
 use crate::wire::Stored;
 use futures_util::future::{join_all, try_join_all};
 use mast_core::ids::TenantId;
-use mast_core::store::partitioned::{ALL_TOPICS, Continuation, Response};
-use mast_core::store::port::LogEntry;
+use mast_core::store::partitioned::ALL_TOPICS;
 use mast_core::store::position::{Partition, Position, Seq};
+use mast_core::store::read::{Continuation, LogEntry, ReadResult};
 use serde_json::json;
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -73,8 +73,7 @@ impl Place {
         }
     }
 
-    fn decode(encoded: Seq) -> (Place, PageSize) {
-        let seq = Continuation::decode(encoded).place;
+    fn decode(seq: Seq) -> (Place, PageSize) {
         let place = match (seq.partition(), seq.in_stream()) {
             (BUCKET, after) => Place::Bucket(after),
             (partition, 0) => Place::Tails(partition),
@@ -133,16 +132,16 @@ struct Reader<'a> {
     asks_leader: bool,
 }
 
-/// Reads a page of a filter's retained messages, for `Query::Retained`. `after` is the `next` of the previous page.
+/// Reads a page of a filter's retained messages, for `Read::Retained`. `after` is where the previous page ended.
 pub(in crate::log) async fn read(
     log: &Log,
     tenant: TenantId,
     filter: &str,
     after: Option<Seq>,
-) -> Result<Response, ApiError> {
+) -> Result<ReadResult, ApiError> {
     let token = &log.token(tenant)?;
     let Some(keys) = log.names().retained(token, filter) else {
-        return Ok(Response::Retained { entries: Vec::new(), next: None });
+        return Ok(ReadResult::Retained { entries: Vec::new(), next: None });
     };
     if filter == ALL_TOPICS && after.is_none() {
         log.feeds.follow_retained(log.names(), token);
@@ -163,7 +162,7 @@ pub(in crate::log) async fn read(
             continue;
         }
         let Some(next) = page.next else {
-            return Ok(Response::Retained { entries: page.entries, next: None });
+            return Ok(ReadResult::Retained { entries: page.entries, next: None });
         };
         // An empty page says nothing about the link's speed.
         let size = if page.entries.is_empty() { size } else { size.adjusted(started.elapsed()) };
@@ -171,8 +170,8 @@ pub(in crate::log) async fn read(
         // No subscriber waits for a tenant that is loaded whole.
         let is_current =
             !(is_last_phase && filter == ALL_TOPICS) && reader.add_later_updates(&mut page).await.is_some();
-        let (entries, next) = match place {
-            _ if is_current => (page.entries, Continuation { place: next.encode(size), is_current }.encode()),
+        let (entries, place) = match place {
+            _ if is_current => (page.entries, next.encode(size)),
             Some(Place::Bucket(_)) => (page.entries, next.encode(size)),
             // Earlier pages have to be current. The deletion of one of their values might be copied before the read reaches it
             // in the tail, and expire before the read reaches it in the bucket.
@@ -183,7 +182,7 @@ pub(in crate::log) async fn read(
                 continue;
             }
         };
-        return Ok(Response::Retained { entries, next: Some(next) });
+        return Ok(ReadResult::Retained { entries, next: Some(Continuation { place, is_current }) });
     }
 }
 
