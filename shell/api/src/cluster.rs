@@ -134,13 +134,13 @@ async fn reports(admin: &Admin, edge: &Edge) -> Vec<Report> {
     // Taken before the request: a member that appears while it runs was not asked, and must not be shown as cut off.
     let remembered = edge.members.remembered();
     let responses = edge.members.ask(Recipients::All, &Question::Status, MEMBER_TIMEOUT).await;
-    let silent = remembered.into_iter().map(|(member, silent_for, stopped)| {
+    let unresponsive = remembered.into_iter().map(|(member, unseen_for, stopped)| {
         let state = if stopped { NodeState::Stopped } else { NodeState::CutOff };
-        let problem = (!stopped).then(|| format!("last seen {} s ago", silent_for.as_secs()));
-        let report = survey::absent(&member.name, member.part, state, problem);
+        let problem = (!stopped).then(|| format!("last seen {} s ago", unseen_for.as_secs()));
+        let report = survey::offline_report(&member.name, member.part, state, problem);
         ((member.part, member.name), report)
     });
-    let mut nodes: BTreeMap<(Part, String), Report> = silent.collect();
+    let mut nodes: BTreeMap<(Part, String), Report> = unresponsive.collect();
     let reported = responses.replies.into_iter().filter_map(|(member, reply)| {
         serde_json::from_value(reply.body).ok().map(|report| ((member.part, member.name), report))
     });
@@ -240,9 +240,9 @@ async fn upgrade(caller: Caller) -> Result<Response, Problem> {
 async fn cores_failed(caller: &Caller, error: ApiError) -> Problem {
     let mut what = format!("the cores did not complete the request: {error}");
     if let Ok(edge) = edge_of(caller) {
-        let absent = Survey::new(reports(&caller.admin, edge).await, Vec::new()).absent_cores();
-        if !absent.is_empty() {
-            what += &format!("; no response from {}", absent.join(", "));
+        let offline = Survey::new(reports(&caller.admin, edge).await, Vec::new()).absent_cores();
+        if !offline.is_empty() {
+            what += &format!("; no response from {}", offline.join(", "));
         }
     }
     Problem::new(503, "no_answer", what, "check `mast cluster status` and try again")

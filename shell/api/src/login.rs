@@ -25,9 +25,9 @@ const OIDC_COOKIE: &str = "mast_oidc";
 /// How long the provider's login page may take.
 const OIDC_SECS: u64 = 600;
 /// Set after a logout or a refused sign-on. The provider's session would otherwise sign the same person on again.
-const ASK_AGAIN_COOKIE: &str = "mast_ask_again";
+const REAUTHENTICATE_COOKIE: &str = "mast_ask_again";
 /// The longest lifetime that browsers allow.
-const ASK_AGAIN_SECS: u64 = 400 * 86_400;
+const REAUTHENTICATE_SECS: u64 = 400 * 86_400;
 /// The console, relative to these routes.
 const CONSOLE: &str = "../../";
 
@@ -85,7 +85,7 @@ fn set_cookie(
     let (same_site, secs) = match name {
         // The provider's redirect is a cross-site request, and so is a link from its portal.
         OIDC_COOKIE => ("Lax", OIDC_SECS),
-        ASK_AGAIN_COOKIE => ("Lax", ASK_AGAIN_SECS),
+        REAUTHENTICATE_COOKIE => ("Lax", REAUTHENTICATE_SECS),
         _ => ("Strict", settings.login_lifetime.as_secs()),
     };
     let (secs, secure) = (if value.is_empty() { 0 } else { secs }, if secure { "; Secure" } else { "" });
@@ -143,7 +143,7 @@ async fn log_out(caller: Caller) -> Result<Response, Problem> {
     let set = |name, value| set_cookie(&caller.admin, &caller.headers, name, value);
     let has_oidc = caller.admin.control.config().oidc.issuer.is_some();
     // Attempts that are still open in other tabs end too.
-    let sign_on = has_oidc.then(|| (set(OIDC_COOKIE, ""), set(ASK_AGAIN_COOKIE, "1")));
+    let sign_on = has_oidc.then(|| (set(OIDC_COOKIE, ""), set(REAUTHENTICATE_COOKIE, "1")));
     Ok((set(LOGIN_COOKIE, ""), sign_on, done()).into_response())
 }
 
@@ -170,12 +170,20 @@ async fn oidc_login(State(handle): State<AdminHandle>, headers: HeaderMap) -> Re
         access::cookie(&headers, OIDC_COOKIE).filter(|secret| secret.len() == new_secret.len());
     let secret = present_secret.unwrap_or(&new_secret);
     let attempt = Attempt::new(secret, &tokens::generate_id().map_err(|_| Problem::no_random())?);
-    let ask_again = access::cookie(&headers, ASK_AGAIN_COOKIE).is_some() || has_ended_login(&admin, &headers);
+    let reauthenticate =
+        access::cookie(&headers, REAUTHENTICATE_COOKIE).is_some() || has_ended_login(&admin, &headers);
     let config = admin.control.config();
-    Ok(match Provider::discover(&config).await.and_then(|provider| provider.login_url(&attempt, ask_again)) {
-        Ok(url) => (set_cookie(&admin, &headers, OIDC_COOKIE, secret), Redirect::to(&url)).into_response(),
-        Err(error) => refuse("provider", error),
-    })
+    Ok(
+        match Provider::discover(&config)
+            .await
+            .and_then(|provider| provider.login_url(&attempt, reauthenticate))
+        {
+            Ok(url) => {
+                (set_cookie(&admin, &headers, OIDC_COOKIE, secret), Redirect::to(&url)).into_response()
+            }
+            Err(error) => refuse("provider", error),
+        },
+    )
 }
 
 /// A cookie expires together with its login, so an invalid one shows that an admin has ended the login.
@@ -204,9 +212,11 @@ async fn oidc_callback(
     let set = |name, value| set_cookie(&admin, &headers, name, value);
     Ok(match &sign_on(&admin, callback, &attempt).await {
         Ok(cookie) => {
-            (set(LOGIN_COOKIE, cookie), set(ASK_AGAIN_COOKIE, ""), Redirect::to(CONSOLE)).into_response()
+            (set(LOGIN_COOKIE, cookie), set(REAUTHENTICATE_COOKIE, ""), Redirect::to(CONSOLE)).into_response()
         }
-        Err(Refusal { code, cause }) => (set(ASK_AGAIN_COOKIE, "1"), refuse(code, cause)).into_response(),
+        Err(Refusal { code, cause }) => {
+            (set(REAUTHENTICATE_COOKIE, "1"), refuse(code, cause)).into_response()
+        }
     })
 }
 

@@ -178,8 +178,8 @@ pub(super) async fn ask_owner(caller: &Caller, method: Method, uri: String) -> O
     if reply.is_some() || responses.silent.is_empty() {
         return reply;
     }
-    let silent = names(&responses.silent).join(", ");
-    let what = format!("not found on the edges that responded; no response from {silent}");
+    let unresponsive = names(&responses.silent).join(", ");
+    let what = format!("not found on the edges that responded; no response from {unresponsive}");
     Some(reply_of(&Problem::new(503, "node_silent", what, "check `mast cluster status`, and try again")))
 }
 

@@ -156,7 +156,7 @@ impl Provider<'_> {
 
     /// The provider's URL to which the browser is sent to log in. With `ask_again`, the provider asks for credentials even
     /// if the browser has a session there.
-    pub fn login_url(self, attempt: &Attempt, ask_again: bool) -> Result<String, OidcError> {
+    pub fn login_url(self, attempt: &Attempt, reauthenticate: bool) -> Result<String, OidcError> {
         let endpoint = AuthUrl::new(self.endpoint("authorization_endpoint")?).map_err(failed)?;
         let scopes = BTreeSet::from_iter(self.settings.scopes.iter().cloned().chain(["openid".to_owned()]));
         let client = self.client.set_auth_uri(endpoint);
@@ -165,7 +165,7 @@ impl Provider<'_> {
             .add_scopes(scopes.into_iter().map(Scope::new))
             .add_extra_param("nonce", attempt.derive("nonce"))
             .set_pkce_challenge(PkceCodeChallenge::from_code_verifier_sha256(&attempt.verifier()));
-        if ask_again {
+        if reauthenticate {
             request = request.add_extra_param("prompt", "login");
         }
         let (url, _) = request.url();

@@ -20,7 +20,7 @@ const HOLD_TIMEOUT: Duration = Duration::from_millis(500);
 const REPLY_TIMEOUT: Duration = Duration::from_secs(2);
 const APPLY_TIMEOUT: Duration = Duration::from_secs(8);
 /// An edge that has missed two announcements is not waited for.
-const MAX_SILENCE: Duration = Duration::from_secs(11);
+const HEARTBEAT_TIMEOUT: Duration = Duration::from_secs(11);
 /// How many failures to apply an object are remembered.
 const MAX_FAILURES: usize = 16;
 
@@ -119,13 +119,17 @@ pub async fn confirm(admin: &Admin, change: Change, connector: Option<&Connector
     let mut confirmation = Confirmation::default();
     let Some(members) = admin.edge.get().map(|edge| &*edge.members) else { return confirmation };
     let body = json!(Query { change, connector: connector.cloned() });
-    let question =
+    let request =
         &Question::Api(ApiRequest { method: "POST".into(), uri: URI.into(), token: String::new(), body });
     let present = members.edges();
     let others = members.remembered().into_iter();
     let others = others.filter(|(member, ..)| member.part == Part::Edge && present.contains(&member.name));
-    let requests = others.map(|(member, silence, _)| async move {
-        let reply = if silence < MAX_SILENCE { ask(members, &member.name, question).await } else { None };
+    let requests = others.map(|(member, unseen_for, _)| async move {
+        let reply = if unseen_for < HEARTBEAT_TIMEOUT {
+            request_confirmation(members, &member.name, request).await
+        } else {
+            None
+        };
         (member.name, reply)
     });
     let requests = Vec::from_iter(requests);
@@ -144,10 +148,10 @@ pub async fn confirm(admin: &Admin, change: Change, connector: Option<&Connector
     confirmation
 }
 
-async fn ask(members: &Members, edge: &str, question: &Question) -> Option<Reply> {
+async fn request_confirmation(members: &Members, edge: &str, request: &Question) -> Option<Reply> {
     let deadline = Instant::now() + APPLY_TIMEOUT;
     loop {
-        let response = members.ask(Recipients::Edge(edge), question, REPLY_TIMEOUT).await;
+        let response = members.ask(Recipients::Edge(edge), request, REPLY_TIMEOUT).await;
         let reply = response.replies.into_values().next()?;
         if reply.status != 202 || Instant::now() >= deadline {
             return Some(reply);

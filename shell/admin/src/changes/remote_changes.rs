@@ -49,7 +49,7 @@ pub struct PendingChanges {
 
 impl PendingChanges {
     /// Queues the admin records of a commit.
-    pub fn tell(&self, committed: &Committed) {
+    pub fn notify(&self, committed: &Committed) {
         let mut new = committed.records.iter().filter(|r| r.key.space() == Some(Space::Admin)).peekable();
         if new.peek().is_some() {
             let mut records = lock(&self.records);

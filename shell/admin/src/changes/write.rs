@@ -17,12 +17,12 @@ use tokio::sync::oneshot;
 #[derive(Debug, Default)]
 pub struct PendingCommits {
     open: Mutex<(u32, HashMap<u32, oneshot::Sender<CommitResult>>)>,
-    restore: Mutex<RestoreLane>,
+    restore: Mutex<RestoreQueue>,
 }
 
 /// Where the results of the latest restore's commits go. The generation of their IDs tells them from all others.
 #[derive(Debug, Default)]
-struct RestoreLane {
+struct RestoreQueue {
     generation: u32,
     results: Option<Sender<(OpId, CommitResult)>>,
 }
@@ -39,8 +39,8 @@ impl PendingCommits {
 
     fn end(&self, op: OpId, result: CommitResult) {
         if op.generation > 0 {
-            let lane = lock(&self.restore);
-            if let Some(results) = lane.results.as_ref().filter(|_| lane.generation == op.generation) {
+            let queue = lock(&self.restore);
+            if let Some(results) = queue.results.as_ref().filter(|_| queue.generation == op.generation) {
                 // The restore may have failed.
                 results.send((op, result)).unwrap_or_default();
             }
@@ -62,7 +62,7 @@ impl Sink for CommitSink {
         for event in events {
             match event {
                 Event::CommitDone { op, result } => self.0.end(op, result),
-                Event::Committed(committed) => self.1.tell(&committed),
+                Event::Committed(committed) => self.1.notify(&committed),
                 // The admin layer issues no reads through this sink.
                 Event::ReadDone { .. } | Event::Notices(_) => {}
             }
@@ -89,12 +89,12 @@ impl Writer {
     }
 
     /// Lets a restore commit beside the admin changes, and apart from the shards. It replaces the previous restore's lane.
-    pub(crate) fn open_lane(&self) -> (Lane, Receiver<(OpId, CommitResult)>) {
+    pub(crate) fn open_restore_queue(&self) -> (Lane, Receiver<(OpId, CommitResult)>) {
         let (sender, results) = channel();
-        let mut lane = lock(&self.waiting.restore);
-        lane.generation += 1;
-        lane.results = Some(sender);
-        (Lane::new(self.sink, lane.generation), results)
+        let mut queue = lock(&self.waiting.restore);
+        queue.generation += 1;
+        queue.results = Some(sender);
+        (Lane::new(self.sink, queue.generation), results)
     }
 
     /// Commits the writes atomically, and waits until they are on stable storage.

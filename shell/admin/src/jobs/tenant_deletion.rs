@@ -126,7 +126,7 @@ async fn perform(admin: &Arc<Admin>, name: &str, action: Action) -> Result<Outco
             return Ok(Outcome::Remaining(erasures::active_in(&admin.state(), name).len() as u64));
         }
         Action::QueryEdges(milestone) => {
-            return Ok(Outcome::Confirmed(ask_edges(admin, name, milestone).await));
+            return Ok(Outcome::Confirmed(request_edges(admin, name, milestone).await));
         }
         Action::CatchUp => {
             let position = catch_up(admin).await?;
@@ -167,7 +167,7 @@ fn revision_of(admin: &Admin, name: &str) -> Option<Seq> {
     admin.state().get::<TenantObject>(&[name]).map(|stored| Seq(stored.revision))
 }
 
-async fn ask_edges(admin: &Admin, name: &str, milestone: Milestone) -> BTreeMap<NodeId, String> {
+async fn request_edges(admin: &Admin, name: &str, milestone: Milestone) -> BTreeMap<NodeId, String> {
     let Some(edge) = admin.edge.get() else { return BTreeMap::new() };
     let step = match milestone {
         Milestone::SessionsEnded => DeletionStep::End,

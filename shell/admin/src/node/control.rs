@@ -352,12 +352,12 @@ impl Control {
     }
 
     /// Applies a configuration and adds its new tenants. Tenants that it no longer names stay until a restart.
-    pub fn reload(&self, config: &Arc<Config>, in_force: ActiveConfig) {
+    pub fn reload(&self, config: &Arc<Config>, active: ActiveConfig) {
         self.config.store(Arc::clone(config));
         self.of_file.store(Arc::new(config.tenants.iter().cloned().collect()));
         self.register_tenants(&config.placed_tenants());
         self.reconfigure_shards();
-        self.acceptor.reconfigure(in_force);
+        self.acceptor.reconfigure(active);
         self.update_listeners();
     }
 

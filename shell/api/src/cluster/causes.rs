@@ -156,9 +156,9 @@ fn alarm(survey: &Survey, cause: Cause, problems: &[String]) -> Alarm {
     let critical = cause == Cause::Quorum || problems.iter().any(|problem| reports_expiry(problem));
     let (subject, message) = match cause {
         Cause::Quorum => {
-            let absent = survey.absent_cores().join(", ");
+            let offline = survey.absent_cores().join(", ");
             let reason =
-                if absent.is_empty() { problems[0].clone() } else { format!("no response from {absent}") };
+                if offline.is_empty() { problems[0].clone() } else { format!("no response from {offline}") };
             (QUORUM.to_owned(), format!("the core nodes have no quorum: {reason}"))
         }
         Cause::Node(node) => (node.clone(), format!("the node {node} is unavailable: {quoted}")),
@@ -186,7 +186,7 @@ pub(super) fn alarms(survey: &Survey) -> Vec<Alarm> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cluster::survey::absent;
+    use crate::cluster::survey::offline_report;
     use mast_cluster::monitor::peer_id_of;
     use mast_cluster::status::{NodeHealth, NodeState, NodeView, Report};
     use mast_nats::api::ApiError;
@@ -199,7 +199,7 @@ mod tests {
     }
 
     fn dead(name: &str, role: Part) -> Report {
-        absent(name, role, NodeState::CutOff, Some("last seen 9 s ago".to_owned()))
+        offline_report(name, role, NodeState::CutOff, Some("last seen 9 s ago".to_owned()))
     }
 
     /// A stream that `a` leads and `b` follows.

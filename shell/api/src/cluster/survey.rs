@@ -26,7 +26,7 @@ pub(super) struct Survey {
 }
 
 /// The report for a member that does not respond.
-pub(super) fn absent(name: &str, role: Part, state: NodeState, problem: Option<String>) -> Report {
+pub(super) fn offline_report(name: &str, role: Part, state: NodeState, problem: Option<String>) -> Report {
     let view =
         NodeView { version: None, problems: Vec::from_iter(problem), ..NodeView::new(name, role, state) };
     Report::new(NodeStatus { view, health: NodeHealth::default() }, 0)
@@ -74,7 +74,7 @@ impl Survey {
                 Some(_) => {}
                 None => {
                     let problem = "it counts towards the quorum, but does not respond".to_owned();
-                    self.nodes.push(absent(&name, Part::Core, NodeState::CutOff, Some(problem)));
+                    self.nodes.push(offline_report(&name, Part::Core, NodeState::CutOff, Some(problem)));
                 }
             }
         }
@@ -161,10 +161,10 @@ impl Survey {
 
     /// Fails if a replica cannot catch up, because its server is down.
     pub fn check_replicas_run(&self) -> Result<(), Problem> {
-        let absent = self.absent_cores();
+        let offline = self.absent_cores();
         let replicas = self.streams.iter().flat_map(|stream| &stream.replicas);
         let down =
-            replicas.filter(|replica| replica.offline || !replica.current && absent.contains(&replica.name));
+            replicas.filter(|replica| replica.offline || !replica.current && offline.contains(&replica.name));
         let down = Vec::from_iter(BTreeSet::from_iter(down.map(|replica| replica.name.as_str())));
         if down.is_empty() {
             return Ok(());

@@ -260,10 +260,10 @@ async fn list_all_connectors(
     let selected = select(admin, subjects, filter, &Part { limit: query.limit, after: query.after }).await?;
 
     let (summaries, activities) = split(&selected.body.items);
-    let asked = Query { activities, summaries, counting: Counting::UnlessIdle, ..Query::default() };
-    let Gathered { body: report, missing } = report::gather(admin, &asked).await;
+    let requested = Query { activities, summaries, counting: Counting::UnlessIdle, ..Query::default() };
+    let Gathered { body: report, missing } = report::gather(admin, &requested).await;
     let mut rows = Vec::new();
-    for (name, summary) in asked.summaries.iter().zip(report.summaries) {
+    for (name, summary) in requested.summaries.iter().zip(report.summaries) {
         let Some(definition) = definitions.get(name) else { continue };
         let view = SharedConnectorView::new(&caller, name, definition, summary).await?;
         rows.push(ConnectorRow {
@@ -274,8 +274,8 @@ async fn list_all_connectors(
             leaving_tenants: Some(view.leaving_tenants),
         });
     }
-    let dropped = broker_drops(admin, &asked.activities).await?;
-    for (name, mut activity) in asked.activities.iter().zip(report.activities) {
+    let dropped = broker_drops(admin, &requested.activities).await?;
+    for (name, mut activity) in requested.activities.iter().zip(report.activities) {
         let Some(target) = targets.get(name) else { continue };
         activity.dropped += dropped.get(name).copied().unwrap_or(0);
         rows.push(ConnectorRow {
@@ -316,11 +316,11 @@ async fn list_connector_tenants(
     let selected = select(admin, subjects, filter, &Part { limit: query.limit, after: query.after }).await?;
 
     let (_, activities) = split(&selected.body.items);
-    let asked = Query { activities, counting: Counting::UnlessIdle, ..Query::default() };
-    let Gathered { body: report, missing } = report::gather(admin, &asked).await;
-    let dropped = broker_drops(admin, &asked.activities).await?;
+    let requested = Query { activities, counting: Counting::UnlessIdle, ..Query::default() };
+    let Gathered { body: report, missing } = report::gather(admin, &requested).await;
+    let dropped = broker_drops(admin, &requested.activities).await?;
     let mut rows = Vec::new();
-    for (member, mut activity) in asked.activities.iter().zip(report.activities) {
+    for (member, mut activity) in requested.activities.iter().zip(report.activities) {
         let phase = match phases.get(&member.tenant) {
             Some(Phase::Joining) => MemberPhase::Joining,
             Some(Phase::Active) => MemberPhase::Active,

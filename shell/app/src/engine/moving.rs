@@ -253,8 +253,8 @@ pub(super) fn connect(context: &Context) -> Result<(Link, Guard), String> {
     }
     if config.cluster.role.has_clients() {
         // Only `mast cluster init` and `join` begin a move, and core nodes of older releases would not respond.
-        let asks_cores = matches!(Token::configured(&config.cluster), Ok(Some(_)));
-        status.wait_for(&guard, async || gate.check(asks_cores).await)?;
+        let checks_cores = matches!(Token::configured(&config.cluster), Ok(Some(_)));
+        status.wait_for(&guard, async || gate.check(checks_cores).await)?;
     }
     if let Some(component) = &status.component {
         component.ready();

@@ -31,12 +31,12 @@ pub struct HttpState {
     /// Bearer token for `/metrics`.
     pub token: Option<String>,
     /// The admin API's handle. It is empty until the engine is running.
-    pub door: AdminHandle,
+    pub admin: AdminHandle,
 }
 
 /// Builds the router, including the admin API and the console.
 pub fn router(state: HttpState, max_body: usize) -> Router {
-    let admin = Arc::clone(&state.door);
+    let admin = Arc::clone(&state.admin);
     Router::new()
         .route("/metrics", get(metrics))
         .route("/livez", get(|| async { "alive\n" }))
@@ -49,7 +49,7 @@ pub fn router(state: HttpState, max_body: usize) -> Router {
 
 async fn metrics(State(state): State<HttpState>, headers: HeaderMap) -> Response {
     // An API token also works: a tenant's token gets that tenant's series, and a global token gets all.
-    if let Ok(caller) = wire::caller(&state.door, &headers) {
+    if let Ok(caller) = wire::caller(&state.admin, &headers) {
         let text = match &caller.tenant {
             Some(tenant) => mast_api::tenants::metrics(&caller.admin, tenant).await,
             None => Ok(state.metrics.render()),
@@ -92,7 +92,7 @@ async fn readyz(State(state): State<HttpState>, uri: Uri) -> Response {
 /// Whether a load balancer may send clients here. Those with clean sessions need neither the store nor a quorum.
 fn health_for_clients(state: &HttpState) -> Health {
     let health = health_of(Part::Edge, &state.health).without(&["store"]);
-    match state.door.load_full() {
+    match state.admin.load_full() {
         None => health.register("clients").not_ready("this node is starting, or is only a core node"),
         Some(admin) if admin.edge.get().is_some_and(|edge| !edge.reaches_cluster()) => {
             health.register("link").not_ready("no core node or NATS server responds");
@@ -155,7 +155,7 @@ mod tests {
             metrics: Metrics::default(),
             health: Health::default(),
             token: None,
-            door: AdminHandle::default(),
+            admin: AdminHandle::default(),
         };
         let store = state.health.register("store");
         let response = request(&state, "GET /readyz HTTP/1.1").await;
@@ -175,7 +175,7 @@ mod tests {
             metrics: Metrics::default(),
             health: Health::default(),
             token: None,
-            door: AdminHandle::default(),
+            admin: AdminHandle::default(),
         };
         mast_obs::process::register(&state.metrics, "n1");
         let response = request(&state, "GET /metrics HTTP/1.1").await;

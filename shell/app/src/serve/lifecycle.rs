@@ -156,7 +156,7 @@ fn spawn_admin_endpoint(context: &Context, tls: &TlsByName, sockets: Vec<TcpList
         metrics: metrics.clone(),
         health: health.clone(),
         token: config.admin.token.clone(),
-        door: Arc::clone(admin),
+        admin: Arc::clone(admin),
     };
     let router = http::router(state, usize::try_from(config.limits.max_admin_body).unwrap_or(usize::MAX));
     let server = HttpServer::with_tls(&config.limits, tls.get(ADMIN_LISTENER).cloned().map(http::secure));

@@ -473,9 +473,9 @@ impl Job {
         let store = admin.control.store();
         let key = key_of(RestoreObject::KIND, std::slice::from_ref(&request.tenant));
         let guard = guard.map(|revision| Write::Check { key, expect: Expect::Revision(revision) });
-        let (lane, results) = admin.writer.open_lane();
+        let (queue, results) = admin.writer.open_restore_queue();
         let node = admin.is_shared().then_some(NodeId(request.attempt));
-        let mut loader = Loader::online(store.clone(), results, Online::new(tenant, lane, guard), node);
+        let mut loader = Loader::online(store.clone(), results, Online::new(tenant, queue, guard), node);
         let registry = admin.control.registry_with_deleting();
         if registry.id(&request.tenant) != Some(tenant) {
             return Err(mast_store::export::deleted_tenant().into());

@@ -12,21 +12,23 @@ const MAX_KEYS: usize = 512;
 #[derive(Debug)]
 pub(super) struct Sweep {
     /// From the first hour that is kept to the current one.
-    kept: RangeInclusive<u32>,
+    retained_hours: RangeInclusive<u32>,
     oldest: Option<u32>,
     expired: Vec<Key>,
 }
 
 impl Sweep {
-    pub const fn new(kept: RangeInclusive<u32>) -> Sweep {
-        Sweep { kept, oldest: None, expired: Vec::new() }
+    pub const fn new(retained_hours: RangeInclusive<u32>) -> Sweep {
+        Sweep { retained_hours, oldest: None, expired: Vec::new() }
     }
 
     /// Examines the next record, and returns whether to continue.
     pub fn visit(&mut self, key: Key) -> bool {
         // Records from the future must not keep the sweep from reaching those after them.
-        let Some(id) = RecordId::parse(&key).filter(|id| id.hour <= *self.kept.end()) else { return true };
-        if *self.oldest.get_or_insert(id.hour) < id.hour || self.kept.contains(&id.hour) {
+        let Some(id) = RecordId::parse(&key).filter(|id| id.hour <= *self.retained_hours.end()) else {
+            return true;
+        };
+        if *self.oldest.get_or_insert(id.hour) < id.hour || self.retained_hours.contains(&id.hour) {
             return false;
         }
         self.expired.push(key);
@@ -35,6 +37,6 @@ impl Sweep {
 
     /// The hour of the oldest record, and the keys to delete.
     pub fn finish(self) -> (u32, Vec<Key>) {
-        (self.oldest.unwrap_or(*self.kept.end()), self.expired)
+        (self.oldest.unwrap_or(*self.retained_hours.end()), self.expired)
     }
 }

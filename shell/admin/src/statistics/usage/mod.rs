@@ -1,17 +1,17 @@
 //! Hourly usage per tenant, for billing.
 //!
-//! Each node samples its meters ([`sampler`]), keeps only the current hour in memory ([`ledger`]) and stores it
+//! Each node samples its meters ([`sampler`]), keeps only the current hour in memory ([`accounting`]) and stores it
 //! periodically and at shutdown. Reports come from the store alone ([`report`]), so they are the same on every edge.
 
+mod accounting;
 mod expiry;
-mod ledger;
 pub mod report;
 mod sampler;
 #[cfg(test)]
 mod tests;
 
+use self::accounting::Accounting;
 use self::expiry::Sweep;
-use self::ledger::Ledger;
 use self::report::{Rows, Selection};
 use crate::Admin;
 use crate::state::State;
@@ -49,7 +49,7 @@ const MAX_QUEUED_REPORTS: usize = 32;
 
 /// This node's usage accounting.
 pub(crate) struct Usage {
-    ledger: Mutex<Ledger>,
+    accounting: Mutex<Accounting>,
     /// Held during a sample and during a save, so that each takes effect in order.
     sampling: tokio::sync::Mutex<()>,
     saving: tokio::sync::Mutex<()>,
@@ -90,7 +90,7 @@ pub(crate) fn start(admin: &Arc<Admin>) {
     // The time is unique enough if there are no random numbers.
     let writer = mast_base::entropy::entropy().unwrap_or_else(|_| admin.now() << 20);
     admin.usage.get_or_init(|| Usage {
-        ledger: Mutex::new(Ledger::new(node, writer)),
+        accounting: Mutex::new(Accounting::new(node, writer)),
         sampling: tokio::sync::Mutex::default(),
         saving: tokio::sync::Mutex::default(),
         is_stopped: AtomicBool::new(false),
@@ -131,7 +131,7 @@ pub(crate) async fn sample(admin: &Admin) -> Result<(), Problem> {
     // While the state is locked, a name cannot pass to another tenant.
     let state = admin.state();
     let registry = admin.control.registry_with_deleting();
-    lock(&usage.ledger).add_sample(now, &readings, |id| {
+    lock(&usage.accounting).add_sample(now, &readings, |id| {
         registry.name(id).map(|name| (name.to_owned(), created_at(&state, name)))
     });
     Ok(())
@@ -193,11 +193,11 @@ async fn sweep_periodically(handle: Weak<Admin>) {
 /// Deletes the oldest hour if it has expired. No record is older than the hour `oldest`, and the result is its new value.
 async fn sweep(admin: &Admin, oldest: u32) -> Result<u32, Problem> {
     let (now, retention) = (admin.now(), admin.control.config().usage.retention.as_millis() as u64);
-    let kept = (now.saturating_sub(retention) / HOUR_MS) as u32..=(now / HOUR_MS) as u32;
-    if kept.contains(&oldest) || admin.is_responsible().await != Ok(true) {
+    let retained_hours = (now.saturating_sub(retention) / HOUR_MS) as u32..=(now / HOUR_MS) as u32;
+    if retained_hours.contains(&oldest) || admin.is_responsible().await != Ok(true) {
         return Ok(oldest);
     }
-    let (store, mut sweep) = (admin.control.store().clone(), Sweep::new(kept));
+    let (store, mut sweep) = (admin.control.store().clone(), Sweep::new(retained_hours));
     let (oldest, expired) = blocking(move || {
         store.export().all_usage(&mut |key, _| Ok(sweep.visit(key)))?;
         Ok(sweep.finish())
@@ -244,14 +244,14 @@ pub async fn page(admin: &Arc<Admin>, caller: Option<&str>, selection: Selection
 pub fn first_incomplete_hour(admin: &Admin) -> u32 {
     let by_time =
         (admin.now().saturating_sub(save_interval_ms(admin) + COMPLETION_MARGIN_MS) / HOUR_MS) as u32;
-    let unsaved = admin.usage.get().and_then(|usage| lock(&usage.ledger).first_unsaved_hour());
+    let unsaved = admin.usage.get().and_then(|usage| lock(&usage.accounting).first_unsaved_hour());
     unsaved.map_or(by_time, |hour| hour.min(by_time))
 }
 
 impl Usage {
     /// Stores the records that have changed. The caller holds `saving`.
     async fn save(&self, admin: &Admin) -> Result<(), Problem> {
-        let unsaved = lock(&self.ledger).unsaved();
+        let unsaved = lock(&self.accounting).unsaved();
         for records in unsaved.chunks(RECORDS_PER_COMMIT) {
             let writes = records.iter().cloned().map(|(id, value)| Write::Put {
                 key: id.key(),
@@ -260,7 +260,7 @@ impl Usage {
             });
             admin.commit_raw(writes.collect()).await?;
             self.commits.fetch_add(1, Ordering::AcqRel);
-            lock(&self.ledger).saved(records);
+            lock(&self.accounting).saved(records);
         }
         Ok(())
     }
@@ -276,7 +276,7 @@ impl Usage {
             "mast_usage_records_lost_total",
             "Usage records that were discarded because the store refused writes for too long.",
             &[],
-            lock(&self.ledger).discarded(),
+            lock(&self.accounting).discarded(),
         );
     }
 }

@@ -1,6 +1,6 @@
 //! Reads the meters of all tenants from this node's shards and its store.
 
-use super::ledger::Reading;
+use super::accounting::Reading;
 use crate::Admin;
 use crate::node::shard_rpc::TimedOut;
 use mast_base::model::usage::Counts;

@@ -1,7 +1,7 @@
 //! Accumulation, reports and expiry on simulated time.
 
+use super::accounting::{Accounting, Reading};
 use super::expiry::Sweep;
-use super::ledger::{Ledger, Reading};
 use super::report::{RowId, Selection, Totals};
 use bytes::Bytes;
 use mast_base::model::usage::{Counts, HOUR_MS, RecordId, key_prefix};
@@ -41,7 +41,7 @@ fn everything(is_hourly: bool) -> Selection {
 
 /// A process whose tenants all have the same usage.
 struct Node {
-    ledger: Ledger,
+    accounting: Accounting,
     now_ms: u64,
     tenants: u32,
     counts: Counts,
@@ -50,7 +50,12 @@ struct Node {
 impl Node {
     fn start(node: u32, writer: u64, minute: u64) -> Node {
         let now_ms = u64::from(FIRST_HOUR) * HOUR_MS + minute * 60_000;
-        Node { ledger: Ledger::new(node, writer << 32), now_ms, tenants: 1, counts: Counts::default() }
+        Node {
+            accounting: Accounting::new(node, writer << 32),
+            now_ms,
+            tenants: 1,
+            counts: Counts::default(),
+        }
     }
 
     /// Each connection publishes one message per step.
@@ -62,15 +67,16 @@ impl Node {
             let reading =
                 Reading { counts: self.counts, connections, peak_connections: connections, stored_bytes };
             let readings = (0..self.tenants).map(|id| (TenantId(id), reading)).collect();
-            self.ledger.add_sample(self.now_ms + 3, &readings, |id| Some((format!("tenant-{:05}", id.0), 7)));
+            self.accounting
+                .add_sample(self.now_ms + 3, &readings, |id| Some((format!("tenant-{:05}", id.0), 7)));
         }
     }
 
     /// Returns the bytes written.
     fn save(&mut self, store: &mut Store) -> usize {
-        let records = self.ledger.unsaved();
+        let records = self.accounting.unsaved();
         store.0.extend(records.iter().map(|(id, value)| (id.key(), value.clone())));
-        self.ledger.saved(&records);
+        self.accounting.saved(&records);
         records.iter().map(|(_, value)| value.len()).sum()
     }
 }
@@ -104,11 +110,11 @@ fn a_restart_and_a_repeated_commit_count_nothing_twice() {
     let (mut store, mut first) = (Store::default(), Node::start(0, 1, 0));
     first.run(10, 3, 1200);
     // The commit is applied, but its result is lost.
-    store.0.extend(first.ledger.unsaved().into_iter().map(|(id, value)| (id.key(), value)));
-    assert_eq!(first.ledger.first_unsaved_hour(), Some(FIRST_HOUR));
+    store.0.extend(first.accounting.unsaved().into_iter().map(|(id, value)| (id.key(), value)));
+    assert_eq!(first.accounting.first_unsaved_hour(), Some(FIRST_HOUR));
     first.run(12, 3, 1200);
     first.save(&mut store);
-    assert_eq!(first.ledger.first_unsaved_hour(), None);
+    assert_eq!(first.accounting.first_unsaved_hour(), None);
     let mut second = Node::start(0, 2, 22);
     second.run(38, 3, 1200);
     second.save(&mut store);
@@ -176,12 +182,15 @@ fn pages_return_each_usage_row_once_and_in_full() {
 
 #[test]
 fn records_that_cannot_be_stored_are_bounded_and_counted() {
-    let mut ledger = Ledger::new(0, 0);
+    let mut accounting = Accounting::new(0, 0);
     let readings = BTreeMap::from([(TenantId(0), Reading { stored_bytes: 1, ..Reading::default() })]);
     for hour in 1..=20 {
-        ledger.add_sample(hour * HOUR_MS + STEP_MS, &readings, |_| Some(("x".repeat(1 << 20), 0)));
+        accounting.add_sample(hour * HOUR_MS + STEP_MS, &readings, |_| Some(("x".repeat(1 << 20), 0)));
     }
-    assert_eq!((ledger.unsaved().len(), ledger.discarded(), ledger.first_unsaved_hour()), (7, 13, Some(14)));
+    assert_eq!(
+        (accounting.unsaved().len(), accounting.discarded(), accounting.first_unsaved_hour()),
+        (7, 13, Some(14))
+    );
 }
 
 #[test]

@@ -50,7 +50,7 @@ enum BanCommand {
 #[derive(Debug, Args)]
 struct AddArgs {
     #[command(flatten)]
-    who: WhoArgs,
+    who: TargetArgs,
     /// Ban in this tenant only. Default: the token's tenant, or all tenants with a global token.
     #[arg(short, long)]
     tenant: Option<String>,
@@ -67,7 +67,7 @@ struct AddArgs {
 
 #[derive(Debug, Args)]
 #[group(required = true, multiple = false)]
-struct WhoArgs {
+struct TargetArgs {
     /// Client id; `*` matches any text.
     #[arg(long, value_name = "ID")]
     client_id: Option<String>,
@@ -87,7 +87,7 @@ pub fn run(args: BanArgs) -> Result<(), Failure> {
             job.list(&super::of_tenant("/api/v1/bans", tenant), &columns, u64::MAX)
         }
         BanCommand::Add(AddArgs { who, tenant, reason, expires_in, until }) => {
-            let WhoArgs { client_id, user, source: address } = who;
+            let TargetArgs { client_id, user, source: address } = who;
             let tenant = super::named_tenant(tenant);
             let body = NewBan { tenant, client_id, user, address, reason, expires_in, until };
             job.change_with("POST", "/api/v1/bans", &body, |MadeBan { disconnected, about }| {

@@ -12,7 +12,7 @@ use std::time::Duration;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// How long the broker may fail to report the status.
-const SILENCE_TIMEOUT: Duration = Duration::from_secs(10);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Decoding a part of this size keeps one of the broker's CPUs from its clients for well under a millisecond.
 const MIN_PART_BYTES: u64 = 48 << 10;
 /// A request that takes longer has mostly waited for the network, which larger parts make up for.
@@ -101,16 +101,16 @@ impl Running {
 
     fn wait(&mut self) -> Result<(), Failure> {
         let show = format!("`mast tenant show {}`", self.status.tenant);
-        let mut answered = self.progress.elapsed();
+        let mut last_response = self.progress.elapsed();
         while !matches!(self.status.phase, RestorePhase::Done | RestorePhase::Failed) {
             self.report(&format!("the restore continues, and {show} shows when it has finished"))?;
             std::thread::sleep(POLL_INTERVAL);
             match self.client.read(&self.path) {
                 Ok(status) => {
                     self.status = status;
-                    answered = self.progress.elapsed();
+                    last_response = self.progress.elapsed();
                 }
-                Err(_) if self.progress.elapsed() < answered + SILENCE_TIMEOUT => {}
+                Err(_) if self.progress.elapsed() < last_response + RESPONSE_TIMEOUT => {}
                 Err(failure) => {
                     return Err(Failure::new(format!(
                         "lost track of the restore: {}\nIf the node has stopped, repeat this command.",

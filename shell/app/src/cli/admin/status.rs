@@ -50,8 +50,9 @@ pub fn reload(access: &Access) -> Result<(), Failure> {
     let outcome = job.client.send("POST", "/api/v1/reload", &())?;
     let Gathered::<Page<Reloaded>> { body, missing } = parse(&outcome)?;
     let mut text = String::new();
-    let silent = missing.iter().flatten();
-    let mut failed = Vec::from_iter(silent.map(|node| format!("{} did not respond", show::text_cell(node))));
+    let unresponsive = missing.iter().flatten();
+    let mut failed =
+        Vec::from_iter(unresponsive.map(|node| format!("{} did not respond", show::text_cell(node))));
     for item in body.items {
         let node = show::text_cell(&item.node);
         match item.error {

@@ -57,10 +57,10 @@ pub(super) fn remove(job: &Job, core: &str, force: bool, timeout: Duration) -> R
     let path = format!("/api/v1/cluster/nodes/{}{query}", escape(core));
     let mut obstacles = vec!["no_leader", "changing"];
     // The other core nodes take some seconds to notice that a node was killed.
-    let is_silent = cores(&job.client.get("/api/v1/cluster")?)
+    let is_unresponsive = cores(&job.client.get("/api/v1/cluster")?)
         .iter()
         .any(|node| token_of(&node.view.name) == token_of(core) && node.view.version.is_none());
-    if is_silent {
+    if is_unresponsive {
         obstacles.push("not_away");
     }
     let mut waiting = Wait::start(timeout, ADVICE);

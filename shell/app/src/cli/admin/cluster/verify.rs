@@ -13,7 +13,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// How long a verification waits for core nodes that have just started.
 const START_TIMEOUT: Duration = Duration::from_secs(10);
 /// It stops waiting for an unresponsive node, or for a quorum, after this long.
-const SILENCE_TIMEOUT: Duration = Duration::from_secs(60);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The core nodes, once all respond and have a quorum, or as they are after a short wait.
 fn wait_for_cores(job: &Job, timeout: Duration) -> Result<Vec<NodeStatus>, Failure> {
@@ -36,7 +36,7 @@ pub(super) fn run(job: &Job, timeout: Duration) -> Result<(), Failure> {
     let began = Instant::now();
     let before = wait_for_cores(job, timeout.min(START_TIMEOUT))?;
     let started: Verification = parse(&job.client.send("POST", "/api/v1/cluster/verify", &())?)?;
-    let is_silent = |node: &NodeStatus| {
+    let is_unresponsive = |node: &NodeStatus| {
         let name = &node.view.name;
         let has_reported =
             before.iter().any(|earlier| earlier.view.name == *name && earlier.health.replicas.is_some());
@@ -52,17 +52,17 @@ pub(super) fn run(job: &Job, timeout: Duration) -> Result<(), Failure> {
         std::thread::sleep(2 * POLL_INTERVAL);
         let status = job.client.get("/api/v1/cluster")?;
         // A node is silent for a moment while it restarts its server, and none makes progress without a quorum.
-        let is_interrupted = cores(&status).iter().any(is_silent) || status["stream"].is_null();
+        let is_interrupted = cores(&status).iter().any(is_unresponsive) || status["stream"].is_null();
         if !is_interrupted {
             last_progress = Instant::now();
         }
-        if last_progress.elapsed() > SILENCE_TIMEOUT
+        if last_progress.elapsed() > RESPONSE_TIMEOUT
             || began.elapsed() > timeout
             || !is_interrupted && !cores(&status).iter().any(is_busy)
         {
             break status;
         }
-        let pending = cores(&status).into_iter().filter(|node| is_busy(node) || is_silent(node));
+        let pending = cores(&status).into_iter().filter(|node| is_busy(node) || is_unresponsive(node));
         let names = Vec::from_iter(pending.map(|node| node.view.name)).join(", ");
         let awaited = if names.is_empty() { "a quorum" } else { &names };
         progress.update(format_args!("verifying: waiting for {awaited} ({} s)", began.elapsed().as_secs()));

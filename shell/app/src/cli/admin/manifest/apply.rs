@@ -295,8 +295,8 @@ impl<'a> Planner<'a> {
 
     /// Checks that no change closes a cycle of local connectors after those before it.
     fn check_cycles(&mut self, prune: bool) {
-        let made = self.changes.iter().filter(|change| prune || change.action != Action::Delete);
-        for change in made.filter(|change| change.kind == Kind::Connector) {
+        let applied = self.changes.iter().filter(|change| prune || change.action != Action::Delete);
+        for change in applied.filter(|change| change.kind == Kind::Connector) {
             self.local_connectors.set(&change.resource);
             if let Some(cycle) = self.local_connectors.cycle_of(&change.resource)
                 && let Some(declared) = self.declared.get(&id(change.kind, &change.resource))
@@ -377,7 +377,7 @@ impl<'a> Planner<'a> {
     }
 }
 
-fn make(job: &Job, changes: &[&Change]) -> Result<(), Failure> {
+fn apply_changes(job: &Job, changes: &[&Change]) -> Result<(), Failure> {
     let (mut progress, mut done) = (Progress::start(), 0);
     let mut shown_warnings = BTreeSet::new();
     for alike in changes.chunk_by(|a, b| a.order() == b.order()) {
@@ -457,7 +457,7 @@ pub fn run(args: ApplyArgs) -> Result<(), Failure> {
         if !args.yes && wanted.iter().any(|change| change.deletes.is_some()) {
             confirm("Delete these resources with their messages and other data?")?;
         }
-        make(&job, &wanted)?;
+        apply_changes(&job, &wanted)?;
     }
     let count = |action: Action| wanted.iter().filter(|change| change.action == action).count();
     let (created, updated, deleted) = (count(Action::Create), count(Action::Update), count(Action::Delete));

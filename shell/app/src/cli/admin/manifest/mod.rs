@@ -58,8 +58,8 @@ fn names_in(dir: PathBuf, kind: &str) -> Result<Vec<String>, Failure> {
     }
     names.sort();
     // Ignoring a misnamed file would let --prune delete what it declares.
-    let is_stray = |name: &&String| names.iter().all(|tenant| name.split('.').next() != Some(tenant));
-    match others.iter().find(is_stray) {
+    let is_orphaned = |name: &&String| names.iter().all(|tenant| name.split('.').next() != Some(tenant));
+    match others.iter().find(is_orphaned) {
         Some(name) => {
             Err(failed(&dir.join(name), &format!("a {kind}'s file is NAME.toml; rename or move this one")))
         }

@@ -45,7 +45,7 @@ struct Bucket {
 
 /// One node's usage in the current hour, and the records that it has yet to store.
 #[derive(Debug)]
-pub(super) struct Ledger {
+pub(super) struct Accounting {
     /// Identifies the current hour's records, apart from their bucket.
     current: RecordId,
     buckets: [Bucket; BUCKETS as usize],
@@ -58,10 +58,10 @@ pub(super) struct Ledger {
     discarded: u64,
 }
 
-impl Ledger {
+impl Accounting {
     /// `writer` must be random, so that no other process writes the same records.
-    pub fn new(node: u32, writer: u64) -> Ledger {
-        Ledger {
+    pub fn new(node: u32, writer: u64) -> Accounting {
+        Accounting {
             current: RecordId { hour: 0, bucket: 0, node, writer },
             buckets: Default::default(),
             tenants: BTreeMap::new(),
@@ -151,7 +151,7 @@ impl Ledger {
         }
     }
 
-    /// The records to store. Each is returned again until [`Ledger::saved`] confirms it.
+    /// The records to store. Each is returned again until [`Accounting::saved`] confirms it.
     pub fn unsaved(&mut self) -> Vec<(RecordId, Bytes)> {
         self.encode_changes();
         self.unsaved.iter().cloned().collect()
