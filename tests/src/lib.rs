@@ -27,6 +27,7 @@ pub mod mosquitto;
 pub mod nats;
 pub mod nats_client;
 pub mod net;
+pub mod older_edge;
 pub mod ordered_group;
 pub mod packet;
 pub mod postgres;

@@ -195,7 +195,7 @@ impl Growth {
         for config in &configs {
             let stream = live.join(name_of(config));
             if config["sealed"] == true {
-                if mast_nats::cluster_record::level(config) < mast_nats::cluster_record::PARTITIONED {
+                if mast_nats::cluster_record::level(config) == mast_nats::cluster_record::SINGLE_STREAM {
                     fs::remove_dir_all(&saved)?;
                     return Err(io::Error::other(
                         "a migration is unfinished; run this core alone until an edge is ready",

@@ -1,5 +1,4 @@
 import { expect, type Locator, type Page } from "@playwright/test";
-import { freePorts } from "../scripts/broker.js";
 import { test, type Broker } from "./fixtures";
 import { startTarget } from "./target";
 
@@ -11,17 +10,6 @@ const deny = (broker: Broker, ...rules: object[]) =>
 async function expectUnavailable(control: Locator, reason = /rule "sealed".* can allow it for user/) {
   await expect(control).toBeDisabled();
   await expect(control).toHaveAccessibleDescription(reason);
-}
-
-async function clusterConfig(level: number) {
-  const [route, leaf, nats] = await freePorts(3);
-  return `[cluster]
-role = "core,edge"
-max_bytes = "64MiB"
-max_format_level = ${level}
-route_port = ${route}
-leaf_port = ${leaf}
-client_port = ${nats}`;
 }
 
 test("disables deleting a retained message if a node rule denies it", async ({ page, ui, broker }) => {
@@ -103,36 +91,6 @@ test("disables a new group or alarm webhook while a node rule denies its subscri
   await ui.polled(expect(button(page, "Save")).toBeEnabled());
   await ui.save();
 });
-
-for (const level of [3, 4, 5]) {
-  test(`offers only the features of format level ${level}`, async ({ page, ui, start }) => {
-    const broker = await start("first", await clusterConfig(level));
-    await broker.api("POST", "/tenants/default/users", { name: "ann", password: "a long password" });
-    await broker.connect({ clientId: "meter" });
-    async function expectNeeds(required: number, control: Locator) {
-      if (level >= required) return expect(control).toBeEnabled();
-      await expectUnavailable(control, new RegExp(`level ${required}, .* level ${level}. Upgrade every edge`));
-    }
-
-    await ui.logIn(`${broker.consoleUrl}#/clients?client=meter`, broker.token());
-    await expectNeeds(5, button(page, "Erase"));
-    await ui.open("Users");
-    await expectNeeds(5, button(page, "Rotate"));
-    await ui.open("Identity");
-    await expectNeeds(4, button(page, "Set up").first());
-    await expectNeeds(5, button(page, "Set up").last());
-    await ui.open("Streams");
-    await expectNeeds(4, button(page, "New stream"));
-    await ui.open("Groups");
-    await expectNeeds(4, button(page, "New group"));
-    await ui.open("Erasures");
-    await expectNeeds(5, button(page, "New erasure"));
-    await ui.open("Presence");
-    await expect(page.getByLabel("Publish presence")).toBeEnabled({ enabled: level >= 4 });
-    await expect(page.getByLabel("Retain Sparkplug")).toBeEnabled({ enabled: level >= 5 });
-    await expect(page.getByText("mast cluster upgrade")).toHaveCount(5 - level);
-  });
-}
 
 test("follows the format level, and offers a feature if the level is unknown", async ({ page, ui, broker }) => {
   const report = (format_level: number) =>

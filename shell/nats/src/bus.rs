@@ -313,25 +313,16 @@ impl Bus {
                 continue;
             };
             if nodes.is_empty() {
-                packs.push_bare(None, &bytes);
+                packs.push_broadcast(&bytes);
             }
-            let (suffix, plain) = split_header(&bytes);
             let mut alone = None;
-            let mut plain_alone = None;
             for node in &nodes {
-                let (bytes, alone) = if suffix.is_empty() || peers.lacks_identity(*node) {
-                    (plain, &mut plain_alone)
-                } else {
-                    (bytes.as_slice(), &mut alone)
-                };
                 if peers.needs_channel(*node) || channels.is_busy(*node) {
-                    let pack = alone.get_or_insert_with(|| single(position, bytes)).clone();
+                    let pack = alone.get_or_insert_with(|| single(position, &bytes)).clone();
                     channels.push(*node, &mail, pack, paced, Instant::now());
                     self.channels_changed.notify_one();
-                } else if peers.reads_packs(*node) {
-                    packs.push(*node, bytes);
                 } else {
-                    packs.push_bare(Some(*node), bytes);
+                    packs.push(*node, &bytes);
                 }
             }
             copied += bytes.len() * nodes.len().max(1);
@@ -345,10 +336,7 @@ impl Bus {
     /// Handles a NATS message: a pack, or a packet of a channel.
     fn receive_message(&self, shared: &Shared, payload: &Bytes, per_shard: &mut [Vec<ShardMessage>]) {
         let identities = Identities::of(shared);
-        let lacks_identity = |node: NodeId| lock(&shared.peers).lacks_identity(node);
-        let mut receive = |pack: &[u8]| {
-            self.receive(&lock(&shared.deletions), &identities, lacks_identity, pack, per_shard)
-        };
+        let mut receive = |pack: &[u8]| self.receive(&lock(&shared.deletions), &identities, pack, per_shard);
         let Some(packet) = Packet::parse(payload) else {
             if let Some(link) = shared.api.link() {
                 link.stall().received(payload.len());
@@ -362,12 +350,11 @@ impl Bus {
         }
     }
 
-    /// Decodes a pack into the shards' batches. `lacks_identity` tells whether a node's release sends no identity headers.
+    /// Decodes a pack into the shards' batches.
     fn receive(
         &self,
         deletions: &Deletions,
         identities: &Identities,
-        lacks_identity: impl Fn(NodeId) -> bool,
         payload: &[u8],
         per_shard: &mut [Vec<ShardMessage>],
     ) {
@@ -380,7 +367,7 @@ impl Bus {
         for message in messages {
             let (suffix, message) = split_header(message);
             let decoded = decode(message, &registry);
-            match decoded.filter(|(from, mail)| identities.matches(mail, suffix) || lacks_identity(*from)) {
+            match decoded.filter(|(_, mail)| identities.matches(mail, suffix)) {
                 Some((from, mail)) if outdated(&mail) != Some(true) => self.dispatch(from, mail, per_shard),
                 // Its tenant is unknown here or deleted, or it is from a later release.
                 _ => self.count_lost(),
@@ -466,11 +453,11 @@ mod tests {
         Identities::with_token(token).add_header(&route(), bytes).expect("the tenant has a token")
     }
 
-    fn is_delivered(payload: &[u8], token: &str, is_old_release: bool) -> bool {
+    fn is_delivered(payload: &[u8], token: &str) -> bool {
         let bus = bus();
         let mut per_shard = vec![Vec::new(), Vec::new()];
         let identities = Identities::with_token(token);
-        bus.receive(&Deletions::default(), &identities, |_| is_old_release, payload, &mut per_shard);
+        bus.receive(&Deletions::default(), &identities, payload, &mut per_shard);
         assert_eq!(bus.lost(), u64::from(per_shard[0].is_empty()));
         !per_shard[0].is_empty()
     }
@@ -481,23 +468,16 @@ mod tests {
         for sender in tokens {
             let bare = sent_by(sender);
             for receiver in tokens {
-                assert_eq!(is_delivered(&bare, receiver, false), sender == receiver);
-                assert_eq!(is_delivered(&single(9, &bare), receiver, false), sender == receiver);
+                assert_eq!(is_delivered(&bare, receiver), sender == receiver);
+                assert_eq!(is_delivered(&single(9, &bare), receiver), sender == receiver);
             }
         }
     }
 
     #[test]
-    fn an_older_release_exchanges_messages_without_the_identity_header() {
-        let plain = sent_by("acme");
-        assert_eq!(split_header(&sent_by("acme=second")).1, plain.as_slice());
-        assert!(is_delivered(&plain, "acme=second", true));
-    }
-
-    #[test]
     fn a_truncated_message_with_an_identity_header_counts_as_lost() {
         let bytes = sent_by("acme=second");
-        assert!((0..bytes.len()).all(|end| !is_delivered(&bytes[..end], "acme=second", false)));
+        assert!((0..bytes.len()).all(|end| !is_delivered(&bytes[..end], "acme=second")));
     }
 
     #[test]
@@ -516,7 +496,7 @@ mod tests {
             let mut per_shard = vec![Vec::new(), Vec::new()];
             for mail in &mails {
                 let bytes = encode(NodeId(2), mail, &registry).expect("the tenant is registered");
-                bus.receive(&Deletions::default(), &Identities::default(), |_| false, &bytes, &mut per_shard);
+                bus.receive(&Deletions::default(), &Identities::default(), &bytes, &mut per_shard);
             }
             (per_shard.iter().map(Vec::len).collect::<Vec<_>>(), bus.lost())
         };

@@ -9,15 +9,11 @@ use serde_json::{Value, json};
 const FORMAT_KEY: &str = "mast.format";
 const MAX_BYTES_KEY: &str = "mast.max_bytes";
 /// The format level of a single stream.
-pub(crate) const SINGLE_STREAM: u64 = 1;
-/// The format level of KV buckets with a partitioned log.
-pub const PARTITIONED: u64 = 2;
+pub const SINGLE_STREAM: u64 = 1;
 /// The format level at which a message can be stored for some sessions only.
 pub const RESTRICTED_MESSAGES: u64 = 3;
 /// The format level at which tenants can store their own authenticators and host names.
 pub const TENANT_IDENTITY: u64 = 4;
-/// The format level at which the offline queues of several filters can share a chunk.
-pub(crate) const SHARED_CHUNKS: u64 = 4;
 /// The format level at which messages have an origin.
 pub const ORIGIN: u64 = 4;
 /// The format level at which tenants can declare groups and streams.
@@ -26,14 +22,10 @@ pub const DECLARATIONS: u64 = 4;
 pub const LARGE_FLEETS: u64 = 5;
 /// The format level at which origins have optional fields, such as an erasure number.
 pub const ORIGIN_FIELDS: u64 = 6;
-/// The format level at which an erasure moves the keys of the state bucket.
-pub(crate) const MOVED_KEYS: u64 = 6;
 /// The format level with the password hashes of EMQX, Django and mosquitto-go-auth.
 pub const FOREIGN_HASHES: u64 = 6;
 /// The format level at which the stored JWT authenticator can have `match_user_name` and `allow_no_expiry`.
 pub const TOKEN_OPTIONS: u64 = 6;
-/// The format level at which consecutive messages of one topic can share a stream message.
-pub(crate) const BURSTS: u64 = 6;
 /// The format level at which new drops have an admin object of their own.
 pub const RECENT_DROPS: u64 = 6;
 /// The format level at which the operator's lock on a connector or an identity part is stored.
@@ -56,11 +48,12 @@ pub const DATABASE_LOGINS: u64 = 7;
 pub const DELAYED_PUBLISHES: u64 = 7;
 /// The format level with the marker of a tenant's online restore.
 pub const ONLINE_RESTORE: u64 = 7;
-/// The format level at which rollups replace a bucket's values, instead of its subject limit.
-pub(crate) const ROLLUPS: u64 = 7;
 /// Edges that support this format level choose the same edge for every background job.
 pub const ONE_RESPONSIBLE_EDGE: u64 = 7;
-pub(crate) const NEWEST: u64 = LOCKS;
+/// The oldest format level that the broker runs on. Data of an earlier one is migrated first.
+pub const OLDEST: u64 = 7;
+/// The level of a new cluster. A feature that needs a new level gets a constant here, and asks [`crate::log::Log::supports`].
+pub(crate) const NEWEST: u64 = 7;
 
 /// The stream was written by a newer version.
 #[derive(Debug, thiserror::Error)]
@@ -98,7 +91,7 @@ pub fn max_bytes(config: &Value) -> Option<u64> {
 /// The metadata that a stream with `config` should have once this edge has joined. Joining never raises the level of
 /// a partitioned store.
 pub(crate) fn metadata(config: &Value, options: &NatsOptions, format: u64) -> Result<Value, NewerFormat> {
-    let level = Some(supported(config, format)?).filter(|level| *level >= PARTITIONED).unwrap_or(format);
+    let level = Some(supported(config, format)?).filter(|level| *level > SINGLE_STREAM).unwrap_or(format);
     let limit = match (max_bytes(config), options.resize) {
         (None, _) | (_, Resize::Set) => options.max_bytes,
         (Some(limit), Resize::Keep) => limit,

@@ -1,5 +1,6 @@
 //! Errors from opening the cluster store.
 
+use crate::cluster_record::OLDEST;
 use std::io;
 
 /// Why a store on JetStream could not be opened.
@@ -32,6 +33,18 @@ pub enum NatsError {
         /// The cause.
         reason: String,
     },
+    /// The data has a level below [`OLDEST`], or an edge that supports no more is registered.
+    #[error(
+        "the cluster's data is not at format level {OLDEST} yet; stop the edges of the previous version, and start an edge \
+         of this one, which migrates it"
+    )]
+    Outdated,
+    /// `cluster.max_format_level` has this value, which is below [`OLDEST`].
+    #[error(
+        "cluster.max_format_level is {0}, but this version needs format level {OLDEST}; the data is unchanged. Remove that key \
+         to migrate it, which cannot be undone, or keep the previous version"
+    )]
+    LevelLimit(u64),
     /// The options contradict each other.
     #[error("store options: {0}")]
     Options(&'static str),

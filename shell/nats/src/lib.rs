@@ -52,7 +52,6 @@ mod replies;
 pub mod ring;
 mod room;
 pub mod shared;
-pub mod single_stream;
 mod startup;
 pub mod subjects;
 pub mod timeout;
@@ -108,13 +107,13 @@ fn wait<T: Send + 'static>(
 }
 
 impl NatsStore {
-    /// Connects, and creates or repairs the buckets and partitions, migrating a cluster of format 1. Returns the keys that
+    /// Connects, and creates or repairs the buckets and partitions. Returns the keys that
     /// all nodes follow, then the head of the log. There is one sink per shard, and optionally one more for administration.
     /// Waits at most the start timeout for servers that are starting.
     ///
     /// # Errors
-    /// The servers cannot be reached or are too old, the options, streams or admin records are unusable, or the threads
-    /// cannot start.
+    /// The servers cannot be reached or are too old, the options, streams or admin records are unusable, the data must be
+    /// migrated first, or the threads cannot start.
     pub fn open(
         options: NatsOptions,
         settings: LogSettings,

@@ -11,6 +11,7 @@ use super::subjects::Subjects;
 use super::version::check_version;
 use super::wire::Stored;
 use crate::log::upkeep::setup;
+use crate::log::upkeep::unopened::Registration;
 use crate::timeout::AdaptiveTimeout;
 use async_nats::{Client, Event};
 use bytes::Bytes;
@@ -144,18 +145,24 @@ pub(super) async fn connect_both(options: &NatsOptions) -> Result<(Api, Api), Na
     Ok((api, feed))
 }
 
-/// Prepares the buckets and partitions, migrating a cluster of format 1, and reads the keys that concern all nodes.
+/// Prepares the buckets and partitions, and reads the keys that concern all nodes.
 pub(super) async fn open_buckets(
     (api, feed): (Api, Api),
     options: &NatsOptions,
     settings: &LogSettings,
 ) -> Result<InitialState, NatsError> {
+    settings.check_level_limit()?;
     let link = Link::start(&api, options).await;
     let api = api.over(Arc::clone(&link));
     let feed = feed.over(link);
     let name = setup::prepare(&api, options, settings).await?;
     let apis = (api.for_stream(name.clone()), feed.for_stream(name));
-    read_state(apis, options, &["meta", "cluster"]).await
+    let found = read_state(apis, options, &["meta", "cluster"]).await?;
+    // An older edge may have started just before the level was raised.
+    if found.kept.values().any(|stored| Registration::of_older_edge(stored).is_some()) {
+        return Err(NatsError::Outdated);
+    }
+    Ok(found)
 }
 
 /// Reads the latest record of each subject of the given kinds.

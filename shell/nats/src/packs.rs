@@ -1,5 +1,5 @@
 //! Several inter-node messages in one NATS message: the byte 2, the sender's position in the stream as a `u64`, then each
-//! message after its length as a `u32`, all big-endian. A bare message, as older releases send it, starts with the byte 1.
+//! message after its length as a `u32`, all big-endian. A bare message, such as a broadcast, starts with the byte 1.
 
 use mast_core::ids::NodeId;
 use std::collections::BTreeMap;
@@ -33,9 +33,9 @@ impl Packs {
         }
     }
 
-    /// Adds a message as a NATS message of its own, without the framing described above.
-    pub fn push_bare(&mut self, to: Option<NodeId>, message: &[u8]) {
-        self.packs.push(Pack { to, bytes: message.to_vec(), messages: 1 });
+    /// Adds a message for all nodes as a NATS message of its own, without the framing described above.
+    pub fn push_broadcast(&mut self, message: &[u8]) {
+        self.packs.push(Pack { to: None, bytes: message.to_vec(), messages: 1 });
     }
 
     pub fn push(&mut self, to: NodeId, message: &[u8]) {

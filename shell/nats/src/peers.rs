@@ -1,5 +1,5 @@
 //! The interest of the other edges, for routing QoS 0 messages. Each edge repeats its filters to every peer until the peer
-//! acknowledges them. A peer whose filters are unknown, such as an older release, receives everything.
+//! acknowledges them. A peer whose filters are unknown receives everything.
 //!
 //! An edge's *interest* is a list of topic filters that covers its subscriptions. Its version increases with each
 //! change. A [`Notice`] both carries the sender's filters and acknowledges the receiver's.
@@ -26,17 +26,13 @@ pub(super) struct Notice {
     filters: Option<Vec<String>>,
     /// The receiver's version that the sender has applied; 0 for none.
     applied: u64,
-    /// Whether the sender's link is paced. Releases without paced channels omit it.
-    #[serde(default)]
-    paced: Option<bool>,
+    /// Whether the sender's link is paced.
+    paced: bool,
     /// What the sender knows of the receiver's link.
-    #[serde(default)]
     known_paced: Option<bool>,
     /// The receiver has not confirmed `paced` yet.
-    #[serde(default)]
     wants_response: bool,
-    /// The sender writes and reads tenant identity headers. Releases without them omit it.
-    #[serde(default)]
+    /// Always true. It is part of format level 7, whose edges otherwise omit the tenant's identity header.
     identity: bool,
 }
 
@@ -52,12 +48,10 @@ struct Peer {
     acknowledged: u64,
     /// When this edge first sent filters to which the peer has not responded.
     waiting_since: Option<Instant>,
-    /// Whether its link is paced; `None` unless it is known to support paced channels.
+    /// Whether its link is paced; `None` before its first notice.
     paced: Option<bool>,
     /// What it knows of this edge's link.
     known_paced: Option<bool>,
-    /// Its notices show a release without tenant identity headers.
-    lacks_identity: bool,
 }
 
 impl Peer {
@@ -170,7 +164,7 @@ impl Peers {
             version: self.version,
             filters,
             applied: peer.version,
-            paced: Some(self.paced),
+            paced: self.paced,
             known_paced: peer.paced,
             wants_response: peer.has_outdated(self.paced),
             identity: true,
@@ -197,9 +191,8 @@ impl Peers {
         let respond = notice.filters.is_some() || notice.applied == 0 || notice.wants_response;
         let node = NodeId(notice.node);
         let peer = self.peer(node);
-        peer.paced = notice.paced;
+        peer.paced = Some(notice.paced);
         peer.known_paced = notice.known_paced;
-        peer.lacks_identity = !notice.identity;
         peer.last_notice = Some(now);
         peer.acknowledged = notice.applied;
         peer.waiting_since = None;
@@ -216,17 +209,6 @@ impl Peers {
     pub fn is_settled(&self, now: Instant) -> bool {
         let late = |peer: &Peer| peer.waiting_since.is_some_and(|since| now - since >= ACK_TIMEOUT);
         self.node.is_none() || self.peers.values().all(|peer| peer.acknowledged >= self.version || late(peer))
-    }
-
-    /// Whether a peer is known to be a release that reads packs.
-    pub fn reads_packs(&self, node: NodeId) -> bool {
-        self.peers.get(&node).is_some_and(|peer| peer.version > 0)
-    }
-
-    /// Whether a peer is known to be a release without tenant identity headers. An unknown peer is assumed to have them,
-    /// because an edge that returns from a partition is unknown too.
-    pub fn lacks_identity(&self, node: NodeId) -> bool {
-        self.peers.get(&node).is_some_and(|peer| peer.lacks_identity)
     }
 
     /// Replaces `nodes` with the peers that want a topic.
@@ -288,24 +270,12 @@ mod tests {
     }
 
     #[test]
-    fn only_a_notice_of_an_older_release_turns_identity_headers_off() {
-        let [mut edge, mut peer] = edges();
-        let now = Instant::now();
-        assert!(!edge.lacks_identity(NodeId(1)));
-        let old = serde_json::from_str(r#"{"node":1,"version":1,"applied":0}"#).expect("a valid notice");
-        edge.receive(old, now);
-        assert!(edge.lacks_identity(NodeId(1)));
-        edge.receive(peer.due(now).remove(0).1, now);
-        assert!(!edge.lacks_identity(NodeId(1)));
-    }
-
-    #[test]
     fn an_unresponsive_peer_gets_all_topics_and_delays_only_one_filter_change() {
         let ([mut edge, _], now) = (edges(), Instant::now());
         assert_eq!(edge.due(now).len(), 1);
         assert!(!edge.is_settled(now));
         edge.set_own(2, Vec::new());
-        assert!(edge.is_settled(now + ACK_TIMEOUT) && !edge.reads_packs(NodeId(1)));
+        assert!(edge.is_settled(now + ACK_TIMEOUT));
         assert_eq!(copies(&mut edge, "t", "a"), 1);
     }
 }

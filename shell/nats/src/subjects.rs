@@ -232,7 +232,8 @@ impl Subjects {
     }
 }
 
-pub(super) fn read_key<'a>(
+/// Parses the tokens of a key that follow its tenant. `read_token` unescapes one.
+pub fn read_key<'a>(
     tenant: &str,
     mut tokens: impl Iterator<Item = &'a str>,
     read_token: fn(&str) -> Option<Vec<u8>>,

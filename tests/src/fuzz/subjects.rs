@@ -5,7 +5,7 @@ use mast_core::ids::TenantId;
 use mast_core::store::key::Key;
 use mast_core::topic::naive::naive_matches;
 use mast_core::topic::{Limits, check_filter, check_name};
-use mast_nats::single_stream::{self, Named};
+use mast_migrate::single_stream::{self, Named};
 use mast_nats::subjects::{Subjects, push_token, read_token};
 use mast_nats::wire::{append_of, head_of};
 

@@ -266,12 +266,3 @@ fn a_backup_keeps_codes_use_counts_and_assignments() {
     assert_eq!(["SN1", "SN3"].map(|serial| kit.enroll(&broker, serial, "secret")), [0, WRONG]);
     assert_eq!(factory.enroll(&broker, "SN2", "secret"), 0);
 }
-
-#[test]
-fn enrollments_need_format_level_7() {
-    let servers = Servers::start(1);
-    let old = edge(&servers, "edge", 2, "max_format_level = 6");
-    for path in ["/api/v1/enrollments", "/api/v1/tenants/default/enrollments"] {
-        Api::bootstrap(&old).post(path, &json!({ "name": "kit" })).is(409, "format_level");
-    }
-}

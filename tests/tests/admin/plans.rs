@@ -216,15 +216,6 @@ fn apply_changes_nothing_if_a_tenants_stream_or_group_conflicts_with_its_plan() 
 }
 
 #[test]
-fn plans_need_format_level_7() {
-    let servers = Servers::start(1);
-    let old = edge(&servers, "edge", 2, "max_format_level = 6");
-    let api = Api::bootstrap(&old);
-    api.post("/api/v1/plans", &json!({ "name": "pro" })).is(409, "format_level");
-    api.post("/api/v1/tenants", &json!({ "name": "acme", "plan": "pro" })).is(409, "format_level");
-}
-
-#[test]
 fn moving_a_tenant_warns_if_the_plan_shortens_a_stream() {
     let broker = Broker::start();
     let setup = "mast plan create short; mast stream create s 's/#' --keep 1h --plan short

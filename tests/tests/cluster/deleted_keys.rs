@@ -1,12 +1,13 @@
 //! What was deleted stays deleted when nats-server rebuilds its buckets after a crash, with one replica or external NATS.
 
-use crate::support::{assert_contains, edge as external_edge};
+use crate::support::{assert_contains, edge as external_edge, subscribe_and_leave};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use mast_tests::broker::fresh_ip;
 use mast_tests::cluster::member;
 use mast_tests::nats::Servers;
 use mast_tests::nats_client::NatsClient;
+use mast_tests::older_edge::{OlderEdge, reconfigure, set_format_level};
 use mast_tests::{Api, Broker, Connect};
 use serde_json::{Value, json};
 use std::cell::RefCell;
@@ -184,38 +185,57 @@ fn it_is_also_purged_if_its_tombstone_expires_while_the_node_is_down() {
     node.until("the key to be gone", || values_of(&node, "_sys.test").is_null());
 }
 
-/// Raises a node of the previous format level, which must have an alarm until then.
-fn upgrade(node: &mut Broker) {
-    assert_contains(&problems(node), &["deleted subscriptions", "mast cluster upgrade"]);
-    node.configure("[cluster]\nrole = 'core,edge'\ntrim_interval = '1s'");
-    node.restart();
-    Api::bootstrap(node).run(&["cluster", "upgrade"]);
-    node.until("the rewrite", || node.log().contains("rewriting the buckets once"));
-    node.until("its alarm", || problems(node).contains("ends by itself"));
+/// Gives the buckets the subject limit of format level 6 while `work` runs, and then lets the edge migrate them.
+fn migrate_after(servers: &Servers, edge: &mut Broker, work: impl FnOnce(&Broker)) {
+    // As the first edge, it keeps the other from converting the buckets back.
+    let older = OlderEdge::start(servers);
+    // The edge follows the state bucket in order, so it knows of the older one once it has stored a later session.
+    subscribe_and_leave(edge, "barrier", "barrier");
+    for bucket in BUCKETS {
+        reconfigure(servers, bucket, |config| config["max_msgs_per_subject"] = 1.into());
+    }
+    work(edge);
+    edge.terminate();
+    older.stop();
+    set_format_level(servers, 6);
+    assert!(!edge.log().contains("rewriting the buckets once"));
+    edge.launch();
+    edge.until("the rewrite", || edge.log().contains("rewriting the buckets once"));
+    edge.until("its alarm", || problems(edge).contains("ends by itself"));
+}
+
+fn crash_server(servers: &Servers, edge: &mut Broker) {
+    edge.terminate();
+    servers.kill(0);
+    servers.run(0);
+    edge.launch();
 }
 
 #[test]
 fn an_upgrade_protects_new_deletions_at_once() {
-    let mut node = core_with_edge("max_format_level = 6");
-    upgrade(&mut node);
-    create_and_delete(&node, &of_core(&node));
-    assert!(expire(&of_core(&node)) > FLOWS);
-    node.crash();
-    assert_nothing_returned(&node);
-    assert_contains(&problems(&node), &["ends by itself"]);
+    let servers = Servers::start(1);
+    let mut edge = external_edge(&servers, "e1", 8, "trim_interval = '1s'");
+    migrate_after(&servers, &mut edge, |_| {});
+    create_and_delete(&edge, &of_external(&servers));
+    assert!(expire(&of_external(&servers)) > FLOWS);
+    crash_server(&servers, &mut edge);
+    assert_nothing_returned(&edge);
+    assert_contains(&problems(&edge), &["ends by itself"]);
 }
 
 #[test]
 fn an_upgrade_drops_the_values_that_were_deleted_before_it() {
-    let mut node = core_with_edge("max_format_level = 6");
-    create_and_delete(&node, &of_core(&node));
-    assert!(expire(&of_core(&node)) > FLOWS);
-    upgrade(&mut node);
+    let servers = Servers::start(1);
+    let mut edge = external_edge(&servers, "e1", 8, "trim_interval = '1s'");
+    migrate_after(&servers, &mut edge, |edge| {
+        create_and_delete(edge, &of_external(&servers));
+        assert!(expire(&of_external(&servers)) > FLOWS);
+    });
     let started = Instant::now();
-    while problems(&node) != "[]" {
-        assert!(started.elapsed() < Duration::from_secs(600), "{}", node.log());
+    while problems(&edge).contains("ends by itself") {
+        assert!(started.elapsed() < Duration::from_secs(600), "{}", edge.log());
         std::thread::sleep(Duration::from_secs(1));
     }
-    node.crash();
-    assert_nothing_returned(&node);
+    crash_server(&servers, &mut edge);
+    assert_nothing_returned(&edge);
 }

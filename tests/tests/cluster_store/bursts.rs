@@ -1,16 +1,13 @@
 //! Consecutive messages of one topic share a stream message. Readers and counts must not be able to tell.
 
 use super::metered_edge::{Backlog, read_of, simulate};
-use async_nats::HeaderMap;
 use mast_core::store::port::Write;
 use mast_core::store::position::{Position, Seq};
 use mast_core::store::read::{BacklogScope, LogRead, Measurement, Read, ReadResult};
 use mast_tests::contract::{ACME, logged, message};
 use std::collections::BTreeSet;
 use std::ops::Range;
-use std::time::Duration;
 
-const NEWEST_LEVEL: u64 = 0;
 const NO_LIMIT: u64 = u64::MAX;
 
 fn numbered(numbers: Range<usize>, size: usize, topic: impl Fn(usize) -> String) -> Vec<Write> {
@@ -24,7 +21,7 @@ fn stream_messages(sequences: &[Seq]) -> usize {
 
 #[test]
 fn bursts_keep_the_order_across_topics_in_the_log_and_in_the_offline_queues() {
-    simulate(NEWEST_LEVEL, NO_LIMIT, async |edge| {
+    simulate(NO_LIMIT, async |edge| {
         let all = ["t/#".to_owned()];
         let one = ["t/1".to_owned()];
         edge.subscribe(&[&all[..], &one[..]].concat()).await;
@@ -42,32 +39,13 @@ fn bursts_keep_the_order_across_topics_in_the_log_and_in_the_offline_queues() {
 }
 
 #[test]
-fn large_messages_and_those_of_a_lower_format_level_are_stored_singly() {
-    for (level, size, expected) in [(NEWEST_LEVEL, 1000, 5), (NEWEST_LEVEL, 5000, 40), (5, 1000, 40)] {
-        simulate(level, NO_LIMIT, async |edge| {
+fn large_messages_are_stored_singly() {
+    for (size, expected) in [(1000, 5), (5000, 40)] {
+        simulate(NO_LIMIT, async |edge| {
             let sequences = edge.publish_together(numbered(0..40, size, |_| "t".to_owned())).await;
-            assert_eq!(stream_messages(&sequences), expected, "level {level}, {size} bytes");
+            assert_eq!(stream_messages(&sequences), expected, "{size} bytes");
         });
     }
-}
-
-/// An upgrade that finds such an edge puts the previous level back, which the others learn only later.
-#[test]
-fn no_burst_is_written_while_an_older_edge_is_registered() {
-    simulate(NEWEST_LEVEL, NO_LIMIT, async |edge| {
-        let link = edge.model.edit().add_link();
-        let older = edge.model.connect(link);
-        for (stopped, expected) in [(false, 40), (true, 5)] {
-            let report = serde_json::json!({
-                "run": "1", "stopped": stopped, "level": 5, "acknowledged": u64::MAX, "floors": {}, "written": {},
-            });
-            let subject = "$KV.mast_state.cluster._sys.reader.older".to_owned();
-            older.publish(subject, None, HeaderMap::new(), report.to_string().into()).await;
-            tokio::time::sleep(Duration::from_secs(1)).await;
-            let sequences = edge.publish_together(numbered(0..40, 8, |_| "t".to_owned())).await;
-            assert_eq!(stream_messages(&sequences), expected);
-        }
-    });
 }
 
 /// Such a backlog is not read in full, but calculated from its first messages and the server's counts.
@@ -76,7 +54,7 @@ fn a_long_backlog_is_counted_exactly_wherever_its_bursts_are() {
     const TOTAL: usize = 14_000;
     const LIMIT: u64 = 1000;
     for singles in [0..2000, 6000..8000] {
-        simulate(NEWEST_LEVEL, NO_LIMIT, async |edge| {
+        simulate(NO_LIMIT, async |edge| {
             let topic = |n: usize| format!("t/{}", if singles.contains(&n) { n % 2 } else { 0 });
             let mut sequences = Vec::new();
             for first in (0..TOTAL).step_by(2000) {

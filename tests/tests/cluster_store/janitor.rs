@@ -1,7 +1,6 @@
 //! Which node trims a cluster's log, and how often.
 
 use crate::cluster_store::model_cluster::{Cluster, Edge, FAST, SLOW, simulate};
-use async_nats::HeaderMap;
 use mast_core::time::Wall;
 use mast_sim::jetstream::{CoreNode, LinkId, LinkState};
 use mast_tests::contract::{ACME, logged, message, retained};
@@ -81,27 +80,6 @@ fn a_core_stops_trimming_and_disconnects_when_no_edge_runs() {
         cluster.take_writers("");
         sleep(20 * SECOND).await;
         assert_eq!(cluster.take_writers(""), [].into());
-    });
-}
-
-#[test]
-fn nobody_else_trims_while_the_first_edge_has_an_older_version() {
-    simulate(async |mut cluster| {
-        cluster.trim_interval = SECOND;
-        let ((_core, core_link), _edge) = (start_core(&cluster), cluster.edge("b", FAST).await);
-        assert_eq!(janitors_after(&cluster, 3 * SECOND).await, [core_link].into());
-        let older = cluster.model.connect(cluster.link(FAST));
-        let register = |stopped: bool| {
-            let report = serde_json::json!({
-                "run": "1", "stopped": stopped, "level": 3, "acknowledged": u64::MAX, "floors": {}, "written": {},
-            });
-            let subject = "$KV.mast_state.cluster._sys.reader.a".to_owned();
-            older.publish(subject, None, HeaderMap::new(), report.to_string().into())
-        };
-        register(false).await;
-        assert_eq!(janitors_after(&cluster, SECOND).await, [].into());
-        register(true).await;
-        assert_eq!(janitors_after(&cluster, SECOND).await, [core_link].into());
     });
 }
 

@@ -94,8 +94,7 @@ pub fn read_of(filters: &[String]) -> LogRead {
 }
 
 impl Edge {
-    /// `level` is the format level, or 0 for the newest.
-    async fn open(level: u64, log_bytes: u64) -> Edge {
+    async fn open(log_bytes: u64) -> Edge {
         let (model, events) = (Model::spawn(0), EventCollector::default());
         let (written, received): (Arc<AtomicUsize>, Arc<AtomicUsize>) = Default::default();
         let (link, counter) = (model.edit().add_link(), written.clone());
@@ -113,12 +112,7 @@ impl Edge {
             ring_bytes: 0,
             ..NatsOptions::new(&[], "a", Arc::new(|| Wall(1)))
         };
-        let settings = LogSettings {
-            partitions: 1,
-            trim_interval: TRIM_INTERVAL,
-            max_format_level: level,
-            ..LogSettings::default()
-        };
+        let settings = LogSettings { partitions: 1, trim_interval: TRIM_INTERVAL, ..LogSettings::default() };
         let opened = open_in_memory(
             [transport.clone(), transport],
             options,
@@ -258,7 +252,7 @@ fn filter_key(filter: &str) -> Key {
     Key::new(Space::Filter, TENANTS[0], &[b"client", filter.as_bytes()])
 }
 
-pub fn simulate<T>(level: u64, log_bytes: u64, test: impl AsyncFnOnce(Edge) -> T) -> T {
+pub fn simulate<T>(log_bytes: u64, test: impl AsyncFnOnce(Edge) -> T) -> T {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build();
-    runtime.expect("a runtime").block_on(async { test(Edge::open(level, log_bytes).await).await })
+    runtime.expect("a runtime").block_on(async { test(Edge::open(log_bytes).await).await })
 }

@@ -24,7 +24,7 @@ fn disjoint(count: usize) -> Vec<String> {
 
 #[test]
 fn overlapping_filters_store_and_load_a_message_once_until_the_last_of_them_is_gone() {
-    simulate(0, u64::MAX, async |edge| {
+    simulate(u64::MAX, async |edge| {
         let filters = overlapping(64);
         edge.subscribe(&filters).await;
         edge.publish(100, 20_000, common_topic).await;
@@ -47,7 +47,7 @@ fn overlapping_filters_store_and_load_a_message_once_until_the_last_of_them_is_g
 
 #[test]
 fn a_reader_of_overlapping_filters_counts_each_message_that_a_limit_deleted_once() {
-    simulate(0, 200_000, async |edge| {
+    simulate(200_000, async |edge| {
         let filters = overlapping(4);
         edge.subscribe(&filters).await;
         // Enough trims for the deleted chunks' index keys to be merged.
@@ -66,27 +66,8 @@ fn a_reader_of_overlapping_filters_counts_each_message_that_a_limit_deleted_once
 }
 
 #[test]
-fn at_format_level_3_no_chunk_is_shared_and_copies_beyond_the_tenants_limit_are_not_written() {
-    simulate(3, 2_000_000, async |edge| {
-        let filters = overlapping(16);
-        edge.subscribe(&filters).await;
-        edge.publish(50, 20_000, common_topic).await;
-        edge.trim().await;
-        let written = edge.written.load(Relaxed);
-        assert!((1_500_000..2_200_000).contains(&written), "{written}");
-        let Backlog { numbers, lost } = edge.backlog(&filters[..1]).await.0;
-        assert!(lost > 40);
-        assert_eq!(numbers, Vec::from_iter(lost..50));
-        let server = edge.model.read();
-        assert!(
-            server.streams()["KV_mast_queues"].messages(0).all(|(_, key)| !key.subject.contains("shared"))
-        );
-    });
-}
-
-#[test]
 fn each_reader_gets_only_its_own_messages_from_chunks_that_mix_many_filters() {
-    simulate(0, u64::MAX, async |edge| {
+    simulate(u64::MAX, async |edge| {
         let filters = overlapping(64);
         let level = |n: usize, bit: usize| if n >> bit & 1 == 1 { "/y" } else { "/x" };
         edge.subscribe(&filters).await;
@@ -107,7 +88,7 @@ fn large_messages_are_received_about_once_however_many_filters_read_them() {
     for (filters, topic) in
         [(overlapping(24), common_topic as fn(usize) -> String), (disjoint(24), own_topic)]
     {
-        simulate(0, u64::MAX, async |edge| {
+        simulate(u64::MAX, async |edge| {
             edge.publish(24, LARGE, topic).await;
             let (measured, to_measure) = edge.measure(&filters).await;
             assert_eq!((measured.kept, measured.dropped), (24, 0));
@@ -120,7 +101,7 @@ fn large_messages_are_received_about_once_however_many_filters_read_them() {
 
 #[test]
 fn large_messages_of_many_filters_arrive_in_order_among_those_of_other_topics() {
-    simulate(0, u64::MAX, async |edge| {
+    simulate(u64::MAX, async |edge| {
         // Most messages match no filter, so one subject that covers all filters wastes more than it saves.
         let topic =
             |n: usize| if n.is_multiple_of(3) { format!("t/{}", n / 3) } else { "t/other".to_owned() };
@@ -133,7 +114,7 @@ fn large_messages_of_many_filters_arrive_in_order_among_those_of_other_topics() 
 
 #[test]
 fn a_backlog_that_was_measured_is_not_received_again() {
-    simulate(0, u64::MAX, async |edge| {
+    simulate(u64::MAX, async |edge| {
         edge.publish(100, 20_000, common_topic).await;
         assert_eq!(edge.measure(&overlapping(1)).await.0.kept, 100);
         let (backlog, received) = edge.backlog(&overlapping(1)).await;

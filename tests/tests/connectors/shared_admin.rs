@@ -299,18 +299,6 @@ fn a_connector_of_the_file_is_read_only_and_its_leftovers_can_be_deleted() {
 }
 
 #[test]
-fn below_format_level_7_the_api_refuses_and_the_file_causes_an_alarm() {
-    let servers = Servers::start(1);
-    let config =
-        "max_format_level = 6\n[connector.file]\nurl = 'http://{ip}:1/'\ntopics = ['m/#']\ntenants = ['*']";
-    let old = edge(&servers, "edge", 2, config);
-    let api = Api::bootstrap(&old);
-    api.put(DB, &webhook(&dead_url(&old), &json!({}))).is(409, "format_level");
-    let alarms = json!(connector_alarms(&api, "/api/v1/alarms")).to_string();
-    assert_contains(&alarms, &["@file does not run", "format level 7"]);
-}
-
-#[test]
 fn the_commands_manage_a_shared_connector() {
     let broker = Broker::start();
     let server = Server::start(|_| Response::ok(""));

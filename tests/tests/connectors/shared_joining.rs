@@ -196,28 +196,3 @@ fn a_restore_of_one_tenant_or_of_all_brings_back_their_backlogs() {
         hook.expect(&deployment, "new", &["first"]);
     }
 }
-
-#[test]
-fn cluster_below_format_level_7_admits_clients_and_starts_the_files_connector_after_its_upgrade() {
-    let hook = Hook::start();
-    let mut deployment =
-        Deployment::stopped(true, &format!("max_format_level = 6\n{}", section("file", &hook)));
-    deployment.launch();
-    let settings = json!({ "tenants": ["*"], "url": [hook.url()], "topics": ["t/#"] });
-    deployment.api().put(PATH, &json!({ "settings": settings })).is(409, "format_level");
-    deployment.add_tenants(&["acme"]);
-    deployment.send("acme", "too early");
-    // An earlier release would refuse the store if it had a record of the connector.
-    assert!(!deployment.run("session list -t acme").contains("$connector"));
-    assert!(!deployment.api().get("/api/v1/audit").text.contains("update_members"));
-
-    deployment.configure(&section("file", &hook));
-    deployment.restart();
-    deployment.run("cluster upgrade");
-    let mut client = deployment.client("acme");
-    deployment.until("the connector to start", || {
-        client.publish("t/1", "upgraded", 1);
-        !hook.payloads("acme").is_empty()
-    });
-    assert_eq!(hook.payloads("acme"), ["upgraded"]);
-}

@@ -291,21 +291,14 @@ fn erased_messages_stay_erased_when_the_clock_catches_up_during_downtime() {
 }
 
 #[test]
-fn a_cluster_erases_by_time_below_level_6_and_then_by_number() {
+fn a_cluster_erases_by_number_and_spares_later_messages() {
     let servers = mast_tests::nats::Servers::start(1);
-    let mut edge = edge(&servers, "edge", 8, "max_format_level = 5");
+    let edge = edge(&servers, "edge", 8, "");
     let api = Api::bootstrap(&edge);
-    for has_number in [false, true] {
-        edge.client("gone").retain("m/old", MARKER, 1);
-        assert_eq!(erase(&api)["erasure"]["number"].is_u64(), has_number);
-        let topic = format!("m/{has_number}");
-        edge.client("gone").retain(&topic, "later", 1);
-        assert_eq!(topics(&api, "retained"), [topic]);
-        let config = std::fs::read_to_string(edge.dir().join("mast.toml")).expect("the configuration");
-        edge.write("mast.toml", &config.replace("max_format_level = 5", ""));
-        edge.restart();
-        api.run(&["cluster", "upgrade"]);
-    }
+    edge.client("gone").retain("m/old", MARKER, 1);
+    assert!(erase(&api)["erasure"]["number"].is_u64());
+    edge.client("gone").retain("m/new", "later", 1);
+    assert_eq!(topics(&api, "retained"), ["m/new"]);
 }
 
 #[test]

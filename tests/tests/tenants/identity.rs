@@ -8,7 +8,6 @@ use mast_tests::certs::{Authority, Pair};
 use mast_tests::client::Event;
 use mast_tests::client::props_buf;
 use mast_tests::http::{Response, Server};
-use mast_tests::nats::Servers;
 use mast_tests::{Api, Broker, Client, Connect, Property, Reason};
 use rustls::{ClientConfig, ClientConnection, StreamOwned};
 use serde_json::{Value, json};
@@ -406,13 +405,4 @@ fn a_tenants_backup_restores_its_identity_unless_another_tenant_claims_it() {
     broker.launch();
     assert_eq!(tenant_of(&broker, ACME, "acme-1", NO_LOGIN), "acme");
     assert_eq!(tenant_of(&broker, ACME, "", ("x", &token("acme", "acme"))), "acme");
-}
-
-#[test]
-fn a_cluster_that_may_have_older_edges_stores_no_identity_settings() {
-    let servers = Servers::start(1);
-    let edge = edge(&servers, "a", 8, "max_format_level = 3");
-    let api = Api::bootstrap(&edge);
-    set(&api, "default", "host", json!({ "name": "a.test" })).is(409, "format_level");
-    api.post("/api/v1/hosts/a.test/approve", &json!({ "tenant": "default" })).is(409, "format_level");
 }

@@ -45,9 +45,6 @@ async fn set_partitions(
     survey(&caller).await?.check_enough_cores()?;
     match tokio::time::timeout(CHANGE_TIMEOUT, log_of(&caller)?.set_partitions(count, levels)).await {
         Ok(Ok(())) => {}
-        Ok(Err(error @ GrowError::FormatLevel)) => {
-            return Err(Problem::invalid(error.to_string(), "run `mast cluster upgrade`"));
-        }
         Ok(Err(error @ (GrowError::Lower(_) | GrowError::Exhausted(_)))) => {
             return Err(Problem::invalid(error.to_string(), "choose another number"));
         }

@@ -46,7 +46,7 @@ impl OpenStore {
 /// An open store, the records for the shards to restore, the admin state, and the tenants derived from that state.
 pub(super) type Opened = (OpenStore, Vec<Restored>, State, Registry);
 
-/// Opens the cluster's store, and waits for as long as JetStream is unavailable.
+/// Opens the cluster's store, after migrating the data of an earlier release. Waits for as long as JetStream is unavailable.
 pub(super) fn open_cluster_store(
     config: &Config,
     clustered: &Clustered,
@@ -62,7 +62,16 @@ pub(super) fn open_cluster_store(
         let sinks = new_sinks();
         let settings = mast_nats::LogSettings::of(config, sinks.len() - 1);
         let started = tokio::time::Instant::now();
-        match NatsStore::open(clustered.stream.clone(), settings, &mut tenants, sinks) {
+        let result = match NatsStore::open(clustered.stream.clone(), settings.clone(), &mut tenants, sinks) {
+            Err(mast_nats::NatsError::Outdated) => {
+                match mast_migrate::migrate_cluster(&clustered.stream, &settings) {
+                    Ok(()) => continue,
+                    Err(error) => Err(error),
+                }
+            }
+            result => result,
+        };
+        match result {
             // The store gives up earlier only on an error that waiting cannot fix.
             Err(error @ mast_nats::NatsError::NoJetStream(_))
                 if started.elapsed() >= clustered.stream.start_patience =>

@@ -13,7 +13,6 @@ use mast_base::sync::lock;
 use mast_base::task;
 use mast_core::time::Wall;
 use mast_nats::api::{Api, ApiError};
-use mast_nats::cluster_record;
 use mast_obs::health::{Component, Health};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -41,17 +40,14 @@ const UNANSWERED: &str = "too few nodes have confirmed this node's clock; check 
 const DISPUTED: &str = "the running nodes' clocks disagree, and no majority says which is right; correct the wrong \
      clock, or start the other core nodes or another edge";
 
-/// A [`Vote`] as it is sent, with times in place of origins. Older versions send only the first two fields.
+/// A [`Vote`] as it is sent, with times in place of origins.
 #[derive(Default, Serialize, Deserialize)]
 struct Reading {
     node: String,
     time: u64,
     agreed: Option<u64>,
-    #[serde(default)]
     not_before: u64,
-    #[serde(default)]
     cores: u8,
-    #[serde(default)]
     is_edge: bool,
 }
 
@@ -90,12 +86,10 @@ fn describe(skew_ms: i64) -> String {
     )
 }
 
-/// Whether the cluster has no state yet, or may have nodes of a release that does not compare clocks.
+/// Whether the cluster has no state yet.
 async fn may_start_unconfirmed(state: &Api) -> bool {
-    match state.stream_request("STREAM.INFO", &Value::Null).await {
-        Ok(info) => cluster_record::level(&info["config"]) < cluster_record::LARGE_FLEETS,
-        Err(error) => matches!(error, ApiError::Refused { code: NO_STREAM, .. }),
-    }
+    let info = state.stream_request("STREAM.INFO", &Value::Null).await;
+    matches!(info, Err(ApiError::Refused { code: NO_STREAM, .. }))
 }
 
 pub(crate) struct Clocks {

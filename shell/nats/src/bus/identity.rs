@@ -57,7 +57,7 @@ pub(super) fn split_header(bytes: &[u8]) -> (&[u8], &[u8]) {
     }
 }
 
-/// The tenant whose publishes a message carries or requests. Claims and usage do neither, and are broadcast to all releases.
+/// The tenant whose publishes a message carries or requests. Claims and usage do neither.
 pub(super) fn owner(mail: &Mail) -> Option<TenantId> {
     match mail {
         Mail::Cast(Cast::Route(message)) => Some(message.tenant),

@@ -56,9 +56,11 @@ pub mod upkeep;
 mod write;
 
 pub use self::format::cover::matches as subject_matches;
+pub use self::format::pack::ANY_TENANT;
 pub(super) use self::streams::batch::is_transient;
 pub use self::streams::quorum::{INFO_SUBJECT, LEAVING_SUBJECT};
 pub use self::streams::rollups::RevivalRisk;
+pub use self::streams::scan::Scan;
 pub use self::upkeep::generations::GrowError;
 pub use self::upkeep::level::UpgradeError;
 use arc_swap::ArcSwap;
@@ -263,7 +265,7 @@ impl Log {
         task::spawn(copy_job::serve(log.writes.clone(), log.reads.clone(), subject));
         // Asks a core to be the janitor.
         task::spawn(duty::delegate(Arc::clone(&log)));
-        // Adapts the buckets to the format level and the number of replicas.
+        // Adapts the buckets to the number of replicas.
         task::spawn(rollups::keep_converted(Arc::clone(&log)));
         Ok(log)
     }

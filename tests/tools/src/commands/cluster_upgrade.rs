@@ -1,5 +1,5 @@
-//! Upgrades a cluster of an earlier release node by node under QoS 1 and 2 load, and then raises its format level. Exits with 1
-//! if a delivery guarantee is violated.
+//! Upgrades a cluster of an earlier release at format level 7 or above node by node under QoS 1 and 2 load, and then raises its
+//! level. Exits with 1 if a delivery guarantee is violated.
 
 use mast_tests::Connect;
 use mast_tests::broker::binary;

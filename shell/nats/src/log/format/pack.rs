@@ -29,7 +29,7 @@ const RESTRICTED: u8 = 1 << 7;
 /// The most bytes that a pack adds to each message.
 pub(in crate::log) const OVERHEAD: usize = 36;
 /// A placeholder tenant ID, for messages that are decoded only to be stored again.
-pub(in crate::log) const ANY_TENANT: TenantId = TenantId(u32::MAX);
+pub const ANY_TENANT: TenantId = TenantId(u32::MAX);
 
 /// The size above which no further message joins a pack.
 pub(in crate::log) fn max_bytes(api: &Api) -> usize {

@@ -9,7 +9,6 @@
 use super::feed_filter::FeedFilter;
 use super::feed_waste::{Change, FeedWaste};
 use super::interest::{Interest, Selection};
-use crate::cluster_record::LARGE_FLEETS;
 use crate::link::digest::{Digest, OMITTED, omitted_subjects};
 use crate::link::subscriptions::Subscriptions;
 use crate::log::Log;
@@ -394,10 +393,8 @@ impl Feed {
     fn choose_path(&mut self, consumer: &mut Ordered, messages: &[Stored]) -> bool {
         let subscriptions = &self.log.feeds.subscriptions;
         let wanted = lock(subscriptions);
-        let is_possible = || {
-            self.log.level() >= LARGE_FLEETS
-                && self.log.reads.state.link().is_some_and(|link| link.can_filter(wanted.encoded_bytes()))
-        };
+        let is_possible =
+            || self.log.reads.state.link().is_some_and(|link| link.can_filter(wanted.encoded_bytes()));
         match self.waste.observe(messages, &wanted, Instant::now()) {
             Some(Change::StartRelay) if is_possible() => {
                 consumer.filter_on_relay(Some(Arc::clone(subscriptions)));

@@ -2,7 +2,6 @@
 
 use super::backlog::Reader;
 use crate::api::{Api, ApiError};
-use crate::cluster_record::BURSTS;
 use crate::log::Log;
 use crate::log::format::cover::matches;
 use crate::log::format::names::{Content, Names};
@@ -101,7 +100,6 @@ pub(in crate::log) async fn estimate(
         }
         let page = Page::read(&api, subject, *before, max_bytes).await?;
         if page.pending > 0
-            && log.level() >= BURSTS
             && let Some(bursts) = Names::bursts_among(subject)
         {
             // The page does not show how many of the pending messages are bursts. So each stream message counts as one

@@ -151,12 +151,10 @@ pub(in crate::log) async fn run(log: Arc<Log>) {
     loop {
         if !behind {
             log.upkeep.copier.requested.notified().await;
-            // If all edges copy, one copy serves them all, so each waits longer in a larger cluster.
-            let copiers = if log.has_older_janitor() { log.readers.all().len() } else { 1 };
-            sleep(COPY_INTERVAL * copiers.div_ceil(4) as u32).await;
+            sleep(COPY_INTERVAL).await;
         }
         behind = false;
-        if !log.is_janitor() && !log.has_older_janitor() {
+        if !log.is_janitor() {
             continue;
         }
         match log.barriers.wait().and_then(|()| copy_announced(&log)).await {

@@ -48,8 +48,6 @@ pub(in crate::log) async fn watch(log: Arc<Log>) {
         let response = has_majority(&log.state.api).await;
         absences = if response == Err(ApiError::Nobody) { absences + 1 } else { 0 };
         let is_degraded = match response {
-            // The shards would write messages that an older format cannot hold.
-            _ if log.level() < crate::cluster_record::RESTRICTED_MESSAGES => false,
             Ok(has_majority) => has_majority == Some(false),
             Err(_) => was_degraded || absences >= TOLERATED_ABSENCES,
         };

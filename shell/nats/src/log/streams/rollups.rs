@@ -7,7 +7,6 @@
 use super::placement;
 use super::scan::{Scan, retry};
 use crate::api::{Api, ApiError};
-use crate::cluster_record::{self, ROLLUPS};
 use crate::log::Log;
 use mast_base::sync::lock;
 use serde_json::{Value, json};
@@ -35,8 +34,8 @@ fn are_needed(replicas: &Value, is_external: bool) -> bool {
 }
 
 /// The number of values that a bucket may keep for each subject.
-pub(in crate::log) fn subject_limit(level: u64, replicas: &Value, is_external: bool) -> u64 {
-    if level >= ROLLUPS && are_needed(replicas, is_external) { RAISED_LIMIT } else { 1 }
+pub(in crate::log) fn subject_limit(replicas: &Value, is_external: bool) -> u64 {
+    if are_needed(replicas, is_external) { RAISED_LIMIT } else { 1 }
 }
 
 /// The number of values in a bucket that a later one has replaced.
@@ -45,19 +44,12 @@ fn surplus(info: &Value) -> u64 {
     values.saturating_sub(info["state"]["num_subjects"].as_u64().unwrap_or(values))
 }
 
-/// Why a crash of nats-server can bring deleted keys back.
+/// The buckets' files still hold values whose removal was not recorded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum RevivalRisk {
-    #[error(
-        "with one replica or external NATS, a crash of nats-server can bring deleted subscriptions and retained messages back, \
-         and make QoS 2 messages get lost: upgrade all nodes, and run `mast cluster upgrade`"
-    )]
-    LowLevel,
-    #[error(
-        "a crash of nats-server can still bring deleted keys back; this ends by itself when the buckets have been rewritten"
-    )]
-    Rewriting,
-}
+#[error(
+    "a crash of nats-server can still bring deleted keys back; this ends by itself when the buckets have been rewritten"
+)]
+pub struct RevivalRisk;
 
 /// What the latest measurement of the buckets calls for.
 #[derive(Default)]
@@ -71,19 +63,13 @@ impl Rollups {
     /// Takes the descriptions of the three buckets, starting with the state bucket.
     pub fn measured(&self, buckets: [&Value; 3], is_external: bool) {
         let state = &buckets[0]["config"];
-        let level = cluster_record::level(state);
-        let limit = subject_limit(level, &state["num_replicas"], is_external);
+        let limit = subject_limit(&state["num_replicas"], is_external);
         let is_converted = |info: &&Value| {
             info["config"][LIMIT_SETTING] == limit && info["config"]["metadata"][UNRECORDED_KEY].is_null()
         };
         let are_converted = buckets.iter().all(is_converted);
-        *lock(&self.risk) = if !are_needed(&state["num_replicas"], is_external) {
-            None
-        } else if level < ROLLUPS {
-            Some(RevivalRisk::LowLevel)
-        } else {
-            (!are_converted).then_some(RevivalRisk::Rewriting)
-        };
+        let is_at_risk = !are_converted && are_needed(&state["num_replicas"], is_external);
+        *lock(&self.risk) = is_at_risk.then_some(RevivalRisk);
         if !are_converted {
             self.conversion_due.notify_one();
         }
@@ -112,11 +98,7 @@ async fn update(bucket: &Api, config: &Value) -> Result<(), ApiError> {
 /// Gives the buckets the limit that they need, and then drops the values that their files still hold.
 async fn convert(log: &Log) -> Result<(), ApiError> {
     let state = describe(&log.writes.state).await?["config"].take();
-    let level = cluster_record::level(&state);
-    if level >= ROLLUPS && !log.is_settled_at(ROLLUPS).await? {
-        return Ok(());
-    }
-    let limit = subject_limit(level, &state["num_replicas"], log.state.options.external.is_some());
+    let limit = subject_limit(&state["num_replicas"], log.state.options.external.is_some());
     let buckets = log.writes.all(std::iter::empty());
     let mut has_unrecorded = false;
     for bucket in &buckets {
@@ -146,7 +128,7 @@ async fn convert(log: &Log) -> Result<(), ApiError> {
     Ok(())
 }
 
-/// Runs on each edge. The one whose name sorts first converts the buckets after an upgrade, or after a change of their replicas.
+/// Runs on each edge. The one whose name sorts first converts the buckets after a migration, or after a change of their replicas.
 pub(in crate::log) async fn keep_converted(log: Arc<Log>) {
     loop {
         log.upkeep.rollups.conversion_due.notified().await;
@@ -216,11 +198,9 @@ pub(in crate::log) async fn purge_surplus(log: &Log) {
 mod tests {
     use super::*;
 
-    fn risk(level: u64, replicas: u64, is_external: bool, retained: Value) -> Option<RevivalRisk> {
-        let limit = subject_limit(level, &json!(replicas), is_external);
-        let metadata = json!({ "mast.format": level.to_string() });
-        let bucket =
-            json!({ "config": { LIMIT_SETTING: limit, "num_replicas": replicas, "metadata": metadata } });
+    fn risk(replicas: u64, is_external: bool, retained: Value) -> Option<RevivalRisk> {
+        let limit = subject_limit(&json!(replicas), is_external);
+        let bucket = json!({ "config": { LIMIT_SETTING: limit, "num_replicas": replicas } });
         let retained = if retained.is_null() { bucket.clone() } else { json!({ "config": retained }) };
         let rollups = Rollups::default();
         rollups.measured([&bucket, &retained, &bucket], is_external);
@@ -230,13 +210,12 @@ mod tests {
     #[test]
     fn one_replica_and_external_nats_are_at_risk_until_every_bucket_is_converted() {
         for (replicas, is_external) in [(1, false), (1, true), (3, true)] {
-            let risk = |level, retained| risk(level, replicas, is_external, retained);
-            assert_eq!(risk(ROLLUPS - 1, Value::Null), Some(RevivalRisk::LowLevel));
-            assert_eq!(risk(ROLLUPS, json!({ LIMIT_SETTING: 1 })), Some(RevivalRisk::Rewriting));
+            let risk = |retained| risk(replicas, is_external, retained);
+            assert_eq!(risk(json!({ LIMIT_SETTING: 1 })), Some(RevivalRisk));
             let marked = json!({ LIMIT_SETTING: RAISED_LIMIT, "metadata": { UNRECORDED_KEY: "true" } });
-            assert_eq!(risk(ROLLUPS, marked), Some(RevivalRisk::Rewriting));
-            assert_eq!(risk(ROLLUPS, Value::Null), None);
+            assert_eq!(risk(marked), Some(RevivalRisk));
+            assert_eq!(risk(Value::Null), None);
         }
-        assert_eq!(risk(ROLLUPS - 1, 3, false, Value::Null), None);
+        assert_eq!(risk(3, false, Value::Null), None);
     }
 }

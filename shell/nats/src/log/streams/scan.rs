@@ -178,7 +178,7 @@ impl Source {
 
 /// The messages of several subjects in stream order.
 #[derive(Debug)]
-pub(in crate::log) struct Scan {
+pub struct Scan {
     api: Api,
     sources: Vec<Source>,
     /// Fetched messages by sequence. They are held back because another subject may still have earlier ones.

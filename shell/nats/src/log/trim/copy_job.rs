@@ -6,7 +6,7 @@
 
 use super::queues::{Queues, Transfer};
 use crate::api::ApiError;
-use crate::cluster_record::{BURSTS, NEWEST};
+use crate::cluster_record::{NEWEST, OLDEST};
 use crate::log::format::names::Streams;
 use crate::log::streams::batch::Fenced;
 use async_nats::Message;
@@ -61,7 +61,7 @@ pub(in crate::log) struct Job {
 }
 
 /// A job with the cluster's format level. Raising the level does not check the core nodes, and an older one would skip the
-/// messages that it cannot decode. It must fail instead, as those without this type do.
+/// messages that it cannot decode. It must fail instead.
 #[derive(Serialize, Deserialize)]
 struct AtLevel<J> {
     level: u64,
@@ -70,21 +70,17 @@ struct AtLevel<J> {
 
 impl Job {
     pub fn encode(&self, level: u64) -> Result<Vec<u8>, ApiError> {
-        let encoded = if level < BURSTS {
-            serde_json::to_vec(self)
-        } else {
-            serde_json::to_vec(&AtLevel { level, job: self })
-        };
-        encoded.map_err(ApiError::local)
+        serde_json::to_vec(&AtLevel { level, job: self }).map_err(ApiError::local)
     }
 
     fn decode(request: &[u8]) -> Result<Job, ApiError> {
-        match serde_json::from_slice(request) {
-            Ok(AtLevel { level, job }) if level <= NEWEST => Ok(job),
-            Ok(AtLevel { level, .. }) => {
-                Err(ApiError::local(format!("it does not support format level {level}; upgrade mast there")))
-            }
-            Err(_) => serde_json::from_slice(request).map_err(ApiError::local),
+        let AtLevel { level, job } = serde_json::from_slice(request).map_err(ApiError::local)?;
+        if (OLDEST..=NEWEST).contains(&level) {
+            Ok(job)
+        } else {
+            Err(ApiError::local(format!(
+                "it does not support format level {level}; finish upgrading the nodes"
+            )))
         }
     }
 }
@@ -122,7 +118,6 @@ async fn execute(writes: &Streams, reads: &Streams, request: &[u8]) -> Result<St
             budget: u64::MAX,
             limit: u64::MAX,
             max_age: Duration::MAX,
-            may_share: true,
         };
         queues.copy_from_log(reads, &transfer, subjects).await?;
     }
@@ -175,11 +170,10 @@ mod tests {
     #[test]
     fn a_worker_takes_only_jobs_of_the_format_levels_that_it_supports() {
         let job = Job { trim: 7, range: (1, 2), time: 3, max_bytes: 4, tenants: Vec::new() };
-        for level in BURSTS - 1..=NEWEST + 1 {
+        for level in OLDEST - 1..=NEWEST + 1 {
             let request = job.encode(level).unwrap();
-            assert_eq!(Job::decode(&request).ok().map(|job| job.trim), (level <= NEWEST).then_some(7));
-            // This is how 0.1.3 decodes a job.
-            assert_eq!(serde_json::from_slice::<Job>(&request).is_ok(), level < BURSTS);
+            let is_supported = (OLDEST..=NEWEST).contains(&level);
+            assert_eq!(Job::decode(&request).ok().map(|job| job.trim), is_supported.then_some(7));
         }
     }
 }

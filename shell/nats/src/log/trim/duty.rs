@@ -139,14 +139,7 @@ impl Log {
             }
             Role::Edge { served_until } => Some(Instant::now()) < *served_until,
         };
-        !served
-            && !self.has_older_janitor()
-            && self.readers.best_connected().first().is_some_and(|(name, _)| name == self.node())
-    }
-
-    /// Whether the first edge has an older version. It then considers itself the janitor, and ignores hints.
-    pub(in crate::log) fn has_older_janitor(&self) -> bool {
-        self.readers.first().is_some_and(|(_, report)| report.link_class.is_none())
+        !served && self.readers.best_connected().first().is_some_and(|(name, _)| name == self.node())
     }
 
     /// The age at which queued messages are deleted.
@@ -188,7 +181,7 @@ async fn ask(log: &Log, with_policy: bool) -> Result<bool, ApiError> {
         return Err(ApiError::Nobody);
     }
     let response = match send(log, &server, None).await {
-        // A core that has died is replaced shortly. One that still leads has an older version.
+        // A core that has died is replaced shortly. One that still leads does not serve as the janitor.
         Err(ApiError::Nobody) => {
             let info = retry(|| log.reads.state.stream_request("STREAM.INFO", &Value::Null)).await?;
             let leader = info["cluster"]["leader"].as_str().unwrap_or_default();
@@ -215,10 +208,7 @@ pub(in crate::log) async fn delegate(log: Arc<Log>) {
         let is_first = log.readers.first().is_some_and(|(name, _)| name == log.node());
         // The limits are set just after the start. Without them, the default could evict a tenant that has a higher one.
         let is_starting = is_first && !log.quotas.space.has_limits() && started.elapsed() < REQUEST_INTERVAL;
-        if !is_starting
-            && !log.has_older_janitor()
-            && let Ok(serves) = ask(&log, is_first).await
-        {
+        if !is_starting && let Ok(serves) = ask(&log, is_first).await {
             let served_until = serves.then(|| Instant::now() + RESPONSE_VALIDITY);
             *lock(&log.upkeep.duty.role) = Role::Edge { served_until };
         }

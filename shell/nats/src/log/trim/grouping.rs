@@ -123,12 +123,12 @@ impl Window {
         self.cut(messages.iter().map(|at| (*at, filters)), max_bytes)
     }
 
-    /// Chunks of at most `max_bytes`, oldest first. Unless `may_share`, each belongs to one filter.
-    pub fn plan(&self, max_bytes: usize, may_share: bool) -> Vec<Planned> {
+    /// Chunks of at most `max_bytes`, oldest first.
+    pub fn plan(&self, max_bytes: usize) -> Vec<Planned> {
         let mut groups = BTreeMap::<&[FilterNumber], Vec<u32>>::new();
         for (at, message) in (0..).zip(&self.messages) {
-            for filters in message.filters.chunks(if may_share { usize::MAX } else { 1 }) {
-                groups.entry(filters).or_default().push(at);
+            if !message.filters.is_empty() {
+                groups.entry(&message.filters).or_default().push(at);
             }
         }
         let mut chunks = self.plan_groups(&Vec::from_iter(groups), max_bytes);
@@ -220,7 +220,7 @@ mod tests {
             filters: filters_of(n),
         });
         let window = Window { messages: messages.collect(), ..Window::default() };
-        let (chunks, mut missing) = (window.plan(CHUNK_BYTES, true), BTreeMap::<_, (u64, u64)>::new());
+        let (chunks, mut missing) = (window.plan(CHUNK_BYTES), BTreeMap::<_, (u64, u64)>::new());
         for filter in window.messages.iter().flat_map(|message| &message.filters) {
             missing.entry(*filter).or_default().0 += 1;
         }

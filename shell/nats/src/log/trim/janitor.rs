@@ -16,7 +16,6 @@ use super::subscriber_table::SubscriberTable;
 use super::subscribers::{self, Subscribers};
 use super::{archive, readers};
 use crate::api::ApiError;
-use crate::cluster_record::SHARED_CHUNKS;
 use crate::log::Log;
 use crate::log::format::pack;
 use crate::log::format::records::{Trim, largest, numbers, position};
@@ -277,9 +276,7 @@ async fn trim(
         purge(log, &ranges.iter().map(|(_, upto)| *upto).collect(), waited).await?;
     }
     let max_age = log.max_age();
-    let may_share = log.is_settled_at(SHARED_CHUNKS).await?;
-    // A janitor that is too old to share chunks would not stop this one's workers either.
-    let mut division = if may_divide && may_share {
+    let mut division = if may_divide {
         Division::plan(log, trim.revision, &ranges, sizes).await?
     } else {
         Division::default()
@@ -301,7 +298,6 @@ async fn trim(
                     budget: sizes.queue_budget,
                     limit: log.limit_of(token),
                     max_age,
-                    may_share,
                 });
             }
         }

@@ -60,8 +60,6 @@ pub(in crate::log) struct Transfer<'a> {
     pub limit: u64,
     /// The age at which chunks are deleted.
     pub max_age: Duration,
-    /// The format level lets queues share chunks. Otherwise a message is copied once per matching filter.
-    pub may_share: bool,
 }
 
 impl Transfer<'_> {
@@ -329,7 +327,7 @@ impl Queues {
         let time = self.now.0;
         let mut queue_keys = BTreeMap::new();
         for (number, Planned { messages, whole, entries }) in
-            window.plan(copy.chunk_bytes, copy.may_share).into_iter().enumerate()
+            window.plan(copy.chunk_bytes).into_iter().enumerate()
         {
             // No other window has this sequence, and no other chunk of the window this number.
             let shared = match entries.values().next() {

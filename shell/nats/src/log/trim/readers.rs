@@ -10,7 +10,6 @@
 mod departed;
 
 use crate::api::ApiError;
-use crate::cluster_record::PARTITIONED;
 use crate::lane::MESSAGE_OVERHEAD;
 use crate::log::Log;
 use crate::log::format::pack;
@@ -131,9 +130,7 @@ impl Readers {
 
     /// Whether every edge that has not stopped offers a format level.
     pub fn all_support(&self, level: u64) -> bool {
-        lock(&self.all)
-            .values()
-            .all(|seen| seen.report.stopped || seen.report.level.max(PARTITIONED) >= level)
+        lock(&self.all).values().all(|seen| seen.report.stopped || seen.report.level >= level)
     }
 
     /// The name and process of each reader that has renewed recently.

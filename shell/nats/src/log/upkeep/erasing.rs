@@ -6,7 +6,6 @@
 
 use super::rewrite::Bucket;
 use crate::api::{Api, ApiError};
-use crate::cluster_record::MOVED_KEYS;
 use crate::log::Log;
 use crate::log::format::pack::{self, ANY_TENANT};
 use crate::log::streams::batch::{Put, is_conflict};
@@ -113,9 +112,7 @@ impl Log {
         Bucket::Queues.rewrite(self, revision).await?;
         let revision = start_file(&self.writes.retained, self.names().checkpoint() + "-filler").await?;
         Bucket::Retained.rewrite(self, revision).await?;
-        if self.level() >= MOVED_KEYS {
-            Bucket::State.rewrite(self, state_revision).await?;
-        }
+        Bucket::State.rewrite(self, state_revision).await?;
         sleep(COMPACTION_TIME).await;
         Ok(())
     }

@@ -3,7 +3,6 @@
 
 use super::setup;
 use crate::api::ApiError;
-use crate::cluster_record::LARGE_FLEETS;
 use crate::log::Log;
 use crate::log::format::records::{DEFAULT_KEY_LEVELS, Generation, Layout, parse};
 use crate::log::read::barriers::fence;
@@ -29,8 +28,6 @@ pub enum GrowError {
     Lower(u16),
     #[error("only {0} more partitions can be created in this cluster")]
     Exhausted(u16),
-    #[error("the number of topic levels can be changed only at format level 5 or above")]
-    FormatLevel,
     #[error(transparent)]
     Store(#[from] ApiError),
 }
@@ -94,9 +91,6 @@ pub(in crate::log) async fn run(log: Arc<Log>, mut generation: Generation) {
 impl Log {
     /// Raises the number of partitions, or changes how many topic levels select one. The request can be repeated.
     pub async fn set_partitions(&self, count: u16, levels: Option<u8>) -> Result<(), GrowError> {
-        if levels.is_some_and(|levels| levels != DEFAULT_KEY_LEVELS) && !self.supports(LARGE_FLEETS) {
-            return Err(GrowError::FormatLevel);
-        }
         let newest = loop {
             let subject = self.names().control("layout");
             let stored = last_of(&self.reads.state, &subject).await?.unwrap_or_default();

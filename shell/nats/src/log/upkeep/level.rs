@@ -2,8 +2,9 @@
 //! level allows. The level rises on request, once every edge supports the next one.
 
 use super::setup;
+use crate::NatsError;
 use crate::api::ApiError;
-use crate::cluster_record::{self, NEWEST, PARTITIONED};
+use crate::cluster_record::{self, NEWEST, OLDEST};
 use crate::log::Log;
 use crate::log::streams::scan::retry;
 use serde_json::Value;
@@ -19,9 +20,16 @@ pub enum UpgradeError {
 }
 
 impl crate::log::LogSettings {
+    /// # Errors
+    /// `max_format_level` is below the oldest level that this version runs on.
+    pub fn check_level_limit(&self) -> Result<(), NatsError> {
+        let limit = self.max_format_level;
+        if (1..OLDEST).contains(&limit) { Err(NatsError::LevelLimit(limit)) } else { Ok(()) }
+    }
+
     /// The highest level that this edge offers.
     pub(in crate::log) fn supported_level(&self) -> u64 {
-        if self.max_format_level == 0 { NEWEST } else { self.max_format_level.clamp(PARTITIONED, NEWEST) }
+        if self.max_format_level == 0 { NEWEST } else { self.max_format_level.clamp(OLDEST, NEWEST) }
     }
 }
 
@@ -31,10 +39,14 @@ impl Log {
         self.catalog.level.load(Ordering::Relaxed)
     }
 
-    /// Notes the level in the state bucket's configuration. Fails if this edge does not support it.
+    /// Notes the level in the state bucket's configuration. Fails if this node does not support it.
     pub(in crate::log) fn level_seen(&self, config: &Value) -> Result<(), ApiError> {
         let level = cluster_record::supported(config, self.settings.load().supported_level())
             .map_err(ApiError::local)?;
+        // A core node leaves the trims of such a cluster to its edges.
+        if level < OLDEST {
+            return Err(ApiError::local(NatsError::Outdated));
+        }
         self.catalog.level.store(level, Ordering::Relaxed);
         Ok(())
     }
@@ -42,7 +54,7 @@ impl Log {
     /// The highest level that each registered edge supports.
     pub fn edge_levels(&self) -> Vec<(String, u64)> {
         let edges = self.readers.all().into_iter().filter(|(_, seen)| !seen.report.stopped);
-        edges.map(|(name, seen)| (name, seen.report.level.max(PARTITIONED))).collect()
+        edges.map(|(name, seen)| (name, seen.report.level)).collect()
     }
 
     /// Whether the cluster is at `level`, and has no edge that does not support it.
@@ -70,19 +82,6 @@ impl Log {
             .take();
         cluster_record::set_level(&mut config["metadata"], level);
         retry(|| api.stream_request("STREAM.UPDATE", &config)).await.map(drop)
-    }
-
-    /// Whether the cluster is at `level` and stays there. The level alone does not show that, because an upgrade that finds an
-    /// old edge puts the previous level back.
-    pub(in crate::log) async fn is_settled_at(&self, level: u64) -> Result<bool, ApiError> {
-        if self.level() < level {
-            return Ok(false);
-        }
-        match self.check_edges(level).await {
-            Ok(()) => Ok(true),
-            Err(UpgradeError::Unsupported { .. }) => Ok(false),
-            Err(UpgradeError::Store(error)) => Err(error),
-        }
     }
 
     /// Raises the cluster to the highest level that all edges support, and returns it. Fails if an edge prevents any step

@@ -1,7 +1,8 @@
 //! Creates the buckets and partitions, or checks that they have the settings that mast relies on.
 
-use super::{hold, migrate};
+use super::{hold, placeholder};
 use crate::api::{Api, ApiError, Backoff};
+use crate::cluster_record::{OLDEST, SINGLE_STREAM};
 use crate::log::LogSettings;
 use crate::log::format::names::Streams;
 use crate::log::format::records::{Epoch, Generation, Layout, parse};
@@ -129,7 +130,7 @@ pub(super) async fn create_buckets(
     // If the account requires stream limits, the buckets get 15%, 15% and 44% of the cluster's, and the partitions 25%.
     let percent = cluster_record::max_bytes(&state).unwrap_or(0) / 100;
     // The limit of an existing bucket changes only with a conversion.
-    let limit = rollups::subject_limit(cluster_record::level(&state), &replicas, options.external.is_some());
+    let limit = rollups::subject_limit(&replicas, options.external.is_some());
     let initial = json!({ rollups::LIMIT_SETTING: limit });
     let initial_state = json!({ rollups::LIMIT_SETTING: limit, "first_seq": migrated + 1 });
     tokio::try_join!(
@@ -145,62 +146,89 @@ pub(in crate::log) async fn layout(streams: &Streams) -> Result<Option<Layout>, 
     if info(&streams.state).await?.is_none() {
         return Ok(None);
     }
+    layout_record(streams).await
+}
+
+async fn layout_record(streams: &Streams) -> Result<Option<Layout>, ApiError> {
     Ok(last_of(&streams.state, &streams.names.control("layout")).await?.as_ref().and_then(parse))
 }
 
-/// Abandons a migration step once the cluster is complete, because another edge then deletes the stream that it reads.
-async fn unless_complete<T>(
+/// Creates the streams of a new store. Returns their layout, and the write that marks the store as complete.
+pub(super) async fn create(
     streams: &Streams,
-    step: impl Future<Output = Result<T, ApiError>>,
-) -> Result<T, ApiError> {
-    let complete = async {
-        loop {
-            tokio::time::sleep(std::time::Duration::from_secs(1)).await;
-            if let Ok(Some(_)) = layout(streams).await {
-                return Err(ApiError::retry("another edge has completed the migration"));
-            }
-        }
+    options: &NatsOptions,
+    settings: &LogSettings,
+    migrated: u64,
+) -> Result<(Layout, Put), ApiError> {
+    create_buckets(streams, options, settings.supported_level(), migrated, None).await?;
+    let layout = Layout {
+        generations: vec![Generation { first: 1, count: settings.partitions.max(1), levels: None }],
     };
-    tokio::select! { result = step => result, result = complete => result }
+    create_partitions(streams, layout.newest()).await?;
+    let complete = Put::json(streams.names.control("layout"), &layout).after(0);
+    Ok((layout, complete))
+}
+
+enum Prepared {
+    Ready,
+    /// The data must be migrated first, and nothing was changed.
+    Outdated,
 }
 
 async fn prepare_once(
     streams: &Streams,
     options: &NatsOptions,
     settings: &LogSettings,
-) -> Result<(), ApiError> {
-    let old = migrate::OldStream::new(streams, options);
-    if let Some(layout) = layout(streams).await? {
+) -> Result<Prepared, ApiError> {
+    let single_stream = streams.state.for_stream(options.stream());
+    let layout = match info(&streams.state).await? {
+        Some(state) if cluster_record::level(&state["config"]) < OLDEST => return Ok(Prepared::Outdated),
+        Some(_) => layout_record(streams).await?,
+        None => None,
+    };
+    if let Some(layout) = layout {
         create_buckets(streams, options, settings.supported_level(), 0, None).await?;
         create_partitions(streams, layout.newest()).await?;
-        return old.retire().await;
+    } else {
+        let found = info(&single_stream).await?;
+        if found.is_some_and(|info| cluster_record::level(&info["config"]) == SINGLE_STREAM) {
+            return Ok(Prepared::Outdated);
+        }
+        let (layout, complete) = create(streams, options, settings, 0).await?;
+        complete.store(&streams.state).await?;
+        placement::spread_leaders(streams, layout.newest()).await;
     }
-    let migrated = unless_complete(streams, old.seal(settings.lease)).await?;
-    create_buckets(streams, options, settings.supported_level(), migrated.unwrap_or(0), None).await?;
-    let layout = Layout {
-        generations: vec![Generation { first: 1, count: settings.partitions.max(1), levels: None }],
-    };
-    create_partitions(streams, layout.newest()).await?;
-    // The layout record marks the cluster as complete.
-    let complete = Put::json(streams.names.control("layout"), &layout).after(0);
-    match migrated {
-        Some(end) => unless_complete(streams, old.migrate(end, settings, complete)).await?,
-        None => drop(complete.store(&streams.state).await?),
-    }
-    placement::spread_leaders(streams, layout.newest()).await;
-    old.retire().await
+    placeholder::ensure(&single_stream, options).await?;
+    Ok(Prepared::Ready)
 }
 
-/// Prepares a cluster's streams, migrating one of format 1. Returns the name of the state bucket's stream.
+/// Creates or repairs a cluster's streams. Returns the name of the state bucket's stream.
 pub(crate) async fn prepare(
     api: &Api,
     options: &NatsOptions,
     settings: &LogSettings,
 ) -> Result<String, NatsError> {
     let streams = Streams::new(api, options);
+    match retry_at_start(&streams, options, || prepare_once(&streams, options, settings)).await? {
+        Prepared::Ready => Ok(streams.state.stream().to_owned()),
+        Prepared::Outdated => Err(NatsError::Outdated),
+    }
+}
+
+/// Repeats `step` until it succeeds, fails permanently, or has kept failing for the start timeout.
+pub(super) async fn retry_at_start<T, F: Future<Output = Result<T, ApiError>>>(
+    streams: &Streams,
+    options: &NatsOptions,
+    step: impl Fn() -> F,
+) -> Result<T, NatsError> {
     let mut backoff = Backoff::default();
     let mut failing_since = None;
-    while let (started, Err(error)) = (Instant::now(), prepare_once(&streams, options, settings).await) {
+    loop {
+        let started = Instant::now();
+        let error = match step().await {
+            Ok(value) => return Ok(value),
+            Err(error) => error,
+        };
         // Waiting for old edges, or copying, is not a failure.
         if started.elapsed() > options.start_timeout() / 2 && error != ApiError::Silence {
             failing_since = None;
@@ -228,5 +256,4 @@ pub(crate) async fn prepare(
         }
         backoff.wait().await;
     }
-    Ok(streams.state.stream().to_owned())
 }

@@ -58,13 +58,8 @@ impl Log {
     pub(in crate::log) fn check_message(&self, writes: &[Write]) -> Result<(), Refusal> {
         let mut appends = appends(writes);
         let Some((_, append)) = appends.next() else { return Ok(()) };
-        // Refuse a second message, a deleted tenant's message, and a message for specific sessions (`spill`) if the
-        // cluster's format cannot store that yet. Only a restore from a backup sets `spill`, because a cluster logs
-        // every message that could be spilled.
-        if appends.next().is_some()
-            || append.spill.is_some() && self.level() < crate::cluster_record::RESTRICTED_MESSAGES
-            || lock(&self.state.deletions).contains(append.message.tenant)
-        {
+        // Refuse a second message, and a deleted tenant's message.
+        if appends.next().is_some() || lock(&self.state.deletions).contains(append.message.tenant) {
             return Err(Refusal::Unavailable);
         }
         let token = self.token(append.message.tenant).map_err(|_| Refusal::Unavailable)?;

@@ -16,7 +16,6 @@ use super::commit::{Admitted, Completion, Reply};
 use super::replacement::Condition;
 use super::{burst, outbox};
 use crate::api::{Api, ApiError, Backoff};
-use crate::cluster_record::BURSTS;
 use crate::log::format::names::tenant_name;
 use crate::log::format::pack;
 use crate::log::format::records::{Epoch, EpochId, Generation};
@@ -262,7 +261,7 @@ impl Writer {
         let max_receipts = (max_pack / 128).min(400);
         let has_conditions = items.iter().any(|item| item.condition.is_some());
         let mut retained_topics = HashSet::new();
-        let has_bursts = items.len() >= burst::LENGTH && self.log.supports(BURSTS);
+        let has_bursts = items.len() >= burst::LENGTH;
         while let rest @ [item @ Item { token, append, entry, condition, .. }, ..] =
             &items[batch.places.len()..]
         {

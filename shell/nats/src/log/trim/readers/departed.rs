@@ -4,7 +4,6 @@
 //! that finds no marker behaves as if it had been fenced.
 
 use crate::api::ApiError;
-use crate::cluster_record::ORIGIN_FIELDS;
 use crate::deletions::replaced_by_fence;
 use crate::log::Log;
 use crate::log::streams::scan::Scan;
@@ -15,8 +14,6 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
-/// The format level from which a lane survives the loss of its marker.
-const REMOVABLE_MARKERS: u64 = ORIGIN_FIELDS;
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// The time between searches for unregistered edges. A starting edge has at least this long to register.
 const SWEEP_INTERVAL: Duration = Duration::from_secs(600);
@@ -80,7 +77,7 @@ impl Log {
         loop {
             sleep(POLL_INTERVAL).await;
             let is_first = self.readers.first().is_some_and(|(name, _)| name == self.node());
-            if !is_first || !self.supports(REMOVABLE_MARKERS) {
+            if !is_first {
                 continue;
             }
             let result = if swept_at.elapsed() < SWEEP_INTERVAL {

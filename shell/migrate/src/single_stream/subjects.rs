@@ -1,9 +1,9 @@
 //! The subjects of format level 1, whose single stream held everything (docs/adr/cluster-formats.md, "Migration"). Every topic
 //! ends with the token `$`, so that the filter `a/#` is one subject and also matches `a`.
 
-use crate::subjects::{push_token, read_key, read_token};
 use mast_core::store::key::{Key, Space};
 use mast_core::tenant::registry::OWN;
+use mast_nats::subjects::{push_token, read_key, read_token};
 
 /// The last token of every topic.
 const END: &str = "$";
@@ -31,12 +31,6 @@ impl Subjects {
     #[must_use]
     pub fn new(root: &str, max: usize) -> Subjects {
         Subjects { root: root.to_owned(), max }
-    }
-
-    /// All subjects that the stream captures.
-    #[must_use]
-    pub fn all(&self) -> [String; 8] {
-        ["log", "spill", "ret", "pub", "key", "fence", "lane", "usage"].map(|kind| self.all_of(kind))
     }
 
     /// A filter for all subjects of one kind of record.
