@@ -75,7 +75,7 @@ pub struct NewBan {
 
 /// A newly created ban.
 #[derive(Debug, Serialize, Deserialize, utoipa::ToSchema)]
-pub struct MadeBan {
+pub struct CreatedBan {
     /// The number of clients that it disconnected.
     pub disconnected: usize,
     #[serde(flatten)]
@@ -169,7 +169,7 @@ fn expiry_of(new: &NewBan, now: u64) -> Result<Option<u64>, Problem> {
 /// Creates a ban. Once the request returns, matching clients are refused, and those that were connected are
 /// disconnected (0x98).
 #[utoipa::path(post, path = "/api/v1/bans", tag = "bans", request_body = NewBan,
-    responses((status = 201, body = MadeBan), (status = "4XX", body = Problem)))]
+    responses((status = 201, body = CreatedBan), (status = "4XX", body = Problem)))]
 pub async fn create(caller: Caller, Body(new): Body<NewBan>) -> Result<Response, Problem> {
     caller.may_write()?;
     check_description(&new.reason)?;
@@ -203,7 +203,7 @@ pub async fn create(caller: Caller, Body(new): Body<NewBan>) -> Result<Response,
         })
         .await?;
     let disconnected = disconnect_banned(admin, vec![ban]).await?;
-    Ok(answer_of(201, created.revision, &MadeBan { disconnected, about: created }))
+    Ok(answer_of(201, created.revision, &CreatedBan { disconnected, about: created }))
 }
 
 /// Disconnects this node's clients that match new bans of one tenant, and returns their number.

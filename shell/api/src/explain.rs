@@ -31,7 +31,7 @@ pub enum ExplainAction {
 /// An authorization request to evaluate. The client need not be connected.
 #[derive(Debug, Serialize, Deserialize, utoipa::ToSchema)]
 #[serde(deny_unknown_fields)]
-pub struct Question {
+pub struct ExplainRequest {
     pub action: ExplainAction,
     /// The topic; for `subscribe` the filter.
     pub topic: String,
@@ -70,13 +70,13 @@ pub(super) fn routes() -> Routes {
 }
 
 /// Evaluates a request against the active rules, as the shards do.
-#[utoipa::path(post, path = "/api/v1/tenants/{tenant}/explain", tag = "rules", request_body = Question,
+#[utoipa::path(post, path = "/api/v1/tenants/{tenant}/explain", tag = "rules", request_body = ExplainRequest,
     params(("tenant" = String, Path, description = "The tenant")),
     responses((status = 200, body = Explanation), (status = "4XX", body = Problem)))]
 pub async fn explain(
     caller: Caller,
     Names(tenant): Names<String>,
-    Body(query): Body<Question>,
+    Body(query): Body<ExplainRequest>,
 ) -> Result<Response, Problem> {
     caller.tenant(&tenant)?;
     if query.groups.len() > GROUPS_MAX {
@@ -86,7 +86,7 @@ pub async fn explain(
     caller.requester().compute(move || evaluate(&caller, &tenant, query)).await
 }
 
-fn evaluate(caller: &Caller, tenant: &str, query: Question) -> Result<Response, Problem> {
+fn evaluate(caller: &Caller, tenant: &str, query: ExplainRequest) -> Result<Response, Problem> {
     let access = match query.action {
         ExplainAction::Publish => Access::Publish,
         ExplainAction::Subscribe => Access::Subscribe,

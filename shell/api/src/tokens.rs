@@ -49,7 +49,7 @@ pub struct NewToken {
 
 /// A newly created token. Only this response contains its secret.
 #[derive(Debug, Serialize, utoipa::ToSchema)]
-pub struct MadeToken {
+pub struct CreatedToken {
     /// Creating this token revoked the bootstrap token.
     pub bootstrap_revoked: bool,
     /// To be sent as `Authorization: Bearer`.
@@ -96,7 +96,7 @@ async fn list(caller: Caller, Params(query): Params<TenantPart>) -> Result<Respo
 /// Creates a token. A tenant token creates tokens for its own tenant. The first permanent global token with
 /// write access revokes the bootstrap token.
 #[utoipa::path(post, path = "/api/v1/tokens", tag = "tokens", request_body = NewToken,
-    responses((status = 201, body = MadeToken), (status = "4XX", body = Problem)))]
+    responses((status = 201, body = CreatedToken), (status = "4XX", body = Problem)))]
 pub async fn create(caller: Caller, Body(new): Body<NewToken>) -> Result<Response, Problem> {
     caller.may_write()?;
     check_description(&new.description)?;
@@ -143,7 +143,7 @@ pub async fn create(caller: Caller, Body(new): Body<NewToken>) -> Result<Respons
             commit(&admin, batch, replaces).await
         })
         .await?;
-    Ok(answer(201, &MadeToken { token, about, bootstrap_revoked }))
+    Ok(answer(201, &CreatedToken { token, about, bootstrap_revoked }))
 }
 
 pub(super) const fn replaces_bootstrap(token: &TokenObject) -> bool {
@@ -256,7 +256,7 @@ pub(crate) async fn scope(caller: Caller) -> Response {
 
 /// Creates a global token for `mast token reset`. The bearer value is a recovery key instead of a token.
 #[utoipa::path(post, path = "/api/v1/token-reset", tag = "tokens", operation_id = "token_reset",
-    responses((status = 201, body = MadeToken), (status = "4XX", body = Problem)))]
+    responses((status = 201, body = CreatedToken), (status = "4XX", body = Problem)))]
 pub(crate) async fn reset(State(handle): State<AdminHandle>, request: Parts) -> Result<Response, Problem> {
     super::wire::check_query(&request)?;
     let admin = handle.load_full().ok_or_else(Problem::slow)?;

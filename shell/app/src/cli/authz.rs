@@ -12,7 +12,7 @@ use mast_core::{
 };
 
 use super::{ConfigArgs, Failure, print};
-use mast_api::explain::{ExplainAction, Question};
+use mast_api::explain::{ExplainAction, ExplainRequest};
 use mast_config::{Config, EXIT_CONFIG};
 use mast_net::auth::permissions::{Permissions, Reader, checked_request};
 
@@ -114,7 +114,7 @@ fn explain_remotely(args: &ExplainArgs, before: ConfigArgs) -> Result<(bool, Str
         ..Default::default()
     };
     let attributes: BTreeMap<_, _> = args.attr.iter().cloned().collect();
-    let checked_request = Question {
+    let checked_request = ExplainRequest {
         action: match args.action {
             Action::Publish => ExplainAction::Publish,
             Action::Subscribe => ExplainAction::Subscribe,

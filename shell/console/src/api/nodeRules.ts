@@ -7,7 +7,7 @@ import { api, bodyOf, type Schemas } from "./client";
 const TYPING_PAUSE_MS = 250;
 
 /** An operation of one of the broker's own clients. They are superusers, so only the node rules apply. */
-export interface Operation extends Pick<Schemas["Question"], "topic" | "user" | "client_id" | "qos" | "retain"> {
+export interface Operation extends Pick<Schemas["ExplainRequest"], "topic" | "user" | "client_id" | "qos" | "retain"> {
   tenant: string;
   action: "publish" | "subscribe";
 }

@@ -2167,13 +2167,14 @@ export interface components {
             file: string;
             node?: string | null;
         };
+        BanOrigin: "api" | "file" | "flapping";
         BanView: {
             address?: string | null;
             client_id?: string | null;
             id: string;
             reason: string;
             revision: number;
-            source: string;
+            source: components["schemas"]["BanOrigin"];
             tenant?: string | null;
             until?: number | null;
             user?: string | null;
@@ -2244,7 +2245,7 @@ export interface components {
             nodes: components["schemas"]["NodeStatus"][];
             partitions: number;
             problems: string[];
-            stream?: null | components["schemas"]["StreamView"];
+            stream?: components["schemas"]["StreamView"] | null;
             streams: components["schemas"]["StreamView"][];
             supported_format_level: number;
         };
@@ -2259,7 +2260,7 @@ export interface components {
             keep_alive: number;
             out_bytes: number;
             since: number;
-            version: string;
+            version: components["schemas"]["MqttVersion"];
         };
         ConnectorMember: {
             backlog?: number | null;
@@ -2344,7 +2345,7 @@ export interface components {
             ddl?: string | null;
             locked?: boolean;
             name: string;
-            owner: string;
+            owner: components["schemas"]["Owner"];
             revision: number;
             settings: {
                 [key: string]: unknown;
@@ -2366,8 +2367,15 @@ export interface components {
             oidc: boolean;
             revision: number;
         };
+        CreatedBan: components["schemas"]["BanView"] & {
+            disconnected: number;
+        };
         CreatedEnrollment: components["schemas"]["EnrollmentView"] & {
             code: string;
+        };
+        CreatedToken: components["schemas"]["TokenView"] & {
+            bootstrap_revoked: boolean;
+            token: string;
         };
         Credentials: {
             name?: string | null;
@@ -2380,7 +2388,7 @@ export interface components {
         };
         DeadLetterView: {
             id?: string | null;
-            origin?: null | components["schemas"]["OriginView"];
+            origin?: components["schemas"]["OriginView"] | null;
             payload: string;
             reason: string;
             size: number;
@@ -2389,7 +2397,7 @@ export interface components {
         };
         DeclarationView: {
             name: string;
-            owner: string;
+            owner: components["schemas"]["Owner"];
             revision: number;
             settings: {
                 [key: string]: unknown;
@@ -2400,7 +2408,6 @@ export interface components {
                 [key: string]: unknown;
             };
         };
-        Deed: "publish" | "subscribe" | "receive";
         DeniedView: {
             action: string;
             client: string;
@@ -2437,8 +2444,8 @@ export interface components {
         };
         DeviceEvidence: {
             alarms?: components["schemas"]["Alarm"][];
-            ban?: null | components["schemas"]["DeviceBan"];
-            certificate?: null | components["schemas"]["DeviceCertificate"];
+            ban?: components["schemas"]["DeviceBan"] | null;
+            certificate?: components["schemas"]["DeviceCertificate"] | null;
             denied?: components["schemas"]["DeviceDenial"][];
             receiver_drops?: components["schemas"]["DropEntry"][];
             topics?: components["schemas"]["DeviceTopic"][];
@@ -2456,33 +2463,8 @@ export interface components {
             events: components["schemas"]["DeviceEvent"][];
             findings: components["schemas"]["Finding"][];
             missing?: string[] | null;
-            session?: null | components["schemas"]["SessionView"];
+            session?: components["schemas"]["SessionView"] | null;
             traffic: components["schemas"]["ClientTraffic"];
-        };
-        DoorKind: "mqtt" | "ws";
-        DoorObject: {
-            allow_anonymous?: boolean;
-            authenticators?: string[];
-            bind: string[];
-            kind: components["schemas"]["DoorKind"];
-            max_connections?: number;
-            name: string;
-            port: number;
-            tenant?: string | null;
-            tls?: null | components["schemas"]["DoorTls"];
-        };
-        DoorTls: {
-            allow_v1_client_certs?: boolean | null;
-            alpn?: boolean | null;
-            cert?: string | null;
-            cert_pem?: string | null;
-            client_ca?: string | null;
-            crl?: string | null;
-            key?: string | null;
-            key_pem?: string | null;
-            max_record_size?: number | null;
-            require_client_cert?: boolean | null;
-            username_from?: null | ("none" | "cn" | "san");
         };
         DrainOrder: {
             force?: boolean;
@@ -2542,8 +2524,8 @@ export interface components {
             retained: number;
         };
         ErasureResult: {
-            erasure?: null | components["schemas"]["Erasure"];
-            found?: null | components["schemas"]["ErasureCounts"];
+            erasure?: components["schemas"]["Erasure"] | null;
+            found?: components["schemas"]["ErasureCounts"] | null;
             leaves_disk_in_seconds: number;
             not_reached: string[];
             session: boolean;
@@ -2559,6 +2541,21 @@ export interface components {
             limit: number;
             missing?: string[] | null;
             more: boolean;
+        };
+        ExplainAction: "publish" | "subscribe" | "receive";
+        ExplainRequest: {
+            action: components["schemas"]["ExplainAction"];
+            attributes?: {
+                [key: string]: string;
+            } | null;
+            client_id?: string;
+            groups?: string[];
+            qos?: number;
+            retain?: boolean;
+            source?: string | null;
+            superuser?: boolean | null;
+            topic: string;
+            user?: string | null;
         };
         Explanation: {
             allowed: boolean;
@@ -2577,7 +2574,7 @@ export interface components {
         FoundDevice: {
             client: string;
             connected: boolean;
-            last_event?: null | components["schemas"]["DeviceEvent"];
+            last_event?: components["schemas"]["DeviceEvent"] | null;
             tenant: string;
         };
         FoundDevices: {
@@ -2589,7 +2586,7 @@ export interface components {
         GroupDetails: components["schemas"]["GroupLoad"] & {
             filter: string;
             name: string;
-            owner?: string | null;
+            owner?: components["schemas"]["Owner"] | null;
             revision: number;
             settings?: {
                 [key: string]: unknown;
@@ -2659,6 +2656,11 @@ export interface components {
             before: unknown;
             key: string;
         };
+        LimitChange: {
+            observe?: boolean | null;
+            source?: components["schemas"]["Source"] | null;
+            value?: number | null;
+        };
         LimitUse: {
             free: number;
             limit: string;
@@ -2667,35 +2669,58 @@ export interface components {
         LimitView: {
             hits: components["schemas"]["Hits"];
             name: string;
+            node_default?: number | null;
             observe: boolean;
+            plan?: string | null;
             revision: number;
             source: components["schemas"]["Source"];
             unit: string;
             used?: number | null;
             value?: number | null;
-        } & {
-            node_default?: number | null;
-            plan?: string | null;
             warnings?: string[];
         };
+        ListenerKind: "mqtt" | "ws";
+        ListenerObject: {
+            allow_anonymous?: boolean;
+            authenticators?: string[];
+            bind: string[];
+            kind: components["schemas"]["ListenerKind"];
+            max_connections?: number;
+            name: string;
+            port: number;
+            tenant?: string | null;
+            tls?: components["schemas"]["ListenerTls"] | null;
+        };
+        ListenerTls: {
+            allow_v1_client_certs?: boolean | null;
+            alpn?: boolean | null;
+            cert?: string | null;
+            cert_pem?: string | null;
+            client_ca?: string | null;
+            crl?: string | null;
+            key?: string | null;
+            key_pem?: string | null;
+            max_record_size?: number | null;
+            require_client_cert?: boolean | null;
+            username_from?: ("none" | "cn" | "san") | null;
+        };
         ListenerUpdate: {
-            tls?: components["schemas"]["DoorTls"];
+            tls?: components["schemas"]["ListenerTls"];
         };
         ListenerView: {
             addresses: string[];
             allow_anonymous: boolean;
             authenticators: string[];
+            certificate_expires?: number | null;
             chain_locked: boolean;
+            configured_authenticators: string[];
             kind: string;
             max_connections: number;
             name: string;
-            owner: string;
+            owner: components["schemas"]["Owner"];
             revision: number;
             tenant?: string | null;
-        } & {
-            certificate_expires?: number | null;
-            configured_authenticators: string[];
-            tls?: null | components["schemas"]["TlsView"];
+            tls?: components["schemas"]["TlsView"] | null;
             warnings: string[];
         };
         LiveTopic: components["schemas"]["TopicTraffic"] & {
@@ -2708,13 +2733,6 @@ export interface components {
             limit: number;
             missing?: string[] | null;
             next?: string | null;
-        };
-        MadeBan: components["schemas"]["BanView"] & {
-            disconnected: number;
-        };
-        MadeToken: components["schemas"]["TokenView"] & {
-            bootstrap_revoked: boolean;
-            token: string;
         };
         Measure: "messages" | "bytes";
         MemberPhase: "joining" | "active" | "leaving" | "ending";
@@ -2731,15 +2749,17 @@ export interface components {
             messages: components["schemas"]["BatchMessage"][];
         };
         MessageResult: {
-            error?: null | components["schemas"]["Problem"];
+            error?: components["schemas"]["Problem"] | null;
             status: number;
         };
         Mistake: {
             key: string;
             message: string;
         };
+        MqttVersion: "3.1" | "3.1.1" | "5";
         NewAuthenticator: {
             enabled?: boolean | null;
+            on?: boolean | null;
             settings?: {
                 [key: string]: unknown;
             } | null;
@@ -2771,11 +2791,6 @@ export interface components {
             dry_run?: boolean;
             everything?: boolean;
             filter?: string | null;
-        };
-        NewLimit: {
-            observe?: boolean | null;
-            source?: null | components["schemas"]["Source"];
-            value?: number | null;
         };
         NewMessage: {
             base64?: boolean;
@@ -2829,7 +2844,7 @@ export interface components {
             description?: string;
             expires_in?: number | null;
             read_only?: boolean;
-            role?: null | components["schemas"]["Role"];
+            role?: components["schemas"]["Role"] | null;
             tenant?: string | null;
         };
         NewUser: {
@@ -2837,7 +2852,7 @@ export interface components {
                 [key: string]: string;
             };
             client_id?: string | null;
-            client_type?: null | components["schemas"]["ClientType"];
+            client_type?: components["schemas"]["ClientType"] | null;
             enabled?: boolean | null;
             groups?: string[];
             hash?: string | null;
@@ -2849,7 +2864,7 @@ export interface components {
             clock_skew_ms?: number | null;
             disk_free?: number | null;
             link_paced?: boolean | null;
-            replicas?: null | components["schemas"]["ReplicaState"];
+            replicas?: components["schemas"]["ReplicaState"] | null;
             set_aside?: string[];
             unverified?: string | null;
             verified_at?: number | null;
@@ -2869,7 +2884,7 @@ export interface components {
         };
         OperatorChange: {
             password?: string | null;
-            role?: null | components["schemas"]["Role"];
+            role?: components["schemas"]["Role"] | null;
         };
         OperatorView: {
             created: number;
@@ -2890,7 +2905,8 @@ export interface components {
             unrouted?: number;
             version: string;
         };
-        Page_Alarm: {
+        Owner: "file" | "plan" | "store";
+        Page_AlarmView: {
             items: ({
                 critical: boolean;
                 kind: string;
@@ -2948,7 +2964,7 @@ export interface components {
                 id: string;
                 reason: string;
                 revision: number;
-                source: string;
+                source: components["schemas"]["BanOrigin"];
                 tenant?: string | null;
                 until?: number | null;
                 user?: string | null;
@@ -3017,7 +3033,7 @@ export interface components {
                 ddl?: string | null;
                 locked?: boolean;
                 name: string;
-                owner: string;
+                owner: components["schemas"]["Owner"];
                 revision: number;
                 settings: {
                     [key: string]: unknown;
@@ -3043,7 +3059,7 @@ export interface components {
         Page_DeadLetterView: {
             items: {
                 id?: string | null;
-                origin?: null | components["schemas"]["OriginView"];
+                origin?: components["schemas"]["OriginView"] | null;
                 payload: string;
                 reason: string;
                 size: number;
@@ -3056,7 +3072,7 @@ export interface components {
         Page_DeclarationView: {
             items: {
                 name: string;
-                owner: string;
+                owner: components["schemas"]["Owner"];
                 revision: number;
                 settings: {
                     [key: string]: unknown;
@@ -3146,41 +3162,39 @@ export interface components {
             total?: number | null;
         };
         Page_LimitView: {
-            items: ({
+            items: {
                 hits: components["schemas"]["Hits"];
                 name: string;
+                node_default?: number | null;
                 observe: boolean;
+                plan?: string | null;
                 revision: number;
                 source: components["schemas"]["Source"];
                 unit: string;
                 used?: number | null;
                 value?: number | null;
-            } & {
-                node_default?: number | null;
-                plan?: string | null;
                 warnings?: string[];
-            })[];
+            }[];
             next?: string | null;
             total?: number | null;
         };
         Page_ListenerView: {
-            items: ({
+            items: {
                 addresses: string[];
                 allow_anonymous: boolean;
                 authenticators: string[];
+                certificate_expires?: number | null;
                 chain_locked: boolean;
+                configured_authenticators: string[];
                 kind: string;
                 max_connections: number;
                 name: string;
-                owner: string;
+                owner: components["schemas"]["Owner"];
                 revision: number;
                 tenant?: string | null;
-            } & {
-                certificate_expires?: number | null;
-                configured_authenticators: string[];
-                tls?: null | components["schemas"]["TlsView"];
+                tls?: components["schemas"]["TlsView"] | null;
                 warnings: string[];
-            })[];
+            }[];
             next?: string | null;
             total?: number | null;
         };
@@ -3233,7 +3247,7 @@ export interface components {
             items: {
                 expires?: number | null;
                 inflight: boolean;
-                origin?: null | components["schemas"]["OriginView"];
+                origin?: components["schemas"]["OriginView"] | null;
                 payload: string;
                 qos: number;
                 size: number;
@@ -3327,7 +3341,7 @@ export interface components {
                 client: string;
                 client_type?: string;
                 connected: boolean;
-                connection?: null | components["schemas"]["ConnectionView"];
+                connection?: components["schemas"]["ConnectionView"] | null;
                 connects: number;
                 expiry?: number | null;
                 inbound: number;
@@ -3369,18 +3383,17 @@ export interface components {
             total?: number | null;
         };
         Page_TenantView: {
-            items: ({
+            items: {
                 created: number;
                 description: string;
                 name: string;
-                owner: string;
-                revision: number;
-                state: string;
-                users_locked: boolean;
-            } & {
+                owner: components["schemas"]["Owner"];
                 plan?: string | null;
+                revision: number;
+                state: components["schemas"]["TenantState"];
+                users_locked: boolean;
                 warnings?: string[];
-            })[];
+            }[];
             next?: string | null;
             total?: number | null;
         };
@@ -3432,7 +3445,7 @@ export interface components {
                     [key: string]: string;
                 };
                 client_id?: string | null;
-                client_type?: null | components["schemas"]["ClientType"];
+                client_type?: components["schemas"]["ClientType"] | null;
                 created: number;
                 enabled: boolean;
                 groups: string[];
@@ -3489,7 +3502,7 @@ export interface components {
             observe?: boolean | null;
             value?: number | null;
         };
-        PlanLimitOrNull: null | components["schemas"]["PlanLimitChange"];
+        PlanLimitOrNull: components["schemas"]["PlanLimitChange"] | null;
         PlanView: {
             description: string;
             groups: {
@@ -3518,7 +3531,7 @@ export interface components {
         };
         PresenceView: {
             enabled: boolean;
-            owner: string;
+            owner: components["schemas"]["Owner"];
         };
         PreviewOutcome: "sent" | "filtered" | "no_route" | "rejected";
         Problem: {
@@ -3526,30 +3539,14 @@ export interface components {
             field?: string | null;
             hint: string;
             message: string;
-            way_out: string;
-            what: string;
         };
         Purged: {
             purged: number;
         };
-        Question: {
-            action: components["schemas"]["Deed"];
-            attributes?: {
-                [key: string]: string;
-            } | null;
-            client_id?: string;
-            groups?: string[];
-            qos?: number;
-            retain?: boolean;
-            source?: string | null;
-            superuser?: boolean | null;
-            topic: string;
-            user?: string | null;
-        };
         QueuedMessage: {
             expires?: number | null;
             inflight: boolean;
-            origin?: null | components["schemas"]["OriginView"];
+            origin?: components["schemas"]["OriginView"] | null;
             payload: string;
             qos: number;
             size: number;
@@ -3609,7 +3606,7 @@ export interface components {
         };
         ReceiptsView: {
             enabled: boolean;
-            owner: string;
+            owner: components["schemas"]["Owner"];
         };
         RecordingsView: {
             directory: string;
@@ -3681,7 +3678,7 @@ export interface components {
             warnings: string[];
         };
         RetainedDetails: components["schemas"]["RetainedMessage"] & {
-            origin?: null | components["schemas"]["OriginView"];
+            origin?: components["schemas"]["OriginView"] | null;
         };
         RetainedMessage: components["schemas"]["RetainedView"] & {
             payload: string;
@@ -3813,7 +3810,7 @@ export interface components {
             client: string;
             client_type?: string;
             connected: boolean;
-            connection?: null | components["schemas"]["ConnectionView"];
+            connection?: components["schemas"]["ConnectionView"] | null;
             connects: number;
             expiry?: number | null;
             inbound: number;
@@ -3844,7 +3841,7 @@ export interface components {
         };
         StoredMessage: {
             content_type?: string | null;
-            origin?: null | components["schemas"]["OriginView"];
+            origin?: components["schemas"]["OriginView"] | null;
             payload: string;
             qos: number;
             topic: string;
@@ -3884,16 +3881,16 @@ export interface components {
             description?: string | null;
             plan?: string | null;
         };
+        TenantState: "serving" | "starting" | "suspended" | "ending" | "restoring" | "unloaded";
         TenantView: {
             created: number;
             description: string;
             name: string;
-            owner: string;
-            revision: number;
-            state: string;
-            users_locked: boolean;
-        } & {
+            owner: components["schemas"]["Owner"];
             plan?: string | null;
+            revision: number;
+            state: components["schemas"]["TenantState"];
+            users_locked: boolean;
             warnings?: string[];
         };
         TlsView: {
@@ -3985,7 +3982,7 @@ export interface components {
                 [key: string]: string;
             } | null;
             client_id?: string | null;
-            client_type?: null | components["schemas"]["ClientType"];
+            client_type?: components["schemas"]["ClientType"] | null;
             enabled?: boolean | null;
             groups?: string[] | null;
             hash?: string | null;
@@ -4007,7 +4004,7 @@ export interface components {
                 [key: string]: string;
             };
             client_id?: string | null;
-            client_type?: null | components["schemas"]["ClientType"];
+            client_type?: components["schemas"]["ClientType"] | null;
             created: number;
             enabled: boolean;
             groups: string[];
@@ -4103,7 +4100,7 @@ export interface operations {
                     [name: string]: unknown;
                 };
                 content: {
-                    "application/json": components["schemas"]["Page_Alarm"];
+                    "application/json": components["schemas"]["Page_AlarmView"];
                 };
             };
         };
@@ -4372,7 +4369,7 @@ export interface operations {
         };
         requestBody?: {
             content: {
-                "application/json": null | components["schemas"]["BackupRequest"];
+                "application/json": components["schemas"]["BackupRequest"] | null;
             };
         };
         responses: {
@@ -4519,7 +4516,7 @@ export interface operations {
                     [name: string]: unknown;
                 };
                 content: {
-                    "application/json": components["schemas"]["MadeBan"];
+                    "application/json": components["schemas"]["CreatedBan"];
                 };
             };
         };
@@ -4863,7 +4860,7 @@ export interface operations {
         };
         requestBody?: {
             content: {
-                "application/json": null | components["schemas"]["DrainOrder"];
+                "application/json": components["schemas"]["DrainOrder"] | null;
             };
         };
         responses: {
@@ -6276,7 +6273,7 @@ export interface operations {
         };
         requestBody: {
             content: {
-                "application/json": components["schemas"]["DoorObject"];
+                "application/json": components["schemas"]["ListenerObject"];
             };
         };
         responses: {
@@ -6535,7 +6532,7 @@ export interface operations {
         };
         requestBody: {
             content: {
-                "application/json": components["schemas"]["DoorTls"];
+                "application/json": components["schemas"]["ListenerTls"];
             };
         };
         responses: {
@@ -9306,7 +9303,7 @@ export interface operations {
         };
         requestBody: {
             content: {
-                "application/json": components["schemas"]["Question"];
+                "application/json": components["schemas"]["ExplainRequest"];
             };
         };
         responses: {
@@ -10164,7 +10161,7 @@ export interface operations {
         };
         requestBody: {
             content: {
-                "application/json": components["schemas"]["NewLimit"];
+                "application/json": components["schemas"]["LimitChange"];
             };
         };
         responses: {
@@ -10253,7 +10250,7 @@ export interface operations {
         };
         requestBody: {
             content: {
-                "application/json": components["schemas"]["NewLimit"];
+                "application/json": components["schemas"]["LimitChange"];
             };
         };
         responses: {
@@ -12352,7 +12349,7 @@ export interface operations {
                     [name: string]: unknown;
                 };
                 content: {
-                    "application/json": components["schemas"]["MadeToken"];
+                    "application/json": components["schemas"]["CreatedToken"];
                 };
             };
         };
@@ -12436,7 +12433,7 @@ export interface operations {
                     [name: string]: unknown;
                 };
                 content: {
-                    "application/json": components["schemas"]["MadeToken"];
+                    "application/json": components["schemas"]["CreatedToken"];
                 };
             };
         };

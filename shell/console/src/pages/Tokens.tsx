@@ -13,7 +13,7 @@ import { Page } from "../ui/Page";
 import { PagedTable } from "../ui/PagedTable";
 import { CodeBlock, Literal, Status, Time } from "../ui/values";
 
-function Secret({ created }: { created: Schemas["MadeToken"] }) {
+function Secret({ created }: { created: Schemas["CreatedToken"] }) {
   return (
     <Dialog title="Token created">
       Save this token now. It cannot be shown again.

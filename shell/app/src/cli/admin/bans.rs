@@ -5,7 +5,7 @@ use super::http::escape;
 use super::report::counted;
 use crate::cli::Failure;
 use clap::{Args, Subcommand};
-use mast_api::bans::{MadeBan, NewBan};
+use mast_api::bans::{CreatedBan, NewBan};
 
 #[derive(Debug, Args)]
 pub struct BanArgs {
@@ -90,7 +90,7 @@ pub fn run(args: BanArgs) -> Result<(), Failure> {
             let TargetArgs { client_id, user, source: address } = who;
             let tenant = super::named_tenant(tenant);
             let body = NewBan { tenant, client_id, user, address, reason, expires_in, until };
-            job.change_with("POST", "/api/v1/bans", &body, |MadeBan { disconnected, about }| {
+            job.change_with("POST", "/api/v1/bans", &body, |CreatedBan { disconnected, about }| {
                 let scope = about
                     .tenant
                     .map_or_else(|| "all tenants".to_owned(), |name| format!("the tenant {name}"));

@@ -57,7 +57,7 @@ pub use limits::{LimitArgs, LoginsArgs, limit, logins};
 pub use listeners::{ListenerArgs, run as listener};
 pub use manifest::{ApplyArgs, ExportArgs, apply, export};
 use mast_admin::access::recovery::{self, DirectoryKey};
-use mast_api::explain::{Explanation, Question};
+use mast_api::explain::{ExplainRequest, Explanation};
 use mast_api::lockout::Suspension;
 use mast_api::nodes::Gathered;
 use mast_api::overview::Overview;
@@ -595,7 +595,11 @@ pub fn drops(args: DropsArgs) -> Result<(), Failure> {
 }
 
 /// Asks a running broker whether a client may do something.
-pub fn explain(access: Access, tenant: Option<String>, question: &Question) -> Result<Explanation, Failure> {
+pub fn explain(
+    access: Access,
+    tenant: Option<String>,
+    question: &ExplainRequest,
+) -> Result<Explanation, Failure> {
     let job = access.job()?;
     parse(&job.client.send("POST", &format!("{}/explain", TenantArg { tenant }.base(&job)?), question)?)
 }

@@ -84,7 +84,7 @@ export function TlsFields({ tls }: { tls?: Tls }) {
 }
 
 /** An empty certificate or key is left out, which keeps it. Any other empty input clears its setting. */
-export function readTls(form: FormValues): Schemas["DoorTls"] {
+export function readTls(form: FormValues): Schemas["ListenerTls"] {
   function pemOrPath(name: string) {
     const text = form.text(name).trim();
     return text ? { [text.includes("-----BEGIN") ? `${name}_pem` : name]: text } : {};

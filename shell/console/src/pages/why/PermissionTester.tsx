@@ -10,7 +10,7 @@ function explain(tenant: string, form: FormValues) {
   const user = form.optional("user");
   const prefix = `${tenant}:`;
   const body = {
-    action: form.text("action") as Schemas["Question"]["action"],
+    action: form.text("action") as Schemas["ExplainRequest"]["action"],
     topic: form.text("topic"),
     user: user?.startsWith(prefix) ? user.slice(prefix.length) : user,
     client_id: form.optional("client_id"),
