@@ -189,15 +189,6 @@ impl Admin {
         Ok(mast_jobs::responsible::is_responsible(own, &leased))
     }
 
-    /// Fails in a cluster that may have an edge that cannot read the records of `level`. `feature` names them.
-    pub fn require_format_level(&self, level: u64, feature: &str) -> Result<(), Problem> {
-        if self.control.shared_store().is_none_or(|store| store.log().supports(level)) {
-            return Ok(());
-        }
-        let hint = "the operator must upgrade every edge and run `mast cluster upgrade`";
-        Err(Problem::new(409, "format_level", format!("{feature} need format level {level}"), hint))
-    }
-
     /// Milliseconds since the epoch.
     pub fn now(&self) -> u64 {
         self.clock.now().wall.0

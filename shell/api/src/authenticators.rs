@@ -14,7 +14,6 @@ use mast_base::task;
 use mast_config::given::Settings;
 use mast_config::tenant_identity::Part;
 use mast_config::{Authenticator, Listener, unfilled};
-use mast_nats::cluster_record::TOKEN_OPTIONS;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use std::collections::BTreeMap;
@@ -212,14 +211,6 @@ pub(super) fn check_placeholders(object: &AuthenticatorObject, previous: &Settin
     }
 }
 
-/// Fails if the cluster may have an edge that does not know one of the settings.
-pub(super) fn check_level(admin: &Admin, object: &AuthenticatorObject) -> Result<(), Problem> {
-    if object.settings.contains_key("match_user_name") || object.settings.contains_key("allow_no_expiry") {
-        admin.require_format_level(TOKEN_OPTIONS, "match_user_name and allow_no_expiry")?;
-    }
-    Ok(())
-}
-
 async fn update(
     caller: Caller,
     name: String,
@@ -245,7 +236,6 @@ async fn update(
             let mut object = AuthenticatorObject { name, enabled, settings };
             object.restore_headers(&previous)?;
             check_placeholders(&object, &previous)?;
-            check_level(&admin, &object)?;
             let wanted = object.clone();
             let prepared = task::spawn_blocking(move || wanted.prepare()).await;
             let prepared = prepared.map_err(|_| Problem::slow())??;

@@ -12,7 +12,7 @@ use mast_admin::Admin;
 use mast_admin::jobs::alarm_events;
 use mast_admin::objects::connectors::ConnectorObject;
 use mast_admin::resources::connectors::dead_letters::collector_id;
-use mast_admin::resources::connectors::{client_id, identity_prefix, require_local_support};
+use mast_admin::resources::connectors::{client_id, identity_prefix};
 use mast_base::model::problem::Problem;
 use mast_config::connector::{Address, Connector, ConnectorType};
 use mast_connector::{State, Target, chat, preview, side_queue};
@@ -25,7 +25,6 @@ use mast_core::message::{Message, QoS};
 use mast_core::origin::Origin;
 use mast_core::time::Wall;
 use mast_expression::Input;
-use mast_nats::cluster_record::ORIGIN_FIELDS;
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 use utoipa::ToSchema;
@@ -77,22 +76,6 @@ fn overlap(a: &Connector, b: &Connector) -> bool {
     a.kind == b.kind
         && a.addresses.iter().any(|address| b.addresses.contains(address))
         && a.routes.local_filters().any(overlaps)
-}
-
-/// Refuses settings that an older edge of the cluster could not load. It would refuse a new key even with its default.
-pub(super) fn check_format_level(admin: &Admin, connector: &Connector) -> Result<(), Problem> {
-    if connector.is_set("oauth_extensions") {
-        admin.require_format_level(mast_nats::cluster_record::SASL_EXTENSIONS, "oauth_extensions")?;
-    }
-    let new_keys: &[&str] = match connector.kind {
-        ConnectorType::Local => return require_local_support(admin),
-        // The other OAuth keys need `oauth_token_url`.
-        ConnectorType::Kafka => &["compression", "tombstones", "oauth_token_url"],
-        ConnectorType::Postgres => &["upsert"],
-        _ => &[],
-    };
-    let Some(key) = new_keys.iter().find(|key| connector.is_set(key)) else { return Ok(()) };
-    admin.require_format_level(ORIGIN_FIELDS, &format!("{} connectors with {key}", connector.kind.name()))
 }
 
 /// The settings of a valid local connector.

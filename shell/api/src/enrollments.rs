@@ -7,7 +7,6 @@ use mast_admin::objects::enrollments::{EnrollmentObject, SerialObject};
 use mast_admin::state::Kind;
 use mast_base::model::problem::Problem;
 use mast_base::model::records::UserObject;
-use mast_nats::cluster_record::ENROLLMENTS;
 use mast_net::auth::enrollment::{LOGIN_PREFIX, SERIAL_RULE, digest_of, generate_code, is_serial};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -158,7 +157,7 @@ pub(super) fn check(caller: &Caller, enrollment: &EnrollmentObject) -> Result<()
     if let Some(tenant) = &enrollment.tenant {
         users::owned_by_file(&caller.admin, tenant, caller.reader())?;
     }
-    caller.admin.require_format_level(ENROLLMENTS, "enrollments")
+    Ok(())
 }
 
 /// A page of the objects whose names start with `first`.

@@ -17,7 +17,6 @@ use mast_core::identity::CONNECTOR_PREFIX;
 use mast_core::ids::TenantId;
 use mast_core::time::Wall;
 use mast_core::topic::check_filter;
-use mast_nats::cluster_record::{LARGE_FLEETS, ORIGIN_FIELDS};
 use serde::{Deserialize, Serialize};
 use std::io;
 use std::time::Duration;
@@ -32,8 +31,8 @@ const MAX_FILTER_BYTES: usize = 1024;
 const MAX_CLIENT_BYTES: usize = 255;
 const MAX_COUNTED_TOPICS: usize = 100_000;
 const COUNT_TIMEOUT: Duration = Duration::from_secs(5);
-/// Without a number, an erasure still covers the messages of an edge whose clock is ahead by less than this.
-const CLOCK_ALLOWANCE: Duration = Duration::from_secs(1);
+/// The pause in a cluster between ending the session and storing the erasure, which covers what is published meanwhile.
+const CLUSTER_PAUSE: Duration = Duration::from_secs(1);
 
 const NOT_REACHED: [&str; 5] = [
     "backups, recordings, packet traces and log files",
@@ -46,8 +45,6 @@ const NOT_REACHED_IN_CLUSTER: [&str; 2] = [
     "the copies that a core node keeps in nats/damaged after a repair",
     "the files of a core node that is down, until it has caught up",
 ];
-const NOT_REACHED_BY_TIME: &str =
-    "former wills and messages with a later receive time, because this cluster is below format level 6";
 
 #[derive(Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
@@ -173,10 +170,6 @@ fn check_room(admin: &Admin, tenant: &str) -> Result<(), Problem> {
     Ok(())
 }
 
-fn has_numbers(admin: &Admin) -> bool {
-    admin.require_format_level(ORIGIN_FIELDS, "numbered erasures").is_ok()
-}
-
 /// It is also at least the time, because a restored backup can have the messages that followed an erasure without its record.
 fn next_number(admin: &Admin, tenant: &str) -> u64 {
     let latest =
@@ -186,12 +179,12 @@ fn next_number(admin: &Admin, tenant: &str) -> u64 {
 
 async fn store(caller: Caller, object: ErasureObject) -> Result<ErasureObject, Problem> {
     if caller.admin.is_shared() {
-        tokio::time::sleep(CLOCK_ALLOWANCE).await;
+        tokio::time::sleep(CLUSTER_PAUSE).await;
     }
     let stored = caller.requester().change(|admin| async move {
         caller.tenant(&object.tenant)?;
         check_room(&admin, &object.tenant)?;
-        let number = has_numbers(&admin).then(|| next_number(&admin, &object.tenant));
+        let number = Some(next_number(&admin, &object.tenant));
         let object = ErasureObject { number, requested: admin.now(), ..object };
         let mut batch = admin.batch(&caller.who);
         {
@@ -204,10 +197,7 @@ async fn store(caller: Caller, object: ErasureObject) -> Result<ErasureObject, P
         }
         admin.commit(batch).await.map(|_| object)
     });
-    let stored = stored.await;
-    // Without a number, no message that follows the response may have the same time.
-    tokio::time::sleep(Duration::from_millis(1)).await;
-    stored
+    stored.await
 }
 
 /// Erases a device's session and stored messages. They are unreadable when the request returns, and leave the disk later.
@@ -222,7 +212,6 @@ async fn erase(
     let tenant_id = caller.tenant(&tenant)?;
     let admin = caller.admin.clone();
     check(&new)?;
-    admin.require_format_level(LARGE_FLEETS, "erasures")?;
     check_room(&admin, &tenant)?;
     // The session ends first, so that the erasure covers its will, presence and disconnect event.
     let sessions = SessionRequests { caller: &caller, tenant: &tenant, tenant_id };
@@ -242,9 +231,6 @@ async fn erase(
     }
     if new.client.is_none() {
         not_reached.push("sessions, wills and presence; add a client for those");
-    }
-    if !has_numbers(&admin) {
-        not_reached.push(NOT_REACHED_BY_TIME);
     }
     let leaves_disk_in_seconds = removal_seconds(&admin);
     let not_reached = not_reached.into_iter().map(str::to_owned).collect();

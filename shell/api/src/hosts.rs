@@ -1,7 +1,7 @@
 //! Routes with which the global operator approves and removes tenants' host names.
 
 use super::Routes;
-use super::tenant_identity::{check_format_level, stored};
+use super::tenant_identity::stored;
 use super::wire::{Body, Caller, Names, Page, Params, Part as PageQuery, answer, done, page_of};
 use axum::response::Response;
 use mast_admin::Admin;
@@ -73,7 +73,6 @@ async fn approve_host(
             Problem::invalid("tenant is required", "name the tenant that may use the host name").at("tenant")
         );
     }
-    check_format_level(&admin)?;
     let settings = Settings::from([("name".to_owned(), name.into())]);
     let name = HostSettings::parse(&settings)?.name;
     let approved = admin.change(|admin| async move {

@@ -33,7 +33,7 @@ async fn store_lock<T: Kind + Lockable>(
         let former = admin.state().get::<T>(&[&tenant, &name]).map(|stored| stored.value.clone());
         let former = former.ok_or_else(|| Problem::missing(T::KIND))?;
         let mut object = former.clone();
-        decide_lock(&caller, Some(&former), &mut object, Some(is_locked))?;
+        decide_lock(&caller, Some(&former), &mut object, Some(is_locked));
         caller.store(&admin, object).await
     });
     stored.await.map(|_| done())

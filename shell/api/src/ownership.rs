@@ -14,7 +14,6 @@ use mast_config::connector::is_valid_name;
 use mast_config::connector::shared::unmarked_name;
 use mast_config::tenant_identity::Part;
 use mast_core::identity::CONNECTOR_PREFIX;
-use mast_nats::cluster_record::LOCKS;
 use serde_json::json;
 
 /// The warning for a change that has taken an object from its tenant.
@@ -69,30 +68,18 @@ pub(super) fn check_session(caller: &Caller, client: &str) -> Result<(), Problem
 }
 
 /// Sets the lock of an object that replaces `former`. Only a global caller's `requested` lock counts.
-///
-/// Older edges cannot read a locked record, so below [`LOCKS`] the lock is left to be derived. A requested lock that
-/// cannot be derived is an error.
 pub(super) fn decide_lock<T: Lockable>(
     caller: &Caller,
     former: Option<&T>,
     object: &mut T,
     requested: Option<bool>,
-) -> Result<(), Problem> {
+) {
     let is_wanted =
         caller.tenant.is_none() && requested.unwrap_or_else(|| is_locked_after_change(former, &*object));
     // Storing "unlocked" would take the operator's permissions from a connector that no tenant has changed.
     let is_undecided = former.is_some_and(|former| former.stored_lock().is_none() && former.is_trusted());
-    if !is_wanted && is_undecided && requested.is_none() && caller.tenant.is_none() {
-        object.set_lock(None);
-        return Ok(());
-    }
-    if !is_wanted || former.is_some_and(|former| former.stored_lock() == Some(true)) {
-        object.set_lock(Some(is_wanted));
-        return Ok(());
-    }
-    let support = caller.admin.require_format_level(LOCKS, "locks");
-    object.set_lock(support.is_ok().then_some(true));
-    if requested.is_some() && !object.is_locked() { support } else { Ok(()) }
+    let stays_undecided = !is_wanted && is_undecided && requested.is_none() && caller.tenant.is_none();
+    object.set_lock((!stays_undecided).then_some(is_wanted));
 }
 
 /// Whether an audit record's copy of an object, which may be truncated, shows it as locked.

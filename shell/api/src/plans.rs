@@ -10,7 +10,6 @@ use mast_admin::objects::plans::{AssignmentObject, PlanLimit, PlanObject};
 use mast_admin::objects::rules::RuleSpec;
 use mast_admin::resources::declared::Declaration;
 use mast_admin::resources::plans::copies::{Missing, roll_out};
-use mast_admin::resources::plans::require_format_level;
 use mast_admin::state::{Kind, Stored};
 use mast_base::model::declared::StreamObject;
 use mast_base::model::problem::Problem;
@@ -215,7 +214,6 @@ pub(super) async fn write(
     caller.is_global()?;
     caller.may_write()?;
     let admin = Arc::clone(&caller.admin);
-    require_format_level(&admin)?;
     plan_change::check_name(&name)?;
     let worker = Arc::clone(&admin);
     let owner = name.clone();

@@ -7,7 +7,6 @@ use axum::response::Response;
 use mast_admin::Admin;
 use mast_base::model::declared::PresenceObject;
 use mast_base::model::problem::Problem;
-use mast_nats::cluster_record::DECLARATIONS;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 use utoipa_axum::routes;
@@ -45,7 +44,7 @@ pub(super) fn check_change(caller: &Caller, tenant: &str, enabled: bool) -> Resu
     if !enabled && is_of_plan(&caller.admin, tenant) {
         return Err(super::plans::owned_by_plan("presence"));
     }
-    if enabled { caller.admin.require_format_level(DECLARATIONS, "presence messages") } else { Ok(()) }
+    Ok(())
 }
 
 fn respond(admin: &Admin, tenant: &str) -> Response {

@@ -7,7 +7,6 @@ use axum::response::Response;
 use mast_admin::Admin;
 use mast_base::model::declared::ReceiptsObject;
 use mast_base::model::problem::Problem;
-use mast_nats::cluster_record::RECEIPTS;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 use utoipa_axum::routes;
@@ -28,9 +27,7 @@ pub struct ReceiptsChange {
 
 impl ReceiptsChange {
     pub(super) fn check(&self, admin: &Admin, tenant: &str) -> Result<(), Problem> {
-        if self.enabled {
-            admin.require_format_level(RECEIPTS, "receipts")
-        } else if is_of_plan(admin, tenant) {
+        if !self.enabled && is_of_plan(admin, tenant) {
             Err(super::plans::owned_by_plan("the receipts setting"))
         } else {
             Ok(())

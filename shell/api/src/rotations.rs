@@ -11,7 +11,6 @@ use mast_base::model::problem::Problem;
 use mast_core::ask::{Answer, Ask, SessionFilter};
 use mast_core::identity::publisher_of;
 use mast_core::ids::{ShardIx, TenantId};
-use mast_nats::cluster_record::LARGE_FLEETS;
 use mast_net::auth::rotations::listed_id;
 use serde::{Deserialize, Serialize};
 use std::cmp::Reverse;
@@ -113,7 +112,6 @@ async fn rotate_password(
     Body(new): Body<NewRotation>,
 ) -> Result<Response, Problem> {
     users::find_changeable(&caller, &tenant, &name)?;
-    caller.admin.require_format_level(LARGE_FLEETS, "password rotations")?;
     if !(1..=MAX_OVERLAP_SECS).contains(&new.expires_in) {
         let what = "the old password can work for one second to 366 days";
         return Err(

@@ -9,7 +9,7 @@ use mast_admin::access::tokens;
 use mast_admin::objects::plans::PlanObject;
 use mast_admin::objects::services::ServiceObject;
 use mast_admin::resources::plans::unknown_plan;
-use mast_admin::resources::services::{check_new, groups, require_format_level};
+use mast_admin::resources::services::{check_new, groups};
 use mast_admin::state::{Kind, Stored};
 use mast_base::model::problem::Problem;
 use mast_config::given::Settings;
@@ -257,7 +257,6 @@ async fn write(caller: Caller, name: String, change: ServiceChange, mode: Mode) 
     caller.is_global()?;
     caller.may_write()?;
     let admin = Arc::clone(&caller.admin);
-    require_format_level(&admin)?;
     check_not_of_file(&admin, &name)?;
     let (stored, secret) = caller.requester().change(move |_| commit(caller, name, change, mode)).await?;
     // The secret cannot be read again, so an error must not replace the response.

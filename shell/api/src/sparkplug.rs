@@ -6,7 +6,6 @@ use axum::response::Response;
 use mast_admin::Admin;
 use mast_base::model::declared::SparkplugObject;
 use mast_base::model::problem::Problem;
-use mast_nats::cluster_record::LARGE_FLEETS;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 use utoipa_axum::routes;
@@ -16,12 +15,6 @@ use utoipa_axum::routes;
 pub struct Sparkplug {
     /// Retains each NBIRTH and DBIRTH under `$sparkplug/certificates/`.
     pub enabled: bool,
-}
-
-impl Sparkplug {
-    pub fn check(&self, admin: &Admin) -> Result<(), Problem> {
-        if self.enabled { admin.require_format_level(LARGE_FLEETS, "Sparkplug certificates") } else { Ok(()) }
-    }
 }
 
 pub(super) fn routes() -> Routes {
@@ -52,7 +45,6 @@ async fn put_sparkplug(
 ) -> Result<Response, Problem> {
     let changed = caller.requester().change(|admin| async move {
         caller.tenant(&tenant)?;
-        wanted.check(&admin)?;
         let mut batch = admin.batch(&caller.who);
         match (is_enabled(&admin, &tenant), wanted.enabled) {
             (false, true) => batch.put(&admin.state(), SparkplugObject { tenant })?,

@@ -15,7 +15,6 @@ use mast_base::task;
 use mast_config::given::Settings;
 use mast_config::secret;
 use mast_config::tenant_identity::{InvalidSetting, Part};
-use mast_nats::cluster_record::{DATABASE_LOGINS, LARGE_FLEETS, TENANT_IDENTITY};
 use mast_net::auth::tenant_identity::{Prepared, RequestError};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -208,11 +207,6 @@ pub(super) async fn delete_identity(
     deleted.await.map(|_| done())
 }
 
-/// Fails in a cluster that may have an edge that cannot read these records.
-pub(super) fn check_format_level(admin: &Admin) -> Result<(), Problem> {
-    admin.require_format_level(TENANT_IDENTITY, "identity settings")
-}
-
 /// The settings that determine where requests go.
 fn destination(settings: &Settings) -> [Option<&Value>; 3] {
     ["url", "jwks_url", "ca"].map(|key| settings.get(key))
@@ -327,13 +321,6 @@ pub(super) async fn prepare(
     if let Some(former) = former {
         ownership::check(caller, former)?;
     }
-    check_format_level(&caller.admin)?;
-    if part == Part::Authorization {
-        caller.admin.require_format_level(LARGE_FLEETS, "authorization services")?;
-    }
-    if part == Part::Postgres {
-        caller.admin.require_format_level(DATABASE_LOGINS, "logins from PostgreSQL")?;
-    }
     let before = former.map(|former| former.settings.expose().clone()).unwrap_or_default();
     let settings = changed(part, &before, change, merge)?;
     let approved = match (part, decisions.approved, former) {
@@ -364,7 +351,7 @@ pub(super) async fn prepare(
             .approved
             .unwrap_or(former.is_some_and(|former| former.approved && former.claims == object.claims));
     }
-    ownership::decide_lock(caller, former, &mut object, decisions.locked)?;
+    ownership::decide_lock(caller, former, &mut object, decisions.locked);
     Ok(object)
 }
 

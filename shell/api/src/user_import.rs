@@ -2,9 +2,7 @@
 
 use super::Routes;
 use super::user_csv::{self, Digests, rejected};
-use super::users::{
-    NewUser, check_credential, check_hash_level, check_new, creation_time, hash_of, new_user, owned_by_file,
-};
+use super::users::{NewUser, check_credential, check_new, creation_time, hash_of, new_user, owned_by_file};
 use super::wire::{Caller, Names, answer};
 use axum::body::Body;
 use axum::response::Response;
@@ -249,7 +247,6 @@ fn check(admin: &Admin, tenant: &str, body: Vec<u8>) -> Result<Checked, Problem>
         {
             user.hash = Some(quick_hash(password.as_bytes()).map_err(|_| Problem::no_random())?.to_string());
         }
-        check_hash_level(admin, user.hash.as_deref())?;
     }
     if users.iter().filter(|user| user.password.is_some()).count() > MAX_PASSWORDS {
         mistakes

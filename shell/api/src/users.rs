@@ -13,7 +13,6 @@ use mast_base::model::problem::Problem;
 use mast_base::model::records::{Object, UserObject};
 use mast_core::activity::contains;
 use mast_core::identity::{RESERVED_USER_REASON, is_reserved_user};
-use mast_nats::cluster_record::FOREIGN_HASHES;
 use mast_net::auth::hash::{HashCost, HashProblem, StoredHash};
 use mast_net::auth::permissions::Reader;
 use serde::{Deserialize, Serialize};
@@ -286,14 +285,6 @@ fn check_hash(hash: &str) -> Result<(), Problem> {
     }
 }
 
-/// Fails if the cluster may have an edge that cannot verify this hash.
-pub(super) fn check_hash_level(admin: &Admin, hash: Option<&str>) -> Result<(), Problem> {
-    if hash.is_some_and(|text| StoredHash::parse(text).is_ok_and(|hash| hash.is_foreign())) {
-        admin.require_format_level(FOREIGN_HASHES, "hashes of this kind")?;
-    }
-    Ok(())
-}
-
 /// Hashes a password, or validates a given hash. See [`Admin::hash`].
 pub(super) async fn hash_of(
     caller: &Caller,
@@ -302,7 +293,6 @@ pub(super) async fn hash_of(
 ) -> Result<Option<String>, Problem> {
     let password = password.map(Zeroizing::new);
     check_credential(password.as_deref().map(String::as_str), hash.as_deref())?;
-    check_hash_level(&caller.admin, hash.as_deref())?;
     let Some(password) = password else { return Ok(hash) };
     let create = move || StoredHash::create(password.as_bytes());
     let created = caller.admin.hash(caller.tenant.as_deref(), HashCost::NEW, create).await?;

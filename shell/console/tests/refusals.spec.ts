@@ -92,22 +92,6 @@ test("disables a new group or alarm webhook while a node rule denies its subscri
   await ui.save();
 });
 
-test("follows the format level, and offers a feature if the level is unknown", async ({ page, ui, broker }) => {
-  const report = (format_level: number) =>
-    page.route("**/v1/cluster", (route) => route.fulfill({ json: { format_level, supported_format_level: 5 } }));
-  await report(3);
-  await ui.logIn(`${broker.consoleUrl}#/streams`, broker.token());
-  const create = button(page, "New stream");
-  await expect(page.getByRole("alert")).toContainText('level 3. Run "mast cluster upgrade"');
-
-  await page.route("**/v1/cluster", (route) => route.abort());
-  await ui.polled(expect(create).toBeEnabled());
-  await report(3);
-  await ui.polled(expect(create).toBeDisabled());
-  await report(5);
-  await ui.polled(expect(create).toBeEnabled());
-});
-
 test("disables starting a connector if a node rule denies a route", async ({ page, ui, broker, defer }) => {
   const target = await startTarget();
   defer(target.stop);

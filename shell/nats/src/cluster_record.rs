@@ -10,46 +10,6 @@ const FORMAT_KEY: &str = "mast.format";
 const MAX_BYTES_KEY: &str = "mast.max_bytes";
 /// The format level of a single stream.
 pub const SINGLE_STREAM: u64 = 1;
-/// The format level at which a message can be stored for some sessions only.
-pub const RESTRICTED_MESSAGES: u64 = 3;
-/// The format level at which tenants can store their own authenticators and host names.
-pub const TENANT_IDENTITY: u64 = 4;
-/// The format level at which messages have an origin.
-pub const ORIGIN: u64 = 4;
-/// The format level at which tenants can declare groups and streams.
-pub const DECLARATIONS: u64 = 4;
-/// The format level with cursor pages, deeper partition keys and feeds that the relay filters.
-pub const LARGE_FLEETS: u64 = 5;
-/// The format level at which origins have optional fields, such as an erasure number.
-pub const ORIGIN_FIELDS: u64 = 6;
-/// The format level with the password hashes of EMQX, Django and mosquitto-go-auth.
-pub const FOREIGN_HASHES: u64 = 6;
-/// The format level at which the stored JWT authenticator can have `match_user_name` and `allow_no_expiry`.
-pub const TOKEN_OPTIONS: u64 = 6;
-/// The format level at which new drops have an admin object of their own.
-pub const RECENT_DROPS: u64 = 6;
-/// The format level at which the operator's lock on a connector or an identity part is stored.
-pub const LOCKS: u64 = 7;
-/// The format level with enrollments.
-pub const ENROLLMENTS: u64 = 7;
-/// The format level with plans.
-pub const PLANS: u64 = 7;
-/// The format level with shared connectors.
-pub const SHARED_CONNECTORS: u64 = 7;
-/// The format level with receipts.
-pub const RECEIPTS: u64 = 7;
-/// The format level with services.
-pub const SERVICES: u64 = 7;
-/// The level from which every edge can load a Kafka connector with `oauth_extensions`.
-pub const SASL_EXTENSIONS: u64 = 7;
-/// The level from which every edge can read a tenant's identity part `postgres`.
-pub const DATABASE_LOGINS: u64 = 7;
-/// The level from which every edge checks a delayed publish against the rules of its publisher.
-pub const DELAYED_PUBLISHES: u64 = 7;
-/// The format level with the marker of a tenant's online restore.
-pub const ONLINE_RESTORE: u64 = 7;
-/// Edges that support this format level choose the same edge for every background job.
-pub const ONE_RESPONSIBLE_EDGE: u64 = 7;
 /// The oldest format level that the broker runs on. Data of an earlier one is migrated first.
 pub const OLDEST: u64 = 7;
 /// The level of a new cluster. A feature that needs a new level gets a constant here, and asks [`crate::log::Log::supports`].

@@ -17,7 +17,6 @@ pub use mast_jobs::alarms::cluster::QUORUM;
 use mast_jobs::alarms::cluster::{ClusterAlarms, Round};
 use mast_jobs::alarms::{Action, Alarm, Alarms, Event, KEEP_MS, Owner, PastAlarm};
 use mast_jobs::responsible::is_responsible;
-use mast_nats::cluster_record::DECLARATIONS;
 use mast_obs::metrics::Samples;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, Weak};
@@ -217,7 +216,6 @@ fn is_served(admin: &Admin, owner: &Owner) -> bool {
 
 /// Stores these records, and deletes expired ones of other nodes.
 async fn save(admin: &Arc<Admin>, owners: Vec<Owner>) -> Result<(), Problem> {
-    admin.require_format_level(DECLARATIONS, "past alarms")?;
     let saved = admin.change(|admin| async move {
         let AlarmHistory { node, alarms, .. } = &admin.past_alarms;
         let mut batch = admin.batch(SELF);

@@ -20,7 +20,6 @@ use mast_core::tenant::registry::OWN;
 use mast_core::time::Wall;
 use mast_core::topic::RetainedCursor;
 use mast_jobs::erasures::{Action, Completion, Erasures, Event, Name, TenantState, Unfinished};
-use mast_nats::cluster_record::ONE_RESPONSIBLE_EDGE;
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -86,25 +85,13 @@ async fn perform(admin: &Arc<Admin>, action: Action) -> Event {
 }
 
 async fn observe(admin: &Admin) -> Event {
-    let is_responsible = is_responsible(admin).await;
+    let is_responsible = admin.is_responsible().await == Ok(true);
     let state = admin.state();
     let unfinished = unfinished(&state).map(|object| {
         let name = Name { tenant: object.tenant.clone(), id: object.id.clone() };
         (name, Unfinished { requested: object.requested, tenant: tenant_state(admin, &object.tenant) })
     });
     Event::Observed { unfinished: unfinished.collect(), is_responsible }
-}
-
-/// An edge of an earlier release expects the first edge by name to do the work. While one is registered, so do all.
-async fn is_responsible(admin: &Admin) -> bool {
-    let log = admin.control.shared_store().map(|store| store.log());
-    if log.is_some_and(|log| log.edge_levels().iter().any(|(_, level)| *level < ONE_RESPONSIBLE_EDGE)) {
-        return admin
-            .edge
-            .get()
-            .is_some_and(|edge| edge.members.edges().first() == Some(&edge.members.me.name));
-    }
-    admin.is_responsible().await == Ok(true)
 }
 
 fn tenant_state(admin: &Admin, tenant: &str) -> TenantState {

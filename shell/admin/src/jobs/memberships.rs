@@ -6,7 +6,6 @@ use crate::objects::connector_name::ConnectorName;
 use crate::resources::connectors::shared::membership::{
     Scope, due, finished_deletions, free_names, take_steps,
 };
-use crate::resources::connectors::shared::require_format_level;
 use mast_base::model::problem::Problem;
 use mast_base::ticks::until_tick;
 use std::collections::BTreeSet;
@@ -44,7 +43,7 @@ async fn poll(admin: &Arc<Admin>, earlier: &mut Leftovers) -> Result<(), Problem
     let overdue = steps.intersection(&earlier.steps).cloned().collect();
     let has_deletion = !finished_deletions(admin).is_empty();
     let is_deletion_overdue = has_deletion && earlier.has_deletion;
-    let is_finished = steps.is_empty() && !has_deletion && require_format_level(admin).is_ok();
+    let is_finished = steps.is_empty() && !has_deletion;
     *earlier = Leftovers { steps, has_deletion, finished_at: is_finished.then_some(next_change) };
     take_steps(admin, overdue).await?;
     if is_deletion_overdue { admin.change(free_names).await } else { Ok(()) }

@@ -20,7 +20,6 @@ use mast_core::declared::anchor_id;
 use mast_core::identity::ClientType;
 use mast_core::ids::TenantId;
 use mast_core::topic;
-use mast_nats::cluster_record::DECLARATIONS;
 use mast_runtime::accept::local;
 use serde_json::json;
 use std::collections::BTreeMap;
@@ -254,7 +253,6 @@ pub async fn discard_anchor(admin: &Admin, tenant: TenantId, name: &str) -> Resu
 
 /// Checks and stores an object, and returns it with its revision. Call it only within [`Admin::change`].
 pub async fn store<T: Declaration>(admin: &Admin, who: &str, object: T) -> Result<(T, u64), Problem> {
-    admin.require_format_level(DECLARATIONS, "groups and streams")?;
     let (kind, tenant) = (T::KIND, object.tenant().unwrap_or_default().to_owned());
     let former = T::table(&admin.state()).get(&object.name()).cloned();
     match &former {

@@ -16,8 +16,8 @@ use mast_admin::objects::connector_name::ConnectorName;
 use mast_admin::objects::plans::PlanObject;
 use mast_admin::objects::shared_connectors::{MemberObject, Phase, SharedConnectorObject};
 use mast_admin::resources::connectors::identity_prefix;
+use mast_admin::resources::connectors::shared::Definition;
 use mast_admin::resources::connectors::shared::membership::{self, Scope};
-use mast_admin::resources::connectors::shared::{Definition, require_format_level};
 use mast_admin::resources::plans::unknown_plan;
 use mast_base::masking::mask_text;
 use mast_base::model::problem::Problem;
@@ -150,7 +150,6 @@ pub(crate) fn prepare(
 ) -> Result<SharedConnectorObject, Problem> {
     may_change(caller, name)?;
     check_valid_name(name)?;
-    require_format_level(&caller.admin)?;
     let stored = caller.admin.state().get::<SharedConnectorObject>(&[name]).cloned();
     let former = stored.as_ref().map(|stored| &stored.value);
     if former.is_some_and(SharedConnectorObject::is_deleted) {
@@ -309,7 +308,6 @@ async fn commit_deletion(caller: Caller, name: String) -> Result<(), Problem> {
         None if has_members => caller.check_match(0)?,
         None => return Err(Problem::missing("shared connector")),
     }
-    require_format_level(admin)?;
     let mut batch = admin.batch(&caller.who);
     batch.put_unaudited(SharedConnectorObject::deleted(&name))?;
     batch.note("delete", format!("{}/{name}", SharedConnectorObject::KIND), None)?;

@@ -6,7 +6,6 @@ use super::summary::Summary;
 use mast_admin::Admin;
 use mast_admin::objects::alarms::Alarm;
 use mast_admin::objects::shared_connectors::{MemberObject, Phase, SharedConnectorObject};
-use mast_admin::resources::connectors::shared::require_format_level;
 use mast_admin::state::Kind;
 use mast_config::connector::shared::marked_name;
 use mast_connector::State;
@@ -59,10 +58,6 @@ fn finding(admin: &Admin, name: &str, summary: &Summary, is_complete: bool) -> O
             "is not defined or is invalid, but its tenants still collect messages for it; define it again, or run `mast connector delete --shared {name}`"
         );
         return is_complete.then_some(Finding { is_critical: false, text });
-    }
-    if let Err(problem) = require_format_level(admin) {
-        let text = format!("does not run, because {}; {}", problem.what, problem.way_out);
-        return Some(Finding { is_critical: true, text });
     }
     failure(name, summary, admin.now()).or_else(|| {
         let definition = admin.shared_connectors().remove(name)?;

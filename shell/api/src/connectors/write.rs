@@ -91,7 +91,7 @@ pub(crate) fn prepare(
     // Before validation, which would judge a stale change against settings that its sender has not seen.
     caller.check_match(stored.as_ref().map_or(0, |stored| stored.revision))?;
     let mut object = validated(caller, connector, former, change, merge, decisions.approved)?;
-    ownership::decide_lock(caller, former, &mut object, decisions.locked)?;
+    ownership::decide_lock(caller, former, &mut object, decisions.locked);
     Ok(object)
 }
 
@@ -119,7 +119,6 @@ fn validated(
         .target(&admin.control)
         .map_err(|errors| invalid_settings(&errors, Some(object.tenant.as_str()), &object.name))?;
     check_target(&target)?;
-    connector_checks::check_format_level(admin, &target.connector)?;
     object.unifies_numbers = Arc::make_mut(&mut target.connector).unify_numbers();
     let before = former.and_then(|former| former.target(&admin.control).ok());
     connector_checks::check_remote_identity(caller, before.as_ref(), &target)?;

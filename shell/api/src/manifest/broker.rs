@@ -145,7 +145,6 @@ impl Declarable for AuthenticatorObject {
         let object = AuthenticatorObject { name, enabled, settings };
         let previous = former.map(|former| former.settings.clone()).unwrap_or_default();
         authenticators::check_placeholders(&object, &previous)?;
-        authenticators::check_level(&wanted.caller.admin, &object)?;
         Ok(blocking(move || object.prepare().map(|_| object)).await?)
     }
 

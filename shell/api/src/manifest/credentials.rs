@@ -32,7 +32,6 @@ async fn hash_of(
     let caller = wanted.caller;
     if password.is_some() || hash.as_deref() != stored {
         users::check_credential(password.as_deref(), hash.as_deref())?;
-        users::check_hash_level(&caller.admin, hash.as_deref())?;
     }
     let Some(password) = password else {
         return hash.ok_or_else(|| Mistakes::at("", "password or hash is required"));

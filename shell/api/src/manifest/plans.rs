@@ -13,7 +13,7 @@ use crate::wire::{Caller, Names, check_description};
 use mast_admin::Admin;
 use mast_admin::objects::plans::{AssignmentObject, PlanLimit, PlanObject};
 use mast_admin::resources::declared::Declaration;
-use mast_admin::resources::plans::{require_format_level, unknown_plan};
+use mast_admin::resources::plans::unknown_plan;
 use mast_base::model::declared::{GroupObject, StreamObject};
 use mast_base::model::problem::Problem;
 use mast_base::model::records::LimitObject;
@@ -122,7 +122,6 @@ impl Declarable for PlanObject {
         let admin = Arc::clone(&wanted.caller.admin);
         let name = wanted.name();
         let spec = wanted.spec.clone();
-        require_format_level(&admin)?;
         plan_change::check_name(&name)?;
         let parsed = wanted.caller.requester().compute(move || Ok(parse_plan(&admin, name, &spec))).await?;
         let plan = parsed?;
@@ -172,7 +171,6 @@ impl Declarable for AssignmentObject {
         let admin = &wanted.caller.admin;
         if former.is_none_or(|former| former.plan != plan) {
             wanted.caller.is_global()?;
-            require_format_level(admin)?;
             // The sender of a dry run may be about to create the plan.
             if !wanted.dry_run && admin.state().get::<PlanObject>(&[plan.as_str()]).is_none() {
                 return Err(unknown_plan(&plan).into());

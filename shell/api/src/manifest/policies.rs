@@ -183,7 +183,6 @@ impl Declarable for SparkplugObject {
 
     async fn build(wanted: &Wanted<'_>, _: Option<&Self>) -> Result<Self, Mistakes> {
         let keys: Sparkplug = typed(&wanted.spec, &json!({ "enabled": true }))?;
-        keys.check(&wanted.caller.admin)?;
         Ok(SparkplugObject { tenant: if keys.enabled { wanted.tenant() } else { String::new() } })
     }
 

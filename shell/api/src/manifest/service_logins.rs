@@ -6,7 +6,7 @@ use crate::services;
 use crate::wire::{Caller, Names};
 use mast_admin::Admin;
 use mast_admin::objects::services::ServiceObject;
-use mast_admin::resources::services::{MAX_SERVICES, check_new, digest_in, require_format_level};
+use mast_admin::resources::services::{MAX_SERVICES, check_new, digest_in};
 use mast_base::model::problem::Problem;
 use serde_json::json;
 
@@ -33,7 +33,6 @@ impl Declarable for ServiceObject {
     async fn build(wanted: &Wanted<'_>, former: Option<&Self>) -> Result<Self, Mistakes> {
         let admin = &wanted.caller.admin;
         let name = wanted.name();
-        require_format_level(admin)?;
         services::check_not_of_file(admin, &name)?;
         let parsed = mast_config::service::parse(&name, &wanted.spec)
             .map_err(|errors| Mistakes::of_settings(errors, &format!("service.{name}.")))?;

@@ -15,7 +15,7 @@ use mast_cluster::{Guard, start_link};
 use mast_config::{Cluster, Config, Role};
 use mast_core::store::port::Restored;
 use mast_core::tenant::registry::Registry;
-use mast_nats::{LogSettings, NatsStore, cluster_record};
+use mast_nats::{LogSettings, NatsStore};
 use mast_obs::{Health, Metrics};
 use mast_runtime::backup::file::Manifest;
 use mast_runtime::backup::load::{self, Loader};
@@ -202,17 +202,6 @@ impl Offline {
         client.log().cluster_id().map(str::to_owned)
     }
 
-    /// Fails if a cluster is below the format level `needed`.
-    pub fn check_level(&self, needed: u64) -> io::Result<()> {
-        let StoreHandle::Shared(client) = &self.store else { return Ok(()) };
-        match Some(client.log().level()).filter(|level| *level < needed) {
-            Some(level) => Err(io::Error::other(format!(
-                "the cluster is at format level {level}; run `mast cluster upgrade` first"
-            ))),
-            None => Ok(()),
-        }
-    }
-
     /// Lets the edges of a lost cluster join this one.
     pub fn mark_restored(&self) -> io::Result<()> {
         let (StoreHandle::Shared(client), Some(runtime)) = (&self.store, &self.runtime) else {
@@ -235,9 +224,8 @@ impl Offline {
         runtime.block_on(log.set_connector_naming(naming.as_deref())).map_err(io::Error::other)
     }
 
-    /// Fails if a cluster has a running edge, or a format level that cannot hold a backup.
+    /// Fails if a cluster has a running edge.
     pub fn check_cluster(&self) -> io::Result<()> {
-        self.check_level(cluster_record::RESTRICTED_MESSAGES)?;
         let advise = |error| io::Error::other(format!("{error}; restart a core,edge node with --role core"));
         self.check_no_edges().map_err(advise)
     }

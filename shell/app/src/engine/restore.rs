@@ -4,26 +4,12 @@
 use super::offline::Offline;
 use bytes::Bytes;
 use mast_admin::jobs::restore::checked::{CheckedBackup, Plan, Progress, has_stored_data};
-use mast_admin::objects::enrollments::{EnrolledObject, EnrollmentObject, SerialObject};
-use mast_admin::objects::plans::{AssignmentObject, PlanObject, SetupObject};
 use mast_admin::objects::restores::RestoreObject;
-use mast_admin::objects::rotations::RotationObject;
-use mast_admin::objects::services::{ServiceGroupObject, ServiceObject};
-use mast_admin::objects::shared_connectors::{MemberObject, SharedConnectorObject};
-use mast_admin::objects::tenant_identity::IdentityObject;
 use mast_admin::state::{StoredObject, UNFINISHED_RESTORE};
-use mast_base::model::declared::PresenceObject;
-use mast_base::model::declared::{GroupObject, StreamObject};
-use mast_base::model::declared::{ReceiptsObject, SparkplugObject};
-use mast_base::model::erasure::ErasureObject;
 use mast_base::model::kinds::is_statistics;
-use mast_base::model::records::{
-    AuditObject, LOCKED_FORMAT, MarkObject, Object, TenantObject, decode, key, key_of,
-};
-use mast_config::tenant_identity::Part;
+use mast_base::model::records::{AuditObject, MarkObject, Object, TenantObject, key, key_of};
 use mast_config::{Config, Role};
 use mast_core::ids::TenantId;
-use mast_nats::cluster_record::{LOCKS, ORIGIN_FIELDS, PLANS};
 use mast_runtime::backup::file::FileError;
 use mast_runtime::backup::load::{delete, put};
 use mast_runtime::platform::Machine;
@@ -106,64 +92,6 @@ impl Backup {
     ) -> io::Result<()> {
         let refuse = |text: String| Err(io::Error::other(text));
         target.check_cluster()?;
-        if plan.objects.iter().any(|object| object.kind == IdentityObject::KIND) {
-            target.check_level(mast_nats::cluster_record::TENANT_IDENTITY)?;
-        }
-        if plan.objects.iter().any(|object| {
-            [GroupObject::KIND, StreamObject::KIND, PresenceObject::KIND].contains(&object.kind)
-        }) {
-            target.check_level(mast_nats::cluster_record::DECLARATIONS)?;
-        }
-        if plan.objects.iter().any(|object| {
-            [RotationObject::KIND, SparkplugObject::KIND, ErasureObject::KIND].contains(&object.kind)
-                || object.kind == IdentityObject::KIND
-                    && object.key.as_bytes().ends_with(Part::Authorization.name().as_bytes())
-        }) {
-            target.check_level(mast_nats::cluster_record::LARGE_FLEETS)?;
-        }
-        if plan.objects.iter().any(|object| {
-            object.kind == IdentityObject::KIND
-                && object.key.as_bytes().ends_with(Part::Postgres.name().as_bytes())
-        }) {
-            target.check_level(mast_nats::cluster_record::DATABASE_LOGINS)?;
-        }
-        let mut erasures = plan.objects.iter().filter(|object| object.kind == ErasureObject::KIND);
-        if erasures.any(|object| {
-            decode::<ErasureObject>(&object.value).is_ok_and(|erasure| erasure.number.is_some())
-        }) {
-            target.check_level(ORIGIN_FIELDS)?;
-        }
-        let of_enrollments = [EnrollmentObject::KIND, SerialObject::KIND, EnrolledObject::KIND];
-        if plan.objects.iter().any(|object| of_enrollments.contains(&object.kind)) {
-            target.check_level(mast_nats::cluster_record::ENROLLMENTS)?;
-        }
-        if plan.objects.iter().any(|object| object.value.first() == Some(&LOCKED_FORMAT)) {
-            target.check_level(LOCKS)?;
-        }
-        if plan.objects.iter().any(|object| object.kind == ReceiptsObject::KIND) {
-            target.check_level(mast_nats::cluster_record::RECEIPTS)?;
-        }
-        let of_plans = [PlanObject::KIND, AssignmentObject::KIND, SetupObject::KIND];
-        if plan.objects.iter().any(|object| of_plans.contains(&object.kind)) {
-            target.check_level(PLANS)?;
-        }
-        if plan
-            .objects
-            .iter()
-            .any(|object| [SharedConnectorObject::KIND, MemberObject::KIND].contains(&object.kind))
-        {
-            target.check_level(mast_nats::cluster_record::SHARED_CONNECTORS)?;
-        }
-        if let Some(level) = self.origin_level {
-            target.check_level(level)?;
-        }
-        if plan
-            .objects
-            .iter()
-            .any(|object| [ServiceObject::KIND, ServiceGroupObject::KIND].contains(&object.kind))
-        {
-            target.check_level(mast_nats::cluster_record::SERVICES)?;
-        }
         target.store.export().begin()?;
         if let Some(earlier) = &target.unfinished
             && !(force && self.replaces(Some(earlier.as_str()).filter(|name| !name.is_empty())))

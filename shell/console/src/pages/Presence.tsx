@@ -19,12 +19,11 @@ export function Presence() {
   );
   return (
     <Page title="Presence" summary={`Lets applications of tenant ${tenant} see which clients are online.`}>
-      <FeatureSwitch name="presence" feature="Presence messages" {...PRESENCE_TEXT}>
+      <FeatureSwitch name="presence" {...PRESENCE_TEXT}>
         {retainedLink("$presence/#", "See the presence messages")}
       </FeatureSwitch>
       <FeatureSwitch
         name="sparkplug"
-        feature="Sparkplug certificates"
         label="Retain Sparkplug birth certificates"
         description="The broker retains each NBIRTH and DBIRTH under $sparkplug/certificates/. They stay if you turn this off."
       >

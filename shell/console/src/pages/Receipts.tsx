@@ -15,7 +15,7 @@ export function Receipts() {
   const { tenant } = useScope();
   return (
     <Page title="Receipts" summary={`Lets applications of tenant ${tenant} learn whether a command has arrived.`}>
-      <FeatureSwitch name="receipts" feature="Receipts" {...RECEIPTS_TEXT}>
+      <FeatureSwitch name="receipts" {...RECEIPTS_TEXT}>
         <Group justify="space-between">
           <Heading>Recent receipts</Heading>
           <RefreshButton />

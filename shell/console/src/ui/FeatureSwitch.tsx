@@ -1,15 +1,13 @@
 import { useQuery } from "@tanstack/react-query";
 import type { ReactNode } from "react";
 import { api, bodyOf } from "../api/client";
-import { useUpgradeHint, type Feature } from "../api/formatLevel";
 import { useScope } from "../app/scope";
-import { ErrorAlert, Warning } from "./alerts";
+import { ErrorAlert } from "./alerts";
 import { Loading } from "./Page";
 import { SettingSwitch } from "./SettingSwitch";
 
 interface Props {
   name: "presence" | "receipts" | "sparkplug";
-  feature: Feature;
   label: string;
   description: string;
   /** Shown while the feature is on. */
@@ -17,7 +15,7 @@ interface Props {
 }
 
 /** Turns a feature on or off for the tenant on screen. */
-export function FeatureSwitch({ name, feature, label, description, children }: Props) {
+export function FeatureSwitch({ name, label, description, children }: Props) {
   const { tenant } = useScope();
   const params = { path: { tenant } };
   const route = `/tenants/{tenant}/${name}` as const;
@@ -26,8 +24,6 @@ export function FeatureSwitch({ name, feature, label, description, children }: P
     queryKey,
     queryFn: () => bodyOf(api.GET(route, { params })),
   });
-  // Turning a feature off works at every format level.
-  const upgradeHint = useUpgradeHint(data?.enabled === false ? feature : undefined);
   return (
     <>
       <ErrorAlert error={error} />
@@ -38,12 +34,10 @@ export function FeatureSwitch({ name, feature, label, description, children }: P
           description={description}
           enabled={data.enabled}
           owner={data.owner}
-          disabled={Boolean(upgradeHint)}
           save={(enabled) => api.PUT(route, { params, body: { enabled } })}
           queryKey={queryKey}
         />
       )}
-      {upgradeHint && <Warning>{upgradeHint}</Warning>}
       {data?.enabled && children}
     </>
   );

@@ -10,14 +10,13 @@ interface Props {
   description: string;
   enabled: boolean;
   owner?: string;
-  disabled?: boolean;
   save: (enabled: boolean) => Promise<unknown>;
   /** The query that `enabled` comes from. */
   queryKey: QueryKey;
 }
 
 /** A switch that saves at once. */
-export function SettingSwitch({ label, description, enabled, owner, disabled, save, queryKey }: Props) {
+export function SettingSwitch({ label, description, enabled, owner, save, queryKey }: Props) {
   const mayChange = useHasRole("admin");
   const change = useMutation({ mutationFn: save, onSettled: () => cache.invalidateQueries({ queryKey }) });
   const lock = lockOf(owner);
@@ -30,7 +29,7 @@ export function SettingSwitch({ label, description, enabled, owner, disabled, sa
             label={label}
             description={description}
             checked={change.isPending ? change.variables : enabled}
-            disabled={!mayChange || Boolean(lock) || disabled}
+            disabled={!mayChange || Boolean(lock)}
             onChange={(event) => change.isPending || change.mutate(event.target.checked)}
           />
           {lock}

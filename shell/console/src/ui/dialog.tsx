@@ -2,7 +2,6 @@ import { Button, Group, Modal, Stack, type ButtonProps } from "@mantine/core";
 import { useMutation } from "@tanstack/react-query";
 import { createContext, isValidElement, useContext, useRef, useState, type ReactNode } from "react";
 import { cache } from "../api/cache";
-import { useUpgradeHint, type Feature } from "../api/formatLevel";
 import type { Operation } from "../api/nodeRules";
 import { useHasRole, type Role } from "../app/scope";
 import { Warning } from "./alerts";
@@ -37,18 +36,15 @@ type OpenerProps = Omit<ButtonProps, "children"> & {
   needs?: Role;
   /** The reason why the broker would refuse the action now. It disables the button and becomes its tooltip. */
   unavailable?: string | false;
-  /** Disables the button while the cluster's format level is too low for this feature. */
-  feature?: Feature;
   children: ReactNode;
 };
 
 /** A button that opens its child dialog. It is hidden from roles below `needs`. */
-export function DialogButton({ label, needs = "admin", unavailable, feature, children, ...props }: OpenerProps) {
+export function DialogButton({ label, needs = "admin", unavailable, children, ...props }: OpenerProps) {
   const show = useContext(ShowDialog);
-  const reason = useUpgradeHint(feature) ?? unavailable;
   if (!useHasRole(needs)) return null;
   return (
-    <Button {...props} disabled={Boolean(reason)} title={reason || undefined} onClick={() => show(children)}>
+    <Button {...props} disabled={Boolean(unavailable)} title={unavailable || undefined} onClick={() => show(children)}>
       {label}
     </Button>
   );

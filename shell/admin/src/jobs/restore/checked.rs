@@ -12,7 +12,6 @@ use mast_core::ids::TenantId;
 use mast_core::store::key::Key;
 use mast_core::store::position::{Position, Seq};
 use mast_core::tenant::registry::{Registry, check_name};
-use mast_nats::cluster_record::{ORIGIN, ORIGIN_FIELDS};
 use mast_runtime::backup::file::{FileError, Frame, Manifest, Reader, Totals};
 use mast_runtime::backup::history_gaps::HistoryGaps;
 use mast_runtime::backup::load::Loader;
@@ -33,8 +32,6 @@ pub struct CheckedBackup {
     pub totals: Totals,
     pub tenants: Vec<String>,
     objects: Vec<AdminRecord>,
-    /// The format level that the origins of its messages need, if any has one.
-    pub origin_level: Option<u64>,
     gaps: HistoryGaps,
 }
 
@@ -84,23 +81,12 @@ impl CheckedBackup {
         // them better.
         let mut records = Records::default();
         let mut unreadable = None;
-        let mut origin_level = None;
         let mut gaps = HistoryGaps::default();
         loop {
             let frame = reader.next(TenantId(0))?;
             unreadable = unreadable.or(records.follow(frame.as_ref()).err());
             if let Some(frame) = &frame {
                 gaps.follow(frame);
-            }
-            if let Some(
-                Frame::Retained(_, message)
-                | Frame::History(message)
-                | Frame::Logged(mast_store::export::Logged::Message(_, message, _)),
-            ) = &frame
-            {
-                let level =
-                    message.origin().map(|origin| if origin.has_fields() { ORIGIN_FIELDS } else { ORIGIN });
-                origin_level = origin_level.max(level);
             }
             match frame {
                 None => break,
@@ -132,7 +118,7 @@ impl CheckedBackup {
             )));
         }
         let totals = reader.totals().clone();
-        Ok(CheckedBackup { file, manifest, totals, tenants, objects, origin_level, gaps })
+        Ok(CheckedBackup { file, manifest, totals, tenants, objects, gaps })
     }
 
     /// Fills `buffer` from the file.

@@ -12,7 +12,6 @@ use mast_base::sync::lock;
 use mast_base::task;
 use mast_core::ids::NodeId;
 use mast_jobs::tenant_restore::Attempt;
-use mast_nats::cluster_record::ONLINE_RESTORE;
 use serde::{Deserialize, Serialize};
 use std::collections::VecDeque;
 use std::fs::File;
@@ -209,7 +208,6 @@ pub async fn begin(
     force: bool,
 ) -> Result<RestoreStatus, Problem> {
     let Upload { tenant, bytes, part_bytes } = upload;
-    admin.require_format_level(ONLINE_RESTORE, "online restores")?;
     admin.catch_up().await;
     steps::admit(admin, &tenant, force, false).await?;
     let directory = admin.control.config().data_dir.clone();

@@ -14,7 +14,6 @@ mod task;
 pub use activation::{ActivationError, activate};
 pub use identity::naming_of_stopped_node;
 pub(crate) use identity::portable_naming;
-pub use own_tenant::require_local_support;
 pub use owner::{Connectors, supervise};
 pub use task::{backlog, client_id, discard_session, session_backlog};
 
@@ -41,7 +40,7 @@ use std::sync::Arc;
 
 impl ConnectorObject {
     /// Whose permissions it has. An approved connector without a stored lock counts as the operator's, because an earlier
-    /// release or format level could store none. A tenant's change stores that it is unlocked.
+    /// release could store none. A tenant's change stores that it is unlocked.
     pub fn owner(&self) -> ConnectorOwner {
         if self.locked.unwrap_or(self.trusted) { ConnectorOwner::Operator } else { ConnectorOwner::Tenant }
     }

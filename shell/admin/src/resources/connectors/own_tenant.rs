@@ -6,7 +6,6 @@ use crate::node::internal_client::{SOURCE, connector_identity};
 use crate::objects::connector_name::ConnectorName;
 use crate::objects::drops::DropEntry;
 use futures_util::future::BoxFuture;
-use mast_base::model::problem::Problem;
 use mast_connector::{OwnTenant, Target};
 use mast_core::ask::{Answer, Ask};
 use mast_core::identity::{ClientType, ConnectorOwner};
@@ -19,7 +18,6 @@ use mast_core::sys::discards::Cause;
 use mast_core::sys::drops::Role;
 use mast_core::timeline::Timeline;
 use mast_core::topic::RetainedCursor;
-use mast_nats::cluster_record::ORIGIN_FIELDS;
 use mast_net::listen::memory::MemorySocket;
 use mast_runtime::accept::local;
 use mast_runtime::store_handle::StoreHandle;
@@ -33,11 +31,6 @@ const NO_SESSION: SessionUid = SessionUid(u64::MAX - 1);
 
 fn unreadable_log() -> io::Error {
     io::Error::other("the backlog cannot be read")
-}
-
-/// Fails while an edge may be unable to read the origin of a copy.
-pub fn require_local_support(admin: &Admin) -> Result<(), Problem> {
-    admin.require_format_level(ORIGIN_FIELDS, "local connectors")
 }
 
 pub(super) struct TenantAccess {
@@ -76,7 +69,6 @@ impl TenantAccess {
 
 impl OwnTenant for TenantAccess {
     fn connect(&self, connect: &[u8]) -> io::Result<MemorySocket> {
-        require_local_support(&self.admin).map_err(|problem| io::Error::other(problem.what))?;
         local::attach(
             self.admin.control.acceptor(),
             connector_identity(self.tenant, ClientType::Application, self.owner),

@@ -8,7 +8,6 @@ use crate::changes::reconcile::{Cause, Resource};
 use crate::objects::plans::{AssignmentObject, PlanObject, SetupObject};
 use crate::{Admin, Batch};
 use mast_base::model::problem::Problem;
-use mast_nats::cluster_record::PLANS;
 use std::sync::Arc;
 
 impl Resource for PlanObject {
@@ -70,10 +69,6 @@ impl Resource for SetupObject {
     }
 }
 
-pub fn require_format_level(admin: &Admin) -> Result<(), Problem> {
-    admin.require_format_level(PLANS, "plans")
-}
-
 pub fn unknown_plan(name: &str) -> Problem {
     let hint = "create it with `mast plan create`, or choose one from `mast plan list`";
     Problem::invalid(format!("there is no plan {name:.64?}"), hint).at("plan")
@@ -103,7 +98,6 @@ pub fn assign(
         }
         return Ok(());
     };
-    require_format_level(admin)?;
     let stored = admin.state().get::<PlanObject>(&[name]).cloned();
     let plan = stored.ok_or_else(|| unknown_plan(name))?.value;
     let missing = copies::Missing::find(&admin.state(), &admin.control.config(), &plan, tenant);

@@ -16,16 +16,11 @@ use crate::{Admin, SELF};
 use mast_base::model::problem::Problem;
 use mast_base::sync::lock;
 use mast_config::service::ServiceKeys;
-use mast_nats::cluster_record::SERVICES;
 use std::sync::Arc;
 
 pub const MAX_SERVICES: usize = 100;
 /// How often storing a service of the configuration is tried if other edges do the same.
 const MAX_ATTEMPTS: usize = 3;
-
-pub fn require_format_level(admin: &Admin) -> Result<(), Problem> {
-    admin.require_format_level(SERVICES, "services")
-}
 
 /// The digest that settings give, directly or as a secret.
 pub fn digest_in(keys: &ServiceKeys) -> Option<String> {
@@ -109,7 +104,6 @@ async fn store_configured(admin: Arc<Admin>, service: ServiceObject) -> Result<(
     if former.as_ref() == Some(&service) {
         return Ok(());
     }
-    require_format_level(&admin)?;
     if former.is_none() {
         check_new(&admin, &service.name)?;
     }

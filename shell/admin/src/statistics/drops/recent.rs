@@ -9,7 +9,6 @@ use crate::objects::drops::RecentDropsObject;
 use crate::state::{Kind, State};
 use mast_base::model::problem::Problem;
 use mast_base::model::records::Object;
-use mast_nats::cluster_record::RECENT_DROPS;
 use std::collections::BTreeMap;
 use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout};
@@ -110,9 +109,7 @@ pub(super) async fn save_when_reported(admin: &Admin) {
     let mut schedule = Schedule::new(Instant::now());
     // The first pass finds the drops of the startup, which no shard could report.
     loop {
-        if admin.require_format_level(RECENT_DROPS, "").is_err() {
-            admin.drops.reported.notified().await;
-        } else if save_due(admin, &saved, &mut schedule).await.is_err() {
+        if save_due(admin, &saved, &mut schedule).await.is_err() {
             // The periodic save logs the failure if it persists.
             sleep(RETRY_PAUSE).await;
         }

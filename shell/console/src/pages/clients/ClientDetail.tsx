@@ -74,7 +74,7 @@ export function ClientDetail({ client }: { client: string }) {
       <DialogButton label="Revoke" needs="operator" color="red" variant="light">
         <RevokeForm tenant={tenant} client={client} />
       </DialogButton>
-      <DialogButton label="Erase" feature="Erasures" color="red" variant="light">
+      <DialogButton label="Erase" color="red" variant="light">
         <EraseForm tenant={tenant} client={client} />
       </DialogButton>
     </>

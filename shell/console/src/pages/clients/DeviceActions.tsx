@@ -7,7 +7,7 @@ export const DeviceActions = ({ tenant, client }: { tenant: string; client: stri
     <RowButton label="Revoke" needs="operator" color="red">
       <RevokeForm tenant={tenant} client={client} />
     </RowButton>
-    <RowButton label="Erase" feature="Erasures" color="red">
+    <RowButton label="Erase" color="red">
       <EraseForm tenant={tenant} client={client} />
     </RowButton>
   </>

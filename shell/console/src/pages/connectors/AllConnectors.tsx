@@ -7,7 +7,6 @@ import { SearchField } from "../../ui/fields";
 import { formatCount } from "../../ui/format";
 import { Note, Page } from "../../ui/Page";
 import { PagedTable } from "../../ui/PagedTable";
-import { UpgradeNotice } from "../../ui/UpgradeNotice";
 import { chosen, UrlChoice, type Menu } from "../../ui/UrlChoice";
 import { Detail, Literal } from "../../ui/values";
 import { useChosenTenant } from "../plans/PlanLink";
@@ -50,12 +49,11 @@ function ConnectorList() {
       title="All connectors"
       summary={`The connectors of ${describeTenants(tenant)}. A shared connector serves many tenants from one definition.`}
       actions={
-        <DialogButton label="New shared connector" feature="Shared connectors">
+        <DialogButton label="New shared connector">
           <ConnectorForm tenant={null} />
         </DialogButton>
       }
     >
-      <UpgradeNotice feature="Shared connectors" />
       <Group gap="xs">
         <SearchField
           label="Name, tenant, type or host"

@@ -2,7 +2,6 @@ import { useRoute } from "../../app/route";
 import { useScope } from "../../app/scope";
 import { DialogButton } from "../../ui/dialog";
 import { Page } from "../../ui/Page";
-import { UpgradeNotice } from "../../ui/UpgradeNotice";
 import { Assignments } from "./Assignments";
 import { EnrollmentForm } from "./EnrollmentForm";
 import { EnrollmentTable } from "./EnrollmentTable";
@@ -14,12 +13,11 @@ export function Enrollments() {
       title="Enrollments"
       summary={`With an enrollment's code, a new device creates its own user in tenant ${tenant}.`}
       actions={
-        <DialogButton label="New enrollment" feature="Enrollments">
+        <DialogButton label="New enrollment">
           <EnrollmentForm tenant={tenant} />
         </DialogButton>
       }
     >
-      <UpgradeNotice feature="Enrollments" />
       <EnrollmentTable tenant={tenant} />
     </Page>
   );
@@ -33,12 +31,11 @@ export function FactoryCodes() {
       title="Factory codes"
       summary="One code for a series of devices. Each enrolls into the tenant that its serial number is assigned to."
       actions={
-        <DialogButton label="New factory code" feature="Enrollments">
+        <DialogButton label="New factory code">
           <EnrollmentForm />
         </DialogButton>
       }
     >
-      <UpgradeNotice feature="Enrollments" />
       <EnrollmentTable />
     </Page>
   );

@@ -3,7 +3,6 @@ import { useScope } from "../../app/scope";
 import { DialogButton } from "../../ui/dialog";
 import { Page } from "../../ui/Page";
 import { PagedTable } from "../../ui/PagedTable";
-import { UpgradeNotice } from "../../ui/UpgradeNotice";
 import { Literal, Status, Time } from "../../ui/values";
 import { EraseForm } from "./EraseForm";
 
@@ -14,12 +13,11 @@ export function Erasures() {
       title="Erasures"
       summary={`Erased devices and topics of tenant ${tenant}. Their data is unreadable at once and leaves the disk later.`}
       actions={
-        <DialogButton label="New erasure" feature="Erasures">
+        <DialogButton label="New erasure">
           <EraseForm tenant={tenant} />
         </DialogButton>
       }
     >
-      <UpgradeNotice feature="Erasures" />
       <PagedTable
         label="Erasures"
         empty="No erasures."

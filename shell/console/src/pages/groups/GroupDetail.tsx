@@ -68,7 +68,7 @@ function Actions({ group }: { group: Group }) {
   return (
     <>
       {!lockOf(group.owner) && !serviceOf(name) && (
-        <DialogButton label={declared ? "Edit" : "Declare"} feature="Declared groups" variant="default">
+        <DialogButton label={declared ? "Edit" : "Declare"} variant="default">
           <GroupForm group={declared} name={name} filter={filter} />
         </DialogButton>
       )}

@@ -41,7 +41,7 @@ function Changes({ group }: { group: Declared }) {
   const params = { path: { tenant: useScope().tenant, name: group.name } };
   return (
     <>
-      <RowButton label="Edit" feature="Declared groups">
+      <RowButton label="Edit">
         <GroupForm group={group} />
       </RowButton>
       <ConfirmButton

@@ -2,7 +2,6 @@ import { useRoute } from "../../app/route";
 import { DialogButton } from "../../ui/dialog";
 import { Page } from "../../ui/Page";
 import { RefreshButton } from "../../ui/RefreshButton";
-import { UpgradeNotice } from "../../ui/UpgradeNotice";
 import { GroupDetail } from "./GroupDetail";
 import { GroupForm } from "./GroupForm";
 import { GroupTable } from "./GroupTable";
@@ -18,13 +17,12 @@ export function Groups() {
       actions={
         <>
           <RefreshButton />
-          <DialogButton label="New group" feature="Declared groups">
+          <DialogButton label="New group">
             <GroupForm />
           </DialogButton>
         </>
       }
     >
-      <UpgradeNotice feature="Declared groups" />
       <GroupTable />
     </Page>
   );

@@ -10,7 +10,7 @@ function Decisions({ host: { name, tenant, approved } }: { host: Schemas["HostVi
   return (
     <>
       {!approved && (
-        <RowButton label="Approve" feature="Identity settings">
+        <RowButton label="Approve">
           <FormDialog title={`Approve ${name}?`} verb="Approve" submit={approve}>
             Check that tenant {tenant} owns this name. Its authenticators then receive the credentials of clients that
             connect to it.

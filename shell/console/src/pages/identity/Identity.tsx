@@ -7,7 +7,6 @@ import { ErrorAlert } from "../../ui/alerts";
 import { DataTable } from "../../ui/DataTable";
 import { ConfirmButton, RowButton } from "../../ui/dialog";
 import { Loading, Note, Page } from "../../ui/Page";
-import { UpgradeNotice } from "../../ui/UpgradeNotice";
 import { Literal, Locked, Status, Time } from "../../ui/values";
 import { HostClaims } from "./HostClaims";
 import { PartForm } from "./PartForm";
@@ -44,10 +43,7 @@ function Changes({ part, view }: Row) {
   const params = { path: { tenant: useScope().tenant, name: part.name } };
   return (
     <>
-      <RowButton
-        label={view ? "Edit" : "Set up"}
-        feature={part.name === "authorization" ? "Authorization services" : "Identity settings"}
-      >
+      <RowButton label={view ? "Edit" : "Set up"}>
         <PartForm part={part} view={view} />
       </RowButton>
       {view && (
@@ -75,7 +71,6 @@ export function Identity() {
       title="Identity"
       summary={`Host name, authenticators and authorization of tenant ${tenant}. They apply to this tenant only.`}
     >
-      <UpgradeNotice feature="Identity settings" />
       <ErrorAlert error={error} />
       {isPending && <Loading />}
       {data && (

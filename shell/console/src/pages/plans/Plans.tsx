@@ -6,7 +6,6 @@ import { formatCount } from "../../ui/format";
 import { TextInput } from "../../ui/inputs";
 import { Page } from "../../ui/Page";
 import { PagedTable } from "../../ui/PagedTable";
-import { UpgradeNotice } from "../../ui/UpgradeNotice";
 import type { Plan } from "./plan";
 import { PlanDetail } from "./PlanDetail";
 import { useChosenTenant } from "./PlanLink";
@@ -54,12 +53,11 @@ export function Plans() {
       title="Plans"
       summary="A plan defines limits, rules, presence, receipts, streams and groups once, for any number of tenants."
       actions={
-        <DialogButton label="New plan" feature="Plans">
+        <DialogButton label="New plan">
           <CreatePlan />
         </DialogButton>
       }
     >
-      <UpgradeNotice feature="Plans" />
       <PagedTable
         label="Plans"
         empty="No plans."

@@ -4,7 +4,6 @@ import { ConfirmButton, DialogButton, FormDialog, RowButton } from "../../ui/dia
 import { formatCount } from "../../ui/format";
 import { Note, Page } from "../../ui/Page";
 import { PagedTable } from "../../ui/PagedTable";
-import { UpgradeNotice } from "../../ui/UpgradeNotice";
 import { Literal, Literals, Locked, Status } from "../../ui/values";
 import { Secret, ServiceForm, type Service } from "./ServiceForm";
 
@@ -49,12 +48,11 @@ export function Services() {
       title="Services"
       summary="A service is one MQTT login with which a backend receives from many tenants, and publishes into them."
       actions={
-        <DialogButton label="New service" feature="Services">
+        <DialogButton label="New service">
           <ServiceForm />
         </DialogButton>
       }
     >
-      <UpgradeNotice feature="Services" />
       <PagedTable
         label="Services"
         empty="No services."

@@ -4,7 +4,6 @@ import { ConfirmButton, DialogButton, RowButton } from "../../ui/dialog";
 import { formatBytes, formatCount } from "../../ui/format";
 import { Page } from "../../ui/Page";
 import { PagedTable } from "../../ui/PagedTable";
-import { UpgradeNotice } from "../../ui/UpgradeNotice";
 import { Detail, Literal, lockOf, Time } from "../../ui/values";
 import { TopicLink } from "../topics/TopicLink";
 import { settingOf, type Declaration } from "./declaration";
@@ -14,7 +13,7 @@ function Changes({ stream }: { stream: Declaration }) {
   const params = { path: { tenant: useScope().tenant, name: stream.name } };
   return (
     <>
-      <RowButton label="Edit" feature="Streams">
+      <RowButton label="Edit">
         <StreamForm stream={stream} />
       </RowButton>
       <ConfirmButton
@@ -35,12 +34,11 @@ export function Streams() {
       title="Streams"
       summary="A stream keeps the messages of a topic filter, so that you can read, plot or deliver them again."
       actions={
-        <DialogButton label="New stream" feature="Streams">
+        <DialogButton label="New stream">
           <StreamForm />
         </DialogButton>
       }
     >
-      <UpgradeNotice feature="Streams" />
       <PagedTable
         label="Streams"
         empty="This tenant has no streams."

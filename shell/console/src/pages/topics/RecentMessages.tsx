@@ -52,7 +52,7 @@ function NoStream({ filter }: { filter: string }) {
           A history needs one stream whose filter covers <Literal>{filter}</Literal>.{" "}
           {mayCreate ? "It starts when you create the stream." : "An admin can create it."}
         </span>
-        <DialogButton label="Create a stream" feature="Streams" m={4}>
+        <DialogButton label="Create a stream" m={4}>
           <StreamForm filter={filter} />
         </DialogButton>
       </Group>

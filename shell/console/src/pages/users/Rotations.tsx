@@ -34,11 +34,7 @@ function RotationTable({ listing, locked }: { listing: Listing; locked?: boolean
       }}
       actions={({ user }) => (
         <>
-          <RowButton
-            label="Change deadline"
-            feature="Password rotations"
-            unavailable={locked && "A password file holds the users of this tenant."}
-          >
+          <RowButton label="Change deadline" unavailable={locked && "A password file holds the users of this tenant."}>
             <RotationForm user={user} inProgress />
           </RowButton>
           <ConfirmButton

@@ -80,7 +80,6 @@ function UserList({ locked }: { locked?: boolean }) {
               </RowButton>
               <RowButton
                 label="Rotate"
-                feature="Password rotations"
                 unavailable={
                   rotations?.some((rotation) => rotation.user === user.name) && "Finish the rotation in progress first."
                 }

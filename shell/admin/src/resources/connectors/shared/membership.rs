@@ -1,6 +1,5 @@
 //! Stores which tenants a shared connector serves. It drives [`mast_jobs::membership`], which decides each step.
 
-use super::require_format_level;
 use crate::changes::propagation::{self, Start};
 use crate::objects::connector_name::ConnectorName;
 use crate::objects::drop_count::EarlierDrops;
@@ -124,7 +123,7 @@ fn next_step(admin: &Admin, name: &ConnectorName) -> Option<Step> {
 pub(crate) fn due(admin: &Admin, scope: Scope<'_>) -> BTreeSet<ConnectorName> {
     let mut names = candidates(admin, scope);
     names.retain(|name| next_step(admin, name).is_some());
-    if names.is_empty() || require_format_level(admin).is_ok() { names } else { BTreeSet::new() }
+    names
 }
 
 fn revision_of(admin: &Admin, name: &ConnectorName) -> Option<u64> {
@@ -275,9 +274,6 @@ pub(crate) async fn free_names(admin: Arc<Admin>) -> Result<(), Problem> {
 /// Returns once the selected tenants in a scope have joined, the others have stopped collecting, and deleted connectors are
 /// gone. After an error, the background job continues. Call it outside [`Admin::change`].
 pub async fn settle(admin: &Arc<Admin>, scope: Scope<'_>) -> Result<(), Problem> {
-    if require_format_level(admin).is_err() {
-        return Ok(());
-    }
     let mut task_done = admin.connectors.shared.progress.task_done.subscribe();
     let mut deadline = Instant::now() + STALL_TIMEOUT;
     let mut fewest_left = usize::MAX;

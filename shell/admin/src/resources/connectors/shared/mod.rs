@@ -18,7 +18,6 @@ use mast_base::model::problem::Problem;
 use mast_base::sync::lock;
 use mast_config::Config;
 use mast_config::connector::shared::{marked_name, unmarked_name};
-use mast_nats::cluster_record::SHARED_CONNECTORS;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
 
@@ -28,10 +27,6 @@ pub struct Shared {
     /// It is held from reading the stored objects until they are applied, because a reload does not take the change lock.
     definitions: Mutex<definitions::Definitions>,
     pub(crate) progress: membership::Progress,
-}
-
-pub fn require_format_level(admin: &Admin) -> Result<(), Problem> {
-    admin.require_format_level(SHARED_CONNECTORS, "shared connectors")
 }
 
 impl Admin {
@@ -44,7 +39,6 @@ impl Admin {
     pub(crate) fn lacks_shared_connector(&self, state: &State, config: &Config, tenant: &str) -> bool {
         let mut connectors = state.connector_selectors(config);
         connectors.any(|(name, _)| state.membership(config, tenant, name).is_missing())
-            && require_format_level(self).is_ok()
     }
 
     /// Refuses the clients of the tenants that a new configuration adds, until its shared connectors have subscribed.
