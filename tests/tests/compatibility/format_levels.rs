@@ -109,16 +109,24 @@ fn cluster_data_stays_at_its_level_while_max_format_level_forbids_the_migration(
     }
 }
 
+/// The server keeps running. Until the rewrite has finished, its crash can bring back keys that were deleted at level 6.
 #[test]
 fn cluster_migration_from_level_6_that_is_killed_at_each_stage_completes() {
-    let mut fixture = Fixture::unpack(Release::V0_1_4, Kind::Cluster);
-    fixture.configure(&cluster_section());
-    let broker = &mut fixture.broker;
-    for stage in [RAISED, "rewriting the buckets once"] {
-        broker.spawn();
-        broker.until(stage, || broker.log().contains(stage));
-        broker.kill();
+    let servers = Servers::start(1);
+    let [mut edge] = stopped_edges(&servers, ["edge"], 6);
+    for bucket in ["KV_mast_state", "KV_mast_retained", "KV_mast_queues"] {
+        older_edge::reconfigure(&servers, bucket, |config| config["max_msgs_per_subject"] = 1.into());
     }
-    broker.launch();
-    contents::check(&fixture);
+    let kill_at = |edge: &mut Broker, stage: &str| {
+        edge.spawn();
+        edge.until(stage, || edge.log().contains(stage));
+        edge.kill();
+    };
+    let older = OlderEdge::start(&servers);
+    kill_at(&mut edge, WAITING);
+    older.stop();
+    kill_at(&mut edge, RAISED);
+    kill_at(&mut edge, "rewriting the buckets once");
+    edge.launch();
+    assert_migrated(&servers, &edge);
 }
