@@ -12,6 +12,7 @@ pub struct Marks(BTreeMap<&'static str, u64>);
 /// Coverage points that the seeds in `tests/seeds.rs` must reach.
 pub const SOMETIMES: &[&str] = &[
     "a page of the log was read",
+    "a session's owner logged in under a new name",
     "in-flight messages were read from the log",
     "a crash with QoS 2 in flight",
     "a crash with power cut",

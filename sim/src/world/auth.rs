@@ -8,6 +8,7 @@ use crate::client::{AuthStart, AuthViolation, METHOD};
 use crate::facts::{AuthVerdict, Fact};
 use mast_core::codec::Reason;
 use mast_core::conn::handshake::{AuthAnswer, AuthQuestion, Identity};
+use mast_core::conn::owner::{OwnerCheck, OwnerStatus};
 use mast_core::ids::{OpId, TenantId};
 use mast_core::shard::input::Input;
 
@@ -16,14 +17,41 @@ const REFUSALS: [Reason; 4] =
     [Reason::NOT_AUTHORIZED, Reason::BAD_USER_NAME_OR_PASSWORD, Reason::SERVER_UNAVAILABLE, Reason::BANNED];
 
 impl World {
-    pub(super) fn check_owner(&mut self, shard: u16, check: &mast_core::conn::owner::OwnerCheck) {
-        self.feed(
-            shard,
-            mast_core::shard::input::Input::OwnerChecked {
-                conn: check.conn,
-                status: mast_core::conn::owner::OwnerStatus::Protected,
-            },
-        );
+    /// Whether a client's user name changes with each login, as a token's can. Rules name users, and a cluster lets only the same
+    /// user take a connection over, so this applies only to a single node without rules.
+    fn has_changing_name(&self, client: usize) -> bool {
+        let is_chosen = (self.scenario.seed as usize).wrapping_add(client).is_multiple_of(4);
+        is_chosen && self.scenario.rights.is_empty() && !self.is_clustered() && !self.clients[client].is_raw()
+    }
+
+    /// Responds at once, as the driver does. The shard is being polled, and is polled again afterwards.
+    pub(super) fn check_owner(&mut self, shard: u16, check: &OwnerCheck) {
+        let Some(link) = self.link_of(shard, check.conn) else { return };
+        let client = self.links[link].client;
+        let status = if self.clients[client].is_raw() {
+            OwnerStatus::Protected
+        } else if self.has_changing_name(client) && self.is_renewal(link, check) {
+            self.marks.hit("a session's owner logged in under a new name");
+            OwnerStatus::Renamed
+        } else {
+            return self.fail("session owner", &format!("client {client} caused {check:?}"));
+        };
+        let now = self.clock();
+        if let Some((node, at)) = self.locate(shard) {
+            node.shards[at].handle(now, Input::OwnerChecked { conn: check.conn, status });
+        }
+    }
+
+    /// Whether a check names the connection's own session, and the user of another of its client's connections.
+    fn is_renewal(&self, link: usize, check: &OwnerCheck) -> bool {
+        let Identity { tenant, principal, .. } = self.identity(link);
+        let client = self.links[link].client;
+        let mut others =
+            (0..self.links.len()).filter(|other| *other != link && self.links[*other].client == client);
+        check.tenant == tenant
+            && check.newcomer == principal
+            && *check.client_id == *self.clients[client].spec.name
+            && others.any(|other| self.identity(other).principal == check.owner)
     }
 
     /// Picks how a client's next connection authenticates. `None` means with a password.
@@ -41,9 +69,12 @@ impl World {
         Some(AuthStart { spoil: if self.faults_over { AuthViolation::Nothing } else { spoil } })
     }
 
-    fn identity(&self, client: usize) -> Identity {
+    fn identity(&self, link: usize) -> Identity {
+        let client = self.links[link].client;
         let spec = &self.clients[client].spec;
-        let principal = Some(Box::from(spec.name.as_str()));
+        let user =
+            if self.has_changing_name(client) { format!("{}-{link}", spec.name) } else { spec.name.clone() };
+        let principal = Some(user.into());
         let identity = Identity::new(TenantId(u32::from(spec.tenant)), principal);
         Identity { claims: self.ledger.rights.claims(&spec.name), ..identity }
     }
@@ -65,9 +96,7 @@ impl World {
                 AuthAnswer::Refuse { reason: Reason::SERVER_UNAVAILABLE }
             }
             _ if !self.is_served(tenant) => AuthAnswer::Refuse { reason: Reason::NOT_AUTHORIZED },
-            AuthQuestion::Password { .. } => {
-                AuthAnswer::Accept { identity: self.identity(client), data: None }
-            }
+            AuthQuestion::Password { .. } => AuthAnswer::Accept { identity: self.identity(link), data: None },
             // A raw client whose bytes happen to request enhanced authentication.
             AuthQuestion::Step { .. } if self.clients[client].spec.auth_steps == 0 => {
                 AuthAnswer::Refuse { reason: Reason::BAD_AUTHENTICATION_METHOD }
@@ -123,7 +152,7 @@ impl World {
         if !self.faults_over && self.auth_draw.chance(25) {
             return AuthAnswer::Refuse { reason: *self.auth_draw.pick(&REFUSALS) };
         }
-        AuthAnswer::Accept { identity: self.identity(client), data: None }
+        AuthAnswer::Accept { identity: self.identity(link), data: None }
     }
 
     /// Responds to a shard's re-authentication request for an established connection.
@@ -138,8 +167,7 @@ impl World {
             match self.auth_draw.below(10) {
                 // Return a different identity. The broker must refuse it, or that user would gain the session.
                 0 => {
-                    let identity =
-                        Identity { principal: Some(Box::from("another")), ..self.identity(client) };
+                    let identity = Identity { principal: Some(Box::from("another")), ..self.identity(link) };
                     answer = AuthAnswer::Accept { identity, data: None };
                     let verdict = AuthVerdict::Refuse(Reason::NOT_AUTHORIZED.0);
                     self.marks.hit("re-authentication as another user was refused");
