@@ -459,8 +459,7 @@ fn shard_setup(index: u16, common: &Common<'_>) -> Arc<ShardSetup> {
         clock,
         bus: common.bus.clone(),
         beat: AtomicU64::new(0),
-        logins: Some(Box::new(logins.clone())),
-        auth: Box::new(move |op, question| logins.reauthenticate(op, None, question)),
+        logins: Box::new(logins),
         answer: Box::new(move |token, answer, peers| questions.answered(token, answer, peers)),
         log: Box::new(move |cause, write| {
             let now = Duration::from_micros(clock.mono().0);

@@ -136,7 +136,7 @@ impl Driver {
         };
         self.slots[id.idx as usize].io = Some(io);
         self.trace_arrival(id, &admission);
-        if self.setup.logins.as_ref().is_some_and(|logins| logins.is_listed(&admission.identity)) {
+        if self.setup.logins.is_listed(&admission.identity) {
             self.shard.handle(self.now, Input::ListedUser(id));
         }
         self.feed(Input::Admit { conn: id, admission });

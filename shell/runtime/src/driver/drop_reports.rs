@@ -48,9 +48,7 @@ impl DropReports {
 
 impl super::Driver {
     pub(super) fn report_drops(&self) {
-        if let Some(logins) = &self.setup.logins {
-            logins.dropped();
-        }
+        self.setup.logins.dropped();
     }
 }
 

@@ -4,7 +4,6 @@ use crate::driver::Driver;
 use crate::store_handle::StoreHandle;
 use mast_core::ask::{Answer, SessionInfo};
 use mast_core::cluster::wire;
-use mast_core::conn::owner::OwnerStatus;
 use mast_core::effect::{Effect, LogEvent};
 use mast_core::ids::OpId;
 use mast_core::shard::input::Input;
@@ -134,10 +133,7 @@ impl Driver {
             Effect::Read { op, read } => self.read(op, read),
             Effect::Auth { op, conn, question } => {
                 let tenant = self.slot(conn).map(|io| io.tenant);
-                match &self.setup.logins {
-                    Some(logins) => logins.reauthenticate(op, tenant, question),
-                    None => (self.setup.auth)(op, question),
-                }
+                self.setup.logins.reauthenticate(op, tenant, question);
             }
             Effect::Authorize { op, conn, request } => {
                 let tenant = self.slot(conn).map(|io| io.tenant);
@@ -145,16 +141,10 @@ impl Driver {
                 if let Some(io) = self.slot(conn) {
                     drop(io.authorization.replace(Box::new(guard)));
                 }
-                if let Some(logins) = &self.setup.logins {
-                    logins.authorize(op, tenant, *request, cancelled);
-                }
+                self.setup.logins.authorize(op, tenant, *request, cancelled);
             }
             Effect::CheckOwner(check) => {
-                let status = self
-                    .setup
-                    .logins
-                    .as_ref()
-                    .map_or(OwnerStatus::Protected, |logins| logins.owner_status(&check));
+                let status = self.setup.logins.owner_status(&check);
                 let now = self.now();
                 self.shard.handle(now, Input::OwnerChecked { conn: check.conn, status });
                 self.poll_again = true;
@@ -192,9 +182,8 @@ impl Driver {
 
     /// Passes the shard's activity on, if it has more than `min_entries`.
     pub(super) fn report_activity(&mut self, min_entries: usize) {
-        if let Some(logins) =
-            self.setup.logins.as_ref().filter(|_| self.shard.activity().pending() > min_entries)
-        {
+        if self.shard.activity().pending() > min_entries {
+            let logins = &self.setup.logins;
             logins.published(self.shard.activity().take_publications());
             logins.observed(self.shard.activity().take());
         }
@@ -260,9 +249,7 @@ impl Driver {
                     *source,
                     vec![RefusalReason::by_shard(*reason, limit)],
                 );
-                if let Some(logins) = &self.setup.logins {
-                    logins.refused(tenant, attempt);
-                }
+                self.setup.logins.refused(tenant, attempt);
             }
             LogEvent::TakenOver { conn } => {
                 let peer = peer_of(*conn);

@@ -106,10 +106,10 @@ impl Driver {
 
     fn refuse_displaced(&self, arrival: Arrival) {
         let Admission { client_id, identity, .. } = &*arrival.admission;
-        if let Some((logins, tenant)) = self.setup.logins.as_ref().zip(self.rounds.name_of(identity.tenant)) {
+        if let Some(tenant) = self.rounds.name_of(identity.tenant) {
             let reasons = vec![RefusalReason::by_shard(Reason::SERVER_BUSY, None)];
             let user = identity.principal.as_deref();
-            logins.refused(tenant, Attempt::new(client_id, user, identity.claims.source, reasons));
+            self.setup.logins.refused(tenant, Attempt::new(client_id, user, identity.claims.source, reasons));
         }
         refuse(arrival, Reason::SERVER_BUSY);
     }

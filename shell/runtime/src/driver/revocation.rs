@@ -34,7 +34,7 @@ impl Driver {
 
     /// Whether a reload has withdrawn a login on its way to the shard. Logs the cause.
     pub(super) fn is_withdrawn(&self, basis: &LoginBasis, peer: &str) -> bool {
-        let Some(cause) = self.setup.logins.as_ref().and_then(|logins| logins.withdrawal(basis)) else {
+        let Some(cause) = self.setup.logins.withdrawal(basis) else {
             return false;
         };
         (self.setup.log)(cause, &|| {
@@ -45,7 +45,7 @@ impl Driver {
 
     /// Closes the connections whose login a reload has withdrawn. It does nothing unless there was one since the last call.
     pub(super) fn close_withdrawn_logins(&mut self) {
-        let Some(logins) = &self.setup.logins else { return };
+        let logins = &self.setup.logins;
         let reloads = logins.reloads();
         if std::mem::replace(&mut self.checked_reloads, reloads) == reloads {
             return;
@@ -76,7 +76,7 @@ impl Driver {
     /// Refuses the waiting CONNECTs of banned clients, which a search of the sessions cannot find. It does nothing unless such a
     /// search has begun since the last call.
     pub(super) fn refuse_banned_applicants(&mut self, now: Now) {
-        let Some(logins) = &self.setup.logins else { return };
+        let logins = &self.setup.logins;
         let evictions = logins.evictions();
         if std::mem::replace(&mut self.checked_evictions, evictions) == evictions {
             return;

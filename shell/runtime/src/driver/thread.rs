@@ -43,8 +43,6 @@ const MESSAGES_PER_TURN: usize = 256;
 /// The same for the stored records at startup.
 const RESTORED_PER_TURN: usize = 1024;
 
-/// Starts the re-authentication of a connected client.
-pub type Reauthenticate = Box<dyn Fn(OpId, AuthQuestion) + Send + Sync>;
 /// Receives the response to an admin request: its token, the response and the client addresses in it.
 pub type AdminResponder = Box<dyn Fn(u64, Answer, Vec<Box<str>>) + Send + Sync>;
 /// Calls the given logging function, unless log lines with this cause are being rate limited.
@@ -57,44 +55,31 @@ pub trait TenantLogins: Send + Sync {
     /// Asks the tenant's authorization service. Unless the decision arrives in the shard's mailbox in time, it has failed.
     fn authorize(
         &self,
-        _op: OpId,
-        _tenant: Option<TenantId>,
-        _request: ServiceRequest,
-        _cancelled: oneshot::Receiver<()>,
-    ) {
-    }
+        op: OpId,
+        tenant: Option<TenantId>,
+        request: ServiceRequest,
+        cancelled: oneshot::Receiver<()>,
+    );
     /// Records a login that the shard refused.
     fn refused(&self, tenant: &str, attempt: mast_net::auth::Attempt);
     /// Records what the shard's clients have done.
-    fn observed(&self, _activity: Vec<mast_core::activity::Activity>) {}
+    fn observed(&self, activity: Vec<mast_core::activity::Activity>);
     /// Records what they have published.
-    fn published(&self, _publications: mast_core::activity::Publications) {}
+    fn published(&self, publications: mast_core::activity::Publications);
     /// Requests that the shard's new drops are stored.
-    fn dropped(&self) {}
+    fn dropped(&self);
     /// Whether a client's user is in a password file or in the store.
-    fn is_listed(&self, _identity: &mast_core::identity::Identity) -> bool {
-        false
-    }
+    fn is_listed(&self, identity: &mast_core::identity::Identity) -> bool;
     /// Looks up the user whose session another user's CONNECT would take over.
-    fn owner_status(&self, _check: &OwnerCheck) -> OwnerStatus {
-        OwnerStatus::Protected
-    }
+    fn owner_status(&self, check: &OwnerCheck) -> OwnerStatus;
     /// The number of reloads so far. Each is followed by [`ShardMessage::Reconfigure`].
-    fn reloads(&self) -> u64 {
-        0
-    }
+    fn reloads(&self) -> u64;
     /// The number of searches for banned clients so far. Each sends requests to the shard.
-    fn evictions(&self) -> u64 {
-        0
-    }
+    fn evictions(&self) -> u64;
     /// Whether a client has been banned since its login.
-    fn is_banned(&self, _applicant: &mast_core::conn::applicant::Applicant<'_>) -> bool {
-        false
-    }
+    fn is_banned(&self, applicant: &mast_core::conn::applicant::Applicant<'_>) -> bool;
     /// Why the configuration would no longer accept a login.
-    fn withdrawal(&self, _basis: &LoginBasis) -> Option<&'static str> {
-        None
-    }
+    fn withdrawal(&self, basis: &LoginBasis) -> Option<&'static str>;
 }
 
 /// What a shard thread shares with the rest of the process.
@@ -105,10 +90,8 @@ pub struct ShardSetup {
     pub mailboxes: Vec<Arc<Mailbox>>,
     /// The link to other nodes, in a cluster.
     pub bus: Option<Arc<Bus>>,
-    /// Re-authentication.
-    pub auth: Reauthenticate,
-    /// Tenant-aware authentication. Without it, `auth` is used and refusals are not recorded.
-    pub logins: Option<Box<dyn TenantLogins>>,
+    /// Authentication and authorization of connected clients.
+    pub logins: Box<dyn TenantLogins>,
     /// Memory pressure of the process.
     pub pressure: Arc<Pressure>,
     /// The process's clock.
@@ -247,9 +230,7 @@ async fn run_shard(
     };
     driver.follow_clock_steps();
     driver.apply_restrictions();
-    if setup.logins.is_some() {
-        driver.shard.activity().enable();
-    }
+    driver.shard.activity().enable();
     let (end, records) = restored.split_last().unzip();
     for records in records.unwrap_or_default().chunks(RESTORED_PER_TURN) {
         let now = driver.now();
