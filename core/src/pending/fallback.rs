@@ -10,7 +10,8 @@ use alloc::vec::Vec;
 /// What is needed to repeat such a commit without its messages. It is empty if the commit has none.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Fallback {
-    messages: Vec<Arc<Message>>,
+    /// Each message, and whether it still has to reach subscribers.
+    messages: Vec<(Arc<Message>, bool)>,
     deletes: Vec<(Key, Expect)>,
 }
 
@@ -24,7 +25,9 @@ impl Fallback {
         }
         for write in writes {
             match write {
-                Write::Append(append) => fallback.messages.push(Arc::clone(&append.message)),
+                Write::Append(append) => {
+                    fallback.messages.push((Arc::clone(&append.message), append.spill.is_none()))
+                }
                 Write::Delete { key, expect } => fallback.deletes.push((key.clone(), *expect)),
                 Write::Put { .. } | Write::Check { .. } => debug_assert!(false, "a fallback can only delete"),
             }
@@ -38,7 +41,7 @@ impl Fallback {
             && matches!(result, CommitResult::Refused(Refusal::Full | Refusal::TooLarge))
     }
 
-    pub fn messages(&self) -> &[Arc<Message>] {
+    pub fn messages(&self) -> &[(Arc<Message>, bool)] {
         &self.messages
     }
 

@@ -229,10 +229,10 @@ impl Shard {
 
     /// Counts the messages that a commit is about to be repeated without.
     pub(super) fn drop_messages(&mut self, fallback: &Fallback, client_id: &str) {
-        for message in fallback.messages() {
+        for (message, is_undelivered) in fallback.messages() {
             let party = Party { tenant: message.tenant, role: Role::Publisher, name: client_id };
             self.cx.clients.dropped(Drop::StoreRefused, &party, &Lost::message(message, message.qos));
-            if unstored::applies_to_will(&self.cx, message) {
+            if *is_undelivered && unstored::applies_to_will(&self.cx, message) {
                 unstored::route(self, message);
             }
         }
@@ -243,7 +243,7 @@ impl Shard {
         let client_id = fallback.client_id().unwrap_or_default();
         self.drop_messages(&fallback, client_id);
         let tenant =
-            fallback.messages().first().and_then(|message| self.cx.tenants.state_mut(message.tenant));
+            fallback.messages().first().and_then(|(message, _)| self.cx.tenants.state_mut(message.tenant));
         let successor = tenant.and_then(|tenant| tenant.clients.get(client_id).copied());
         // If the client has returned meanwhile, its new session may be using the same keys.
         if !successor

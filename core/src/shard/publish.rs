@@ -516,7 +516,7 @@ impl Shard {
             return false;
         }
         self.route(&mut Outgoing::shared(&append.message, None));
-        append.spill = Some(Arc::from([]));
+        append.mark_delivered();
         true
     }
 

@@ -72,7 +72,18 @@ impl Shard {
         // If the session is stored, a will that must not be duplicated is published by the commit that
         // removes it. Otherwise a crash between the two would publish it again.
         let once = stored && (again || message.qos != QoS::AtLeastOnce);
-        match self.append_of(&message, once) {
+        let append = self.append_of(&message, once);
+        if will.was_routed && message.qos == QoS::AtMostOnce {
+            // Connected subscribers have it, and QoS 0 allows no second copy. Only the retained value is left to store.
+            if append.as_ref().is_some_and(|append| append.log) {
+                let lost = Lost::message(&message, message.qos);
+                self.cx.clients.dropped_of(id, Role::Publisher, Drop::StoreRefused, &lost);
+            }
+            let Some(mut append) = append.filter(|append| append.retain) else { return Vec::new() };
+            append.mark_delivered();
+            return alloc::vec![Write::Append(append)];
+        }
+        match append {
             Some(mut append) => {
                 if !stored {
                     self.route_without_quorum(&mut append);

@@ -68,6 +68,20 @@ pub struct Append {
     pub spill: Option<Arc<[SessionUid]>>,
 }
 
+impl Append {
+    /// Makes it only update the retained value, because subscribers already have the message.
+    pub(crate) fn mark_delivered(&mut self) {
+        self.log = false;
+        self.spill = Some(Arc::from([]));
+    }
+
+    /// The sessions that it is stored for, if it is a spill that any can read.
+    #[must_use]
+    pub fn spill_readers(&self) -> Option<&[SessionUid]> {
+        self.spill.as_deref().filter(|readers| self.log || !readers.is_empty())
+    }
+}
+
 /// A condition on a key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Expect {

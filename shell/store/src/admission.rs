@@ -142,7 +142,8 @@ impl RecentWrites {
         let usage = space.stored_by(&shared.index(), tenant).max(recent[0] + recent[1]) + size;
         let entitlement = space.claims.load().entitlements.get(&tenant).copied().unwrap_or_default();
         let is_protected = usage <= entitlement.reserved_storage.max(segment / SMALL_TENANT);
-        let is_deletion = !append.log && append.spill.is_none() && append.message.payload().is_empty();
+        let is_deletion =
+            !append.log && append.spill_readers().is_none() && append.message.payload().is_empty();
         let admitted = if is_full {
             is_protected && journal.has_room((size + segment / 2) as usize)
         } else {

@@ -201,7 +201,7 @@ impl Engine {
                 Write::Append(append) => {
                     first_append = first_append.or(Some(append));
                     let tenant = registry.name(append.message.tenant).ok_or(Refusal::Unavailable)?;
-                    append_len(tenant, &append.message, append.spill.as_deref())
+                    append_len(tenant, &append.message, append.spill_readers())
                 }
                 Write::Put { key, value, .. } => put_len(key.as_bytes(), value),
                 Write::Delete { key, .. } => delete_len(key.as_bytes()),
@@ -290,7 +290,7 @@ impl Engine {
             match write {
                 Write::Append(append) => {
                     let tenant = registry.name(append.message.tenant).unwrap_or_default();
-                    let spill = append.spill.as_deref();
+                    let spill = append.spill_readers();
                     let offset = group.append(tenant, &append.message, append.log, append.retain, spill);
                     self.batch.appends.push(StagedAppend { seq: next, offset, append });
                     next += 1;
@@ -409,7 +409,7 @@ impl Engine {
         let mut index = self.shared.index();
         index.note_age(self.wall, self.journal.next - 1);
         for staged in &batch.appends {
-            let Append { message, log, spill, .. } = &staged.append;
+            let (Append { message, log, .. }, spill) = (&staged.append, staged.append.spill_readers());
             // No session reads this message from the log. It may still be a retained message.
             if !log && spill.is_none() {
                 continue;
@@ -419,7 +419,7 @@ impl Engine {
                 seq: staged.seq,
                 tenant,
                 topic: message.topic(),
-                spill: spill.as_deref(),
+                spill,
                 segment: self.journal.active.id,
                 offset: staged.offset as u32,
                 size: message.size() as u32,
