@@ -1,5 +1,4 @@
-//! The format of a *cursor page*, which stores the cursors of many connected sessions of one tenant in one write. This is an
-//! interface between mast's own crates.
+//! The format of a *cursor page*, which stores the cursors of many connected sessions of one tenant in one write.
 //!
 //! A page is written unconditionally. Each entry instead names the revision of its session's record, and is void once
 //! that record changes, so a former owner's late write has no effect.
@@ -18,6 +17,13 @@ const NAME: &str = "cursors";
 
 pub(crate) fn key(tenant: &str, node: NodeId, shard: u16, page: u32) -> Key {
     Key::new(Space::Owner, tenant, &[NAME.as_bytes(), format!("{:016x}-{shard}-{page}", node.0).as_bytes()])
+}
+
+/// The node that writes a page. `None` for any other key.
+pub fn writer_of(key: &Key) -> Option<NodeId> {
+    let (Space::Owner, _, rest) = key.split()? else { return None };
+    let name = rest.strip_prefix(NAME.as_bytes())?.strip_prefix(b"\0")?;
+    u64::from_str_radix(core::str::from_utf8(name.get(..16)?).ok()?, 16).ok().map(NodeId)
 }
 
 /// The page that may hold a newer cursor of the session with this record.

@@ -241,6 +241,8 @@ impl World {
             self.fail("nothing remains", &kept.join("; "));
             return;
         }
+        let running: Vec<_> = self.nodes.iter().flatten().map(|node| node.id).collect();
+        self.store.state.forget_departed(&running);
         if self.store.harmed_deletes == 0 {
             let left: Vec<String> = self
                 .store

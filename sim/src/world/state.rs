@@ -6,10 +6,11 @@
 use bytes::Bytes;
 use mast_core::cluster::cursor_page;
 use mast_core::history::is_since;
-use mast_core::ids::TenantId;
+use mast_core::ids::{NodeId, TenantId};
 use mast_core::message::Message;
 use mast_core::store::key::{Key, Space};
 use mast_core::store::needs::LogNeeds;
+use mast_core::store::partitioned;
 use mast_core::store::port::{
     Append, Committed, CommittedEntry, CommittedRecord, Expect, Refusal, Restored, Write,
 };
@@ -191,6 +192,13 @@ impl State {
             })
             .collect();
         LogPage { entries, upto: Seq(upto).into(), ..LogPage::default() }
+    }
+
+    /// Deletes the cursor pages of the nodes that have left, as the janitor does once their sessions have moved.
+    pub fn forget_departed(&mut self, running: &[NodeId]) {
+        let owners = self.keys.keys().filter_map(partitioned::parse_owner_key).map(|(_, node, _)| node);
+        let needed: Vec<NodeId> = owners.chain(running.iter().copied()).collect();
+        self.keys.retain(|key, _| cursor_page::writer_of(key).is_none_or(|node| needed.contains(&node)));
     }
 
     /// All keys of a client, and the cursor page that its session names.
