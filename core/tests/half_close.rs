@@ -80,8 +80,9 @@ fn a_buffered_disconnect_cancels_the_will_when_the_socket_fails() {
 fn a_buffered_disconnect_cancels_the_will_at_a_takeover() {
     let mut node = node(1, 1);
     let (watcher, _) = connect_throttled(&mut node, Version::V5, &[0xE0, 0]);
-    node.connect(Version::V5, "hasty", 0);
+    let successor = node.try_connect(Version::V5, "hasty", 0);
     node.advance_ms(20_000);
+    assert_eq!(node.take(successor)[0][3], 0, "the CONNACK's reason code");
     assert!(!node.messages(watcher).contains(&String::from("will")));
 }
 

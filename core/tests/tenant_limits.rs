@@ -637,7 +637,8 @@ fn a_connectors_retries_leave_the_message_rates_to_devices() {
     node.subscribe(device, "t", 0);
     for _ in 0..10 {
         assert_eq!(node.publish(main, "$SYS-connector/c/waiting", b"copy", 1).len(), 1);
-        assert_eq!(node.messages(side), ["copy"]);
+        // The message's origin precedes the payload.
+        assert!(matches!(&node.take(side)[..], [copy] if copy.ends_with(b"copy")));
     }
     assert_eq!(node.publish(device, "t", b"own", 0).len(), 1);
 }
