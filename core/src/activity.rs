@@ -1,4 +1,4 @@
-//! What clients do, for the operator's pages. This is an interface between mast's own crates.
+//! What clients do, for the operator's pages.
 //!
 //! It has no influence on a shard's output, so recordings and snapshots omit it. A client's counts are exact. Topics are
 //! sampled, so that a busy publisher costs almost nothing: a sample stands for the messages since the previous one.

@@ -1,4 +1,4 @@
-//! The groups and streams that a tenant has declared. This is an interface between mast's own crates.
+//! The groups and streams that a tenant has declared.
 //!
 //! A *declared group* is a shared subscription with a delivery order and backlog limits. It exists without clients because
 //! the admin layer gives it an *anchor*: a persistent session that subscribes and never receives. A *stream* makes the store

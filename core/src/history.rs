@@ -1,4 +1,4 @@
-//! Where a read of a stream's history starts, and how a replay is named. This is an interface between mast's own crates.
+//! Where a read of a stream's history starts, and how a replay is named.
 //!
 //! A *replay* is a subscription that starts in the past. It is stored as a shared subscription with one member, whose group
 //! name holds its start. That group reads the log, and the session stores how far it has received.

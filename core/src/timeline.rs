@@ -1,4 +1,4 @@
-//! Relates the two calendar times of a single node. This is an interface between mast's own crates.
+//! Relates the two calendar times of a single node.
 //!
 //! *System time* is what the machine's clock shows. It stamps messages and events, and credentials expire by it. *Steady
 //! time* measures ages: it equals system time until the clock is first set, and then goes on without the step.

@@ -1,4 +1,4 @@
-//! Queries behind the console's views. This is an interface between mast's own crates.
+//! Queries behind the console's views.
 #![allow(missing_docs, reason = "each type describes its fields")]
 
 use crate::ask::SubscriptionInfo;

@@ -1,4 +1,4 @@
-//! Finds the rules that confine a client only if it cannot choose its client ID. This is an interface between mast's own crates.
+//! Finds the rules that confine a client only if it cannot choose its client ID.
 
 use super::ordered::{Effect, OrderedRule};
 use super::policy::Who;

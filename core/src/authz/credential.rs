@@ -45,12 +45,6 @@ impl CredentialRule {
 }
 
 impl Claims {
-    /// Adds the credential's own rules, if it has any.
-    #[must_use]
-    pub fn with_rules(self, rules: &[CredentialRule]) -> Claims {
-        self.with_acl((!rules.is_empty()).then_some(rules))
-    }
-
     /// Adds the credential's ACL, if it has one. An empty ACL grants nothing.
     #[must_use]
     pub fn with_acl(mut self, acl: Option<&[CredentialRule]>) -> Claims {

@@ -68,7 +68,7 @@ fn shared_rules_decide_like_the_copy_that_a_recording_restores() {
         let (node, tenant) = (RuleList::new(random_rules(&mut rng)), RuleList::new(random_rules(&mut rng)));
         let (effect, action, qos) = (Effect::Deny, Action::All, QosSet::ANY);
         let own = CredentialRule { effect, action, topic: "c/+".into(), exact: false, qos, retain: None };
-        let claims = Claims::default().with_rules(&[own]);
+        let claims = Claims::default().with_acl(Some(&[own]));
         let who =
             Who { tenant: "t", user: pick(&mut rng, &[None, Some("b")]), client_id: "a", claims: &claims };
         let shared = Policy { node: Some(&node), tenant: Some(&tenant), ..Policy::default() }.resolve(&who);

@@ -1,4 +1,4 @@
-//! What a partitioned store needs to know about stored records. This is an interface between mast's own crates.
+//! What a partitioned store needs to know about stored records.
 //!
 //! The store does not decode session records itself. It uses these functions to maintain the *owner index*,
 //! which lists the sessions of each node, and to find the messages that are still *owed* to a subscriber,

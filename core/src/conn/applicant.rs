@@ -1,4 +1,4 @@
-//! Describes a client before its CONNACK. This is an interface between mast's own crates.
+//! Describes a client before its CONNACK.
 
 use crate::ids::{ConnId, TenantId};
 use core::net::IpAddr;

@@ -130,7 +130,7 @@ pub(super) const fn name_of(kind: u8) -> &'static str {
         kind::TIMELINE => "timelines",
         kind::RECONFIGURE => "configurations",
         kind::RESTRICT => "restrictions",
-        kind::ASK => "questions",
+        kind::ASK => "admin requests",
         kind::RELIEVE => "short of memory",
         kind::MOVE => "moves",
         kind::DRAIN => "drains",

@@ -7,14 +7,9 @@ use alloc::boxed::Box;
 use alloc::vec::Vec;
 
 /// A session record of the same size, without the content of its will. `None` unless a filter selects the will's topic.
+/// A session that holds a delayed publish is selected as that message would be.
 #[must_use]
-pub fn blank_will(erasures: &[Erasure], stored: &[u8]) -> Option<Vec<u8>> {
-    blank_will_of(erasures, "", stored)
-}
-
-/// Like [`blank_will`]. A session that holds a delayed publish is selected as that message would be.
-#[must_use]
-pub fn blank_will_of(erasures: &[Erasure], client_id: &str, stored: &[u8]) -> Option<Vec<u8>> {
+pub fn blank_will(erasures: &[Erasure], client_id: &str, stored: &[u8]) -> Option<Vec<u8>> {
     let mut record = SessionRecord::decode(stored)?;
     let will = record.will.as_mut()?;
     let is_selected = match record.away_since {

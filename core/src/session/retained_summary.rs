@@ -1,4 +1,4 @@
-//! Retained messages whose payloads stay in a single node's store. This is an interface between mast's own crates.
+//! Retained messages whose payloads stay in a single node's store.
 //!
 //! At startup, the store hands a shard a short summary of each retained message instead of the message
 //! itself. Many summaries are packed into one restored record, under a reserved key.

@@ -283,10 +283,10 @@ impl Shard {
                 self.serve_retained();
             }
             Op::Payloads(page) => self.scans.payloads_read(&mut self.cx, *page, result),
-            // Released recordings name the report as a barrier.
-            Op::LowWaterReport | Op::LowWaterBarrier { .. } => {}
+            Op::LowWaterReport => {}
             // Not reads.
             Op::Connect(_)
+            | Op::LowWaterBarrier { .. }
             | Op::Publish { .. }
             | Op::DelayedPublish { .. }
             | Op::Release { .. }

@@ -1,4 +1,4 @@
-//! Which logged messages the readers of a single node still need. This is an interface between mast's own crates.
+//! Which logged messages the readers of a single node still need.
 
 use crate::ids::{SessionUid, TenantId};
 use alloc::boxed::Box;

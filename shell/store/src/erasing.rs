@@ -11,7 +11,7 @@ use super::shared::Shared;
 use mast_base::model::erasure::ErasureObject;
 use mast_base::model::records::key_of;
 use mast_base::sync::lock;
-use mast_core::erased_will::blank_will_of;
+use mast_core::erased_will::blank_will;
 use mast_core::erasure::{Erasure, blank, is_covered};
 use mast_core::store::key::{Key, Space};
 use mast_core::store::needs::LogNeeds;
@@ -140,7 +140,7 @@ impl Pass {
                 let key = Key::from_bytes(key.to_vec().into())?;
                 let (_, tenant, client_id) = key.split()?;
                 let client_id = std::str::from_utf8(client_id).ok()?;
-                let blanked = blank_will_of(self.erasures.get(tenant)?, client_id, value)?;
+                let blanked = blank_will(self.erasures.get(tenant)?, client_id, value)?;
                 (blanked != value).then(|| [&body[..body.len() - value.len()], blanked.as_slice()].concat())
             }
             Record::Put { key, value } => {

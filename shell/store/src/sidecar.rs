@@ -147,18 +147,6 @@ impl Collector {
     }
 }
 
-/// Indexes the bytes of a sealed segment. The returned [`Walked`] shows whether it is damaged.
-#[must_use]
-pub fn index_segment(raw: &[u8], header: &SegmentHeader, end: u64) -> (SegmentIndex, Walked) {
-    let mut collector = Collector::new(header.salt);
-    let walked = walk(raw, header, Some(end), |group| {
-        for (offset, seq, record) in group.parts() {
-            collector.add(offset, seq, &record);
-        }
-    });
-    (collector.finish(&walked), walked)
-}
-
 #[derive(Clone, Copy)]
 struct Reader<'a>(&'a [u8]);
 

@@ -12,7 +12,7 @@ fn check_listing(scratch: &Broker, pattern: &str, version: &str, inputs: &[&str]
         let (success, listing) = try_sh(scratch, &format!("mast replay --trace '{file}'"));
         assert_contains(
             &listing,
-            &[&format!("mast {version}"), "inputs: ", "Drain", "end: the broker was stopped"],
+            &[&format!("mast {version}"), "inputs: ", "drains 1", "end: the broker was stopped"],
         );
         listings.push_str(&listing);
         if !success {

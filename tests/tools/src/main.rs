@@ -98,8 +98,6 @@ enum Command {
     },
     /// Measure what presence adds to a reconnect storm
     PresenceBench,
-    /// Replace the recording in tests/recordings
-    RenewRecording,
     /// Measure the cost of a stalled consumer
     SlowConsumer {
         /// Rounds of two minutes each
@@ -132,7 +130,6 @@ fn main() -> ExitCode {
         Command::NoisyNeighbour { selection } => return commands::noisy_neighbour::execute(selection),
         Command::NoisyTenant { pairs } => return commands::noisy_tenant::execute(pairs.get()),
         Command::PresenceBench => commands::presence_bench::execute(),
-        Command::RenewRecording => commands::renew_recording::execute(),
         Command::SlowConsumer { rounds } => return commands::slow_consumer::execute(rounds.get()),
     }
     ExitCode::SUCCESS

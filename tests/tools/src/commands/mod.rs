@@ -16,5 +16,4 @@ pub mod many_tenants;
 pub mod noisy_neighbour;
 pub mod noisy_tenant;
 pub mod presence_bench;
-pub mod renew_recording;
 pub mod slow_consumer;
