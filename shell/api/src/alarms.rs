@@ -3,7 +3,7 @@
 use super::alarm_conditions::{cluster_alarms, limit_alarms, node_alarms, of_tenant, tenant_alarms};
 use super::connectors::shared_alarms;
 use super::overview::TenantQuery;
-use super::wire::{AdminHandle, Caller, Page, Params, TenantPart, answer, page_of};
+use super::wire::{AdminHandle, Caller, Page, Params, TenantPart, json_response, page_of};
 use super::{Routes, nodes};
 use axum::extract::{Request, State};
 use axum::middleware::{Next, from_fn_with_state};
@@ -125,7 +125,7 @@ async fn alarms(
         alarms.extend(limit_alarms(&caller, tenants).await);
     }
     let views = alarms.into_iter().map(|alarm| AlarmView { cause: cause_of(&alarm), alarm });
-    Ok(answer(200, &Page::whole(Vec::from_iter(views))))
+    Ok(json_response(200, &Page::whole(Vec::from_iter(views))))
 }
 
 /// The alarms that this node has to record. The responsible edge raises those of the cluster and of shared connectors.
@@ -164,7 +164,7 @@ async fn alarm_history(caller: Caller, Params(query): Params<TenantPart>) -> Res
         (format!("{:016x}{node:?}{subject}{message:.80}", !alarm.since), PastAlarmView { alarm, node })
     }));
     views.sort_by(|a, b| a.0.cmp(&b.0));
-    Ok(answer(200, &page_of(views.into_iter(), &part)?))
+    Ok(json_response(200, &page_of(views.into_iter(), &part)?))
 }
 
 #[cfg(test)]

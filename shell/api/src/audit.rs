@@ -3,7 +3,7 @@
 use super::Routes;
 use super::ownership::{is_of_shared_connector, redact_audit_record};
 use super::wire::TenantPart;
-use super::wire::{Caller, Page, Params, answer, bad_cursor, page_size};
+use super::wire::{Caller, Page, Params, bad_cursor, json_response, page_size};
 use axum::response::Response;
 use mast_base::model::problem::Problem;
 use mast_base::model::records::{AuditObject, TenantObject};
@@ -43,7 +43,7 @@ async fn list(caller: Caller, Params(query): Params<TenantPart>) -> Result<Respo
         }
     }
     let next = rest.peek().and(items.last()).map(|last| last.number.to_string());
-    Ok(answer(
+    Ok(json_response(
         200,
         &Page {
             items,

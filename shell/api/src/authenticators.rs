@@ -3,7 +3,7 @@
 use super::Routes;
 use super::change::removed_by_put;
 use super::listeners::{ListenerView, all, details};
-use super::wire::{Body, Caller, Names, Page, answer, answer_of};
+use super::wire::{Body, Caller, Names, Page, json_response, json_with_etag};
 use axum::response::Response;
 use mast_admin::Admin;
 use mast_admin::objects::authenticators::{AuthenticatorObject, ChainObject};
@@ -135,7 +135,7 @@ pub async fn list(caller: Caller) -> Result<Response, Problem> {
     caller.is_global()?;
     let listeners = all(&caller.admin);
     let items = Authenticator::ALL.into_iter().map(|a| view(&caller.admin, a, &listeners)).collect();
-    Ok(answer(200, &Page::whole(items)))
+    Ok(json_response(200, &Page::whole(items)))
 }
 
 /// The authenticator with this name, if it has settings and the configuration file does not set them.
@@ -258,7 +258,7 @@ async fn update(
             );
         }
     }
-    Ok(answer_of(200, about.revision, &SetAuthenticator { warnings, about }))
+    Ok(json_with_etag(200, about.revision, &SetAuthenticator { warnings, about }))
 }
 
 /// Removes the settings of `jwt` or `http`, which disables that authenticator.
@@ -293,7 +293,7 @@ async fn read_chain(caller: Caller, Names(name): Names<String>) -> Result<Respon
             (stored.value.authenticators.clone(), stored.revision)
         }
     };
-    Ok(answer_of(200, revision, &ChainView { authenticators, revision }))
+    Ok(json_with_etag(200, revision, &ChainView { authenticators, revision }))
 }
 
 /// Sets a listener's authenticator chain, in evaluation order. It applies to new connections.

@@ -1,7 +1,7 @@
 //! Streams a backup.
 
 use super::Routes;
-use super::wire::{AdminHandle, Body, Caller, Page, answer};
+use super::wire::{AdminHandle, Body, Caller, Page, json_response};
 use axum::middleware::from_fn_with_state;
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
@@ -58,7 +58,7 @@ async fn list_backups(caller: Caller) -> Result<Response, Problem> {
         created: file.created,
         node: caller.admin.control.node(),
     });
-    Ok(answer(200, &Page::whole(views.collect())))
+    Ok(json_response(200, &Page::whole(views.collect())))
 }
 
 /// The writing end of a response body.

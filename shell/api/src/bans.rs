@@ -3,7 +3,7 @@
 use super::Routes;
 use super::wire::TenantPart;
 use super::wire::{
-    Body, Caller, Names, Page, Params, answer, answer_of, check_description, check_label, page_of,
+    Body, Caller, Names, Page, Params, check_description, check_label, json_response, json_with_etag, page_of,
 };
 use axum::response::Response;
 use mast_admin::Admin;
@@ -134,7 +134,7 @@ async fn list(caller: Caller, Params(query): Params<TenantPart>) -> Result<Respo
     let Page { items, total, next } = page_of(bans.iter().map(|entry| (entry.1.id.clone(), entry)), &part)?;
     let items =
         items.into_iter().map(|(source, ban)| with_revision(admin, *source, Ban::clone(ban))).collect();
-    Ok(answer(200, &Page::<BanView> { items, total, next }))
+    Ok(json_response(200, &Page::<BanView> { items, total, next }))
 }
 
 /// Returns a ban.
@@ -143,7 +143,7 @@ async fn list(caller: Caller, Params(query): Params<TenantPart>) -> Result<Respo
     responses((status = 200, body = BanView), (status = "4XX", body = Problem)))]
 pub async fn read(caller: Caller, Names(id): Names<String>) -> Result<Response, Problem> {
     let view = find(&caller, &id)?;
-    Ok(answer_of(200, view.revision, &view))
+    Ok(json_with_etag(200, view.revision, &view))
 }
 
 /// The expiry time of a new ban, in milliseconds since the epoch. `None` for a permanent ban.
@@ -203,7 +203,7 @@ pub async fn create(caller: Caller, Body(new): Body<NewBan>) -> Result<Response,
         })
         .await?;
     let disconnected = disconnect_banned(admin, vec![ban]).await?;
-    Ok(answer_of(201, created.revision, &CreatedBan { disconnected, about: created }))
+    Ok(json_with_etag(201, created.revision, &CreatedBan { disconnected, about: created }))
 }
 
 /// Disconnects this node's clients that match new bans of one tenant, and returns their number.

@@ -1,7 +1,7 @@
 //! Routes for the console's name, logo and colour.
 
 use super::Routes;
-use super::wire::{AdminHandle, Body, Caller, admin_of, answer, answer_of, check_label, present};
+use super::wire::{AdminHandle, Body, Caller, admin_of, check_label, json_response, json_with_etag, present};
 use axum::extract::State;
 use axum::http::request::Parts;
 use axum::response::Response;
@@ -55,7 +55,7 @@ async fn console_settings(State(handle): State<AdminHandle>, request: Parts) -> 
         .get::<BrandingObject>(&[])
         .map(|stored| (stored.value.clone(), stored.revision))
         .unwrap_or_default();
-    Ok(answer(
+    Ok(json_response(
         200,
         &ConsoleSettings {
             branding,
@@ -99,7 +99,7 @@ async fn patch_branding(caller: Caller, Body(change): Body<BrandingChange>) -> R
             color: change.color.unwrap_or(old.color),
         };
         check(&branding)?;
-        Ok(answer_of(200, caller.store(&admin, branding.clone()).await?, &branding))
+        Ok(json_with_etag(200, caller.store(&admin, branding.clone()).await?, &branding))
     });
     store.await
 }

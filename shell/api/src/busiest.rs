@@ -2,7 +2,7 @@
 
 use super::devices::ClientTraffic;
 use super::topics::check_topic;
-use super::wire::{AdminHandle, Caller, Names, Params, answer};
+use super::wire::{AdminHandle, Caller, Names, Params, json_response};
 use super::{Routes, nodes};
 use axum::extract::{Request, State};
 use axum::middleware::{Next, from_fn_with_state};
@@ -262,7 +262,7 @@ async fn busiest(caller: Caller, Params(query): Params<BusiestQuery>) -> Result<
             missing: None,
         }
     });
-    Ok(answer(200, &busiest.await?))
+    Ok(json_response(200, &busiest.await?))
 }
 
 /// Lists the children of a topic that have recently had messages at or below them, whether retained or not.
@@ -307,5 +307,5 @@ async fn live_topics(
             missing: None,
         }
     });
-    Ok(answer(200, &page.await?))
+    Ok(json_response(200, &page.await?))
 }

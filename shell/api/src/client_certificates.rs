@@ -1,6 +1,6 @@
 //! The route that lists the client certificates that expire soon.
 
-use super::wire::{AdminHandle, Caller, Params, answer};
+use super::wire::{AdminHandle, Caller, Params, json_response};
 use super::{Routes, busiest, nodes};
 use axum::extract::{Request, State};
 use axum::middleware::{Next, from_fn_with_state};
@@ -116,5 +116,5 @@ async fn list_client_certificates(
         found.keep_earliest();
         found
     });
-    Ok(answer(200, &found.await?))
+    Ok(json_response(200, &found.await?))
 }

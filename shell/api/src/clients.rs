@@ -4,7 +4,7 @@ use super::Routes;
 use super::ranking::of_all_edges;
 use super::ranking::{Ranked, Ranking};
 use super::sessions::{SessionView, view, with_backlogs};
-use super::wire::{AdminHandle, Caller, Names, Params, answer};
+use super::wire::{AdminHandle, Caller, Names, Params, json_response};
 use axum::middleware::from_fn_with_state;
 use axum::response::Response;
 use mast_admin::statistics::{backlogs, drops};
@@ -134,7 +134,7 @@ async fn search_clients(
     let mut page = ranking.finish();
     page.counting = counting;
     let sessions = with_backlogs(admin, id, std::mem::take(&mut page.items), COUNT_TIMEOUT).await;
-    Ok(answer(
+    Ok(json_response(
         200,
         &page.with_items(
             sessions

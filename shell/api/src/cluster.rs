@@ -9,7 +9,7 @@ pub use self::scaling::{PartitionCount, Rebalancing};
 use self::survey::Survey;
 use super::Routes;
 use super::nodes::forward_to_edge;
-use super::wire::{Body, Caller, Names, answer, done};
+use super::wire::{Body, Caller, Names, done, json_response};
 use axum::response::Response;
 use mast_admin::Admin;
 use mast_admin::node::edge::Edge;
@@ -197,7 +197,7 @@ pub async fn status(caller: Caller) -> Result<Response, Problem> {
             .min()
             .unwrap_or(format_level),
     };
-    Ok(answer(200, &view))
+    Ok(json_response(200, &view))
 }
 
 fn log_of(caller: &Caller) -> Result<&Log, Problem> {
@@ -233,7 +233,7 @@ async fn upgrade(caller: Caller) -> Result<Response, Problem> {
         Err(_) => return Err(cores_failed(&caller, ApiError::Silence).await),
     };
     caller.note("upgrade", format!("format/{format_level}")).await?;
-    Ok(answer(200, &Upgraded { format_level, previous_format_level }))
+    Ok(json_response(200, &Upgraded { format_level, previous_format_level }))
 }
 
 /// Explains a request that the core nodes did not complete, with the names of those that are down.
@@ -267,7 +267,7 @@ async fn verify(caller: Caller) -> Result<Response, Problem> {
         return Err(Problem::new(409, "no_cores", "no core node has started a verification", hint));
     }
     caller.note("verify", "cluster".to_owned()).await?;
-    Ok(answer(200, &Verification { cores }))
+    Ok(json_response(200, &Verification { cores }))
 }
 
 /// Writes the audit record of an action on a node, before that is taken.

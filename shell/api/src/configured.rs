@@ -3,7 +3,7 @@
 use super::Routes;
 use super::overview::TenantQuery;
 use super::users::UserQuery;
-use super::wire::{Caller, Names, Page, Params, Part, answer, page_of};
+use super::wire::{Caller, Names, Page, Params, Part, json_response, page_of};
 use axum::response::Response;
 use mast_admin::objects::rules::RuleSpec;
 use mast_base::model::problem::Problem;
@@ -112,7 +112,10 @@ async fn list_file_users(
             file: shown_path(&caller, path),
             weak_hash,
         };
-        Ok(answer(200, &Page::<FileUser> { items: items.into_iter().map(view).collect(), total, next }))
+        Ok(json_response(
+            200,
+            &Page::<FileUser> { items: items.into_iter().map(view).collect(), total, next },
+        ))
     };
     requester.compute(list).await
 }
@@ -174,7 +177,7 @@ async fn read_configured_rules(
             text: Limit::mebibytes(1).read_text(path).ok(),
         });
         let rules = config.rule_keys.get(&tenant).into_iter().flatten().filter_map(spec_of);
-        Ok(answer(
+        Ok(json_response(
             200,
             &ConfiguredRules {
                 rules: rules.collect(),

@@ -1,7 +1,7 @@
 //! Holds the response to a change until the other edges have applied it.
 
 use super::nodes::Forwarded;
-use super::wire::{AdminHandle, answer};
+use super::wire::{AdminHandle, json_response};
 use axum::body::to_bytes;
 use axum::extract::{Request, State};
 use axum::http::{HeaderValue, Method, header};
@@ -60,5 +60,5 @@ async fn with_missing(response: Response, missing: Vec<String>) -> Response {
     };
     object.insert("missing".into(), json!(missing));
     parts.headers.remove(header::CONTENT_LENGTH);
-    Response::from_parts(parts, answer(200, &object).into_body())
+    Response::from_parts(parts, json_response(200, &object).into_body())
 }

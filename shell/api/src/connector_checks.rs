@@ -5,7 +5,7 @@ use super::connector_preview::{SAMPLE_ID, SampleTenant};
 use super::message_access::MessageAccess;
 use super::nodes;
 use super::ownership::check_connector;
-use super::wire::{Caller, Names, Params, answer, escape};
+use super::wire::{Caller, Names, Params, escape, json_response};
 use axum::http::Method;
 use axum::response::Response;
 use mast_admin::Admin;
@@ -270,7 +270,7 @@ async fn test_connector(
         result.ok = false;
         result.addresses.push(AddressTest { address: authority, error: Some(error) });
     }
-    Ok(answer(200, &result))
+    Ok(json_response(200, &result))
 }
 
 /// Tests a shared connector's target from this node, in the same way as that of a tenant's connector.
@@ -286,7 +286,7 @@ async fn test_shared_connector(
     let SharedSample { tenant, topic, payload } = query;
     let tenant = SampleTenant { tenant }.resolve(&caller)?;
     let target = Arc::new(definition.pool().target_of(&tenant, 0, false));
-    Ok(answer(200, &test(&caller, target, Sample { topic, payload }, false).await?))
+    Ok(json_response(200, &test(&caller, target, Sample { topic, payload }, false).await?))
 }
 
 /// With `is_logged_in`, it does not contact the target.

@@ -2,7 +2,7 @@
 
 use super::Routes;
 use super::connectors::{changed, invalid_settings, shared};
-use super::wire::{Body, Caller, Names, Params, answer};
+use super::wire::{Body, Caller, Names, Params, json_response};
 use axum::response::Response;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -200,5 +200,5 @@ fn preview(caller: &Caller, tenant: &str, name: &str, sample: ConnectorSample) -
         Err(Outcome::Rejected(reason)) => without_body(PreviewOutcome::Rejected, Some(reason)),
         Err(_) => without_body(PreviewOutcome::NoRoute, None),
     };
-    Ok(answer(200, &preview))
+    Ok(json_response(200, &preview))
 }

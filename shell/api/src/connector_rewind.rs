@@ -3,7 +3,7 @@
 use super::Routes;
 use super::connectors::backlog_of;
 use super::history;
-use super::wire::{Caller, Names, PAGE_MAX, Params, answer, bad_cursor};
+use super::wire::{Caller, Names, PAGE_MAX, Params, bad_cursor, json_response};
 use crate::history_cursor::Cursor;
 use crate::message_access::MessageAccess;
 use axum::response::Response;
@@ -154,5 +154,5 @@ async fn rewind_connector(
         }
     }
     let next = sources.get(index).map(|(stream, _)| format!("{}:{}", stream.name, cursor.format(stream)));
-    Ok(answer(200, &Rewound { count, next, incomplete, withheld }))
+    Ok(json_response(200, &Rewound { count, next, incomplete, withheld }))
 }

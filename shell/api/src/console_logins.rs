@@ -1,7 +1,7 @@
 //! Routes that show who is logged in to the console, and that end a person's logins.
 
 use super::Routes;
-use super::wire::{Caller, Names, Page, Params, TenantPart, answer, page_of};
+use super::wire::{Caller, Names, Page, Params, TenantPart, json_response, page_of};
 use axum::response::Response;
 use mast_admin::access::identity;
 use mast_base::model::operators::Role;
@@ -48,7 +48,7 @@ async fn list_console_logins(caller: Caller, Params(query): Params<TenantPart>) 
         view.logins += 1;
         view.expires = view.expires.max(login.expires);
     }
-    Ok(answer(200, &page_of(views.into_iter(), &part)?))
+    Ok(json_response(200, &page_of(views.into_iter(), &part)?))
 }
 
 /// Ends all console logins of one person or token. The credential itself stays valid.
@@ -59,5 +59,5 @@ async fn end_console_logins(caller: Caller, Names(who): Names<String>) -> Result
     let change = caller.requester().change(|admin| async move {
         identity::end_logins(&admin, &caller.who, caller.tenant.as_deref(), &who).await
     });
-    Ok(answer(200, &EndedLogins { ended: change.await? }))
+    Ok(json_response(200, &EndedLogins { ended: change.await? }))
 }

@@ -1,7 +1,7 @@
 //! Routes that list, resend and delete a connector's dead letters.
 
 use super::origin::OriginView;
-use super::wire::{Caller, Names, Page, Params, answer, escape};
+use super::wire::{Caller, Names, Page, Params, escape, json_response};
 use super::{Routes, nodes, sessions};
 use crate::message_access::MessageAccess;
 use axum::Extension;
@@ -126,7 +126,7 @@ async fn list_dead_letters(
         Some(_) => local(&caller, id, &name).await?.unwrap_or_default(),
         None => anywhere(&caller, (&tenant, &name), id).await?,
     };
-    Ok(answer(200, &Page { items, next: None, total: Some(total as _) }))
+    Ok(json_response(200, &Page { items, next: None, total: Some(total as _) }))
 }
 
 async fn take(
@@ -144,7 +144,7 @@ async fn take(
     };
     let wanted = available.min(oldest.count.unwrap_or(u64::MAX));
     if wanted == 0 {
-        return Ok(answer(200, &DeadLettersTaken { count: 0, remaining: 0 }));
+        return Ok(json_response(200, &DeadLettersTaken { count: 0, remaining: 0 }));
     }
     let action = if fate == Fate::Resend { "resend" } else { "purge" };
     sessions::note(&caller, action, &tenant, &collector_id(&name)).await?;
@@ -159,7 +159,7 @@ async fn take(
     .map_err(|error| {
         Problem::new(503, "interrupted", error.to_string(), "the other dead letters are kept; try again")
     })?;
-    Ok(answer(200, &DeadLettersTaken { count, remaining }))
+    Ok(json_response(200, &DeadLettersTaken { count, remaining }))
 }
 
 /// Returns a connector's dead letters to the end of its backlog, oldest first.

@@ -6,7 +6,7 @@ mod findings;
 use self::evidence::{Evidence, Subject};
 use super::sessions::{self, SessionView, describe_disconnect};
 use super::subscribers::inspect;
-use super::wire::{AdminHandle, Caller, Names, Params, answer};
+use super::wire::{AdminHandle, Caller, Names, Params, json_response};
 use super::{Routes, busiest, nodes};
 use axum::extract::{Request, State};
 use axum::middleware::{Next, from_fn_with_state};
@@ -198,7 +198,7 @@ async fn read_device(
 ) -> Result<Response, Problem> {
     caller.tenant(&tenant)?;
     super::ownership::check_session(&caller, &client)?;
-    Ok(answer(200, &local_view(&caller, tenant, client).await?))
+    Ok(json_response(200, &local_view(&caller, tenant, client).await?))
 }
 
 /// A device as this node knows it.
@@ -291,7 +291,7 @@ fn entry_of<'a>(
 async fn find_devices(caller: Caller, Params(query): Params<DeviceQuery>) -> Result<Response, Problem> {
     let limit = busiest::limit_of(query.limit, 50)?;
     let only = caller.selected_tenant(query.tenant)?.map(|name| caller.tenant(&name)).transpose()?;
-    Ok(answer(200, &find_local(&caller, only, query.search.unwrap_or_default(), limit).await?))
+    Ok(json_response(200, &find_local(&caller, only, query.search.unwrap_or_default(), limit).await?))
 }
 
 /// Searches this node.

@@ -2,7 +2,7 @@
 
 use super::Routes;
 use super::retained::PROTOCOL_LIMITS;
-use super::wire::{Caller, Names, Page, Params, Part, answer, page_of};
+use super::wire::{Caller, Names, Page, Params, Part, json_response, page_of};
 use axum::response::Response;
 use mast_admin::objects::drops::DropEntry;
 use mast_admin::statistics::drops;
@@ -109,5 +109,5 @@ pub async fn list(
     named.sort_by(|a, b| a.0.cmp(&b.0));
     let Page { items, next, total } =
         page_of(named.into_iter(), &Part { limit: query.limit, after: query.after })?;
-    Ok(answer(200, &DropsView { totals: all.totals, items, next, total }))
+    Ok(json_response(200, &DropsView { totals: all.totals, items, next, total }))
 }

@@ -1,6 +1,8 @@
 //! Routes that manage enrollments: a tenant's codes, factory codes, and the assignments of serial numbers to tenants.
 
-use super::wire::{Body, Caller, Names, Page, Params, Part, answer, check_description, page_of, page_size};
+use super::wire::{
+    Body, Caller, Names, Page, Params, Part, check_description, json_response, page_of, page_size,
+};
 use super::{Routes, users};
 use axum::response::Response;
 use mast_admin::objects::enrollments::{EnrollmentObject, SerialObject};
@@ -183,14 +185,17 @@ fn list(caller: &Caller, tenant: Option<&str>, part: &Part) -> Result<Response, 
     check_scope(caller, tenant)?;
     let [owner, _] = EnrollmentObject::key(tenant, "");
     let now = caller.admin.now();
-    Ok(answer(200, &page(caller, owner, part, |enrollment: &EnrollmentObject| view(enrollment, now))?))
+    Ok(json_response(200, &page(caller, owner, part, |enrollment: &EnrollmentObject| view(enrollment, now))?))
 }
 
 fn read(caller: &Caller, tenant: Option<&str>, name: &str) -> Result<Response, Problem> {
     check_scope(caller, tenant)?;
     let state = caller.admin.state();
     let stored = state.get::<EnrollmentObject>(&EnrollmentObject::key(tenant, name));
-    Ok(answer(200, &view(&stored.ok_or_else(|| Problem::missing("enrollment"))?.value, caller.admin.now())))
+    Ok(json_response(
+        200,
+        &view(&stored.ok_or_else(|| Problem::missing("enrollment"))?.value, caller.admin.now()),
+    ))
 }
 
 async fn create(caller: Caller, tenant: Option<String>, new: NewEnrollment) -> Result<Response, Problem> {
@@ -225,7 +230,7 @@ async fn create(caller: Caller, tenant: Option<String>, new: NewEnrollment) -> R
         caller.store(&admin, enrollment).await
     });
     stored.await?;
-    Ok(answer(201, &CreatedEnrollment { code, about }))
+    Ok(json_response(201, &CreatedEnrollment { code, about }))
 }
 
 async fn delete(caller: Caller, tenant: Option<&str>, name: &str) -> Result<Response, Problem> {
@@ -336,7 +341,7 @@ async fn list_serials(
     if found.items.is_empty() && part.after.is_none() {
         require_factory(&caller, &name)?;
     }
-    Ok(answer(200, &found))
+    Ok(json_response(200, &found))
 }
 
 /// Returns the assignment of a serial number.
@@ -349,7 +354,7 @@ async fn read_serial(
 ) -> Result<Response, Problem> {
     caller.is_global()?;
     let assignment = find_serial(&caller, &name, &serial).ok_or_else(|| Problem::missing("assignment"))?;
-    Ok(answer(200, &serial_view(&assignment)))
+    Ok(json_response(200, &serial_view(&assignment)))
 }
 
 /// Assigns a serial number to a tenant. If its user has been deleted, it can then enroll again. The status is 200 if nothing
@@ -381,9 +386,9 @@ async fn assign_serial(
         let assignment = SerialObject { enrollment: name, serial, tenant, is_used };
         let about = serial_view(&assignment);
         if former.as_ref() == Some(&assignment) {
-            return Ok(answer(200, &about));
+            return Ok(json_response(200, &about));
         }
-        caller.store(&admin, assignment).await.map(|_| answer(201, &about))
+        caller.store(&admin, assignment).await.map(|_| json_response(201, &about))
     });
     changed.await
 }

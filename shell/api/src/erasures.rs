@@ -3,7 +3,7 @@
 use super::Routes;
 use super::retained::PROTOCOL_LIMITS;
 use super::session_requests::SessionRequests;
-use super::wire::{Body, Caller, Names, Page, Params, Part, answer, page_of};
+use super::wire::{Body, Caller, Names, Page, Params, Part, json_response, page_of};
 use axum::response::Response;
 use mast_admin::Admin;
 use mast_admin::access::tokens;
@@ -255,7 +255,7 @@ async fn erase(
     } else {
         result.erasure = Some(store(caller, object).await?);
     }
-    Ok(answer(200, &result))
+    Ok(json_response(200, &result))
 }
 
 /// Lists a tenant's erasures in progress and its latest finished ones, oldest first.
@@ -273,5 +273,5 @@ async fn list_erasures(
     let all = std::collections::BTreeMap::from_iter(
         all.map(|object| (format!("{:020}.{}", object.requested, object.id), object.clone())),
     );
-    Ok(answer(200, &page_of(all.into_iter(), &part)?))
+    Ok(json_response(200, &page_of(all.into_iter(), &part)?))
 }

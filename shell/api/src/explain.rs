@@ -1,7 +1,7 @@
 //! The route that explains whether a client may perform an action, and which rule decides.
 
 use super::Routes;
-use super::wire::{Body, Caller, Names, answer};
+use super::wire::{Body, Caller, Names, json_response};
 use axum::response::Response;
 use mast_base::model::problem::Problem;
 use mast_config::tenant_identity::Part;
@@ -122,5 +122,5 @@ fn evaluate(caller: &Caller, tenant: &str, query: ExplainRequest) -> Result<Resp
     if has_service && verdict.allowed && !claims.superuser && access != Access::Receive {
         why += "; the tenant's authorization service must allow it too, and was not asked";
     }
-    Ok(answer(200, &Explanation { allowed: verdict.allowed, why }))
+    Ok(json_response(200, &Explanation { allowed: verdict.allowed, why }))
 }

@@ -4,7 +4,9 @@ use super::declared::{self, DeclarationView, DeclaredSettings};
 use super::owner::Owner;
 use super::queue::{self, Purged, QueuedMessage};
 use super::subscribers::inspect;
-use super::wire::{AdminHandle, Body, Caller, Names, Page, Params, Part, answer, answer_of, escape, page_of};
+use super::wire::{
+    AdminHandle, Body, Caller, Names, Page, Params, Part, escape, json_response, json_with_etag, page_of,
+};
 use super::{Routes, history, nodes};
 use axum::Extension;
 use axum::http::Method;
@@ -249,7 +251,7 @@ impl Group {
         load.members.sort_by(|a, b| a.client.cmp(&b.client));
         let revision = declared.as_ref().map_or(0, |declared| declared.revision);
         let (owner, settings) = declared.map(|declared| (declared.owner, declared.settings)).unzip();
-        Ok(answer_of(
+        Ok(json_with_etag(
             200,
             revision,
             &GroupDetails { name: self.name, filter: self.filter, owner, settings, revision, load },
@@ -280,7 +282,7 @@ async fn list_declared_groups(
     caller.tenant(&tenant)?;
     let all = Vec::from_iter(caller.admin.state().of_tenant::<GroupObject>(&tenant).cloned());
     let views = all.iter().map(|stored| (stored.value.name.clone(), DeclarationView::of(&caller, stored)));
-    Ok(answer(200, &page_of(views, &part)?))
+    Ok(json_response(200, &page_of(views, &part)?))
 }
 
 /// Shows a group with its backlog and the lag of up to 1,000 members.
@@ -295,7 +297,7 @@ async fn read_group(
 ) -> Result<Response, Problem> {
     let group = Group::select(&caller, (&tenant, &name), selection.filter)?;
     match forwarded {
-        Some(_) => Ok(answer(200, &group.local_part(&caller.admin).await?)),
+        Some(_) => Ok(json_response(200, &group.local_part(&caller.admin).await?)),
         None => group.details(&caller, &tenant).await,
     }
 }

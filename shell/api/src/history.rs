@@ -3,7 +3,7 @@
 use super::Routes;
 use super::origin::OriginView;
 use super::retained::PROTOCOL_LIMITS;
-use super::wire::{Caller, Names, Params, answer, page_size};
+use super::wire::{Caller, Names, Params, json_response, page_size};
 use crate::history_cursor::{Cursor, OPEN_END};
 use crate::message_access::MessageAccess;
 use axum::response::Response;
@@ -240,7 +240,7 @@ async fn read_history(
     };
     crate::fair_use::encode_payloads(bytes, move || {
         let items = messages.iter().map(|message| StoredMessage::of(message)).collect();
-        answer(200, &HistoryView { items, ..view })
+        json_response(200, &HistoryView { items, ..view })
     })
     .await
 }

@@ -2,7 +2,7 @@
 
 use super::Routes;
 use super::tenant_identity::stored;
-use super::wire::{Body, Caller, Names, Page, Params, Part as PageQuery, answer, done, page_of};
+use super::wire::{Body, Caller, Names, Page, Params, Part as PageQuery, done, json_response, page_of};
 use axum::response::Response;
 use mast_admin::Admin;
 use mast_admin::objects::tenant_identity::{ClaimObject, IdentityObject};
@@ -53,7 +53,7 @@ async fn list_hosts(caller: Caller, Params(page): Params<PageQuery>) -> Result<R
         let approved = host.is_some_and(|host| host.value.approved);
         (claim.value.clone(), HostView { name: claim.value.clone(), tenant: claim.tenant.clone(), approved })
     });
-    Ok(answer(200, &page_of(views, &page)?))
+    Ok(json_response(200, &page_of(views, &page)?))
 }
 
 /// Approves a host name for a tenant, even if it has not claimed one yet. This deletes another tenant's unapproved claim.
@@ -105,7 +105,7 @@ async fn approve_host(
         admin.commit(batch).await?;
         Ok(HostView { name, tenant, approved: true })
     });
-    Ok(answer(200, &approved.await?))
+    Ok(json_response(200, &approved.await?))
 }
 
 /// Rejects a claim, or stops serving an approved name. The tenant's certificate and key are deleted with it.

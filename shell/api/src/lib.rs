@@ -100,7 +100,7 @@ use std::sync::LazyLock;
 use utoipa::OpenApi;
 use utoipa::openapi::security::{HttpAuthScheme, HttpBuilder, SecurityScheme};
 use utoipa_axum::router::OpenApiRouter;
-use wire::{AdminHandle, Caller, answer};
+use wire::{AdminHandle, Caller, json_response};
 
 /// The base of the OpenAPI document.
 #[derive(OpenApi)]
@@ -211,7 +211,7 @@ fn no_such_path() -> Problem {
 }
 
 async fn document(_caller: Caller) -> Response {
-    answer(200, &*DOCUMENT)
+    json_response(200, &*DOCUMENT)
 }
 
 static DOCUMENT: LazyLock<Value> = LazyLock::new(|| {

@@ -3,7 +3,7 @@
 use super::Routes;
 use super::nodes;
 use super::wire::AdminHandle;
-use super::wire::{Body, Caller, Names, Page, answer, answer_of, present};
+use super::wire::{Body, Caller, Names, Page, json_response, json_with_etag, present};
 use axum::extract::{Request, State};
 use axum::http::Method;
 use axum::middleware::{Next, from_fn_with_state};
@@ -277,7 +277,7 @@ pub(super) async fn of_all_edges(caller: &Caller, tenant: &str) -> Result<Vec<Li
     responses((status = 200, body = Page<LimitView>), (status = "4XX", body = Problem)))]
 pub async fn list(caller: Caller, Names(tenant): Names<String>) -> Result<Response, Problem> {
     let id = caller.tenant(&tenant)?;
-    Ok(answer(200, &Page::whole(all(&caller.admin, &tenant, id).await?)))
+    Ok(json_response(200, &Page::whole(all(&caller.admin, &tenant, id).await?)))
 }
 
 /// Returns a limit.
@@ -290,7 +290,7 @@ pub async fn read(
 ) -> Result<Response, Problem> {
     let id = caller.tenant(&tenant)?;
     let view = one(&caller.admin, &tenant, id, named(&name)?).await?;
-    Ok(answer_of(200, view.revision, &view))
+    Ok(json_with_etag(200, view.revision, &view))
 }
 
 /// Sets a limit. Only the operator can do this; a tenant cannot set its own limits. A limit below the current
@@ -349,7 +349,7 @@ async fn update(
             one(&admin, &tenant, id, key).await
         })
         .await?;
-    Ok(answer_of(200, view.revision, &view))
+    Ok(json_with_etag(200, view.revision, &view))
 }
 
 /// Removes a limit, so that of the plan or the default for all tenants applies again.

@@ -2,7 +2,7 @@
 
 use super::Routes;
 use super::owner::Owner;
-use super::wire::{Body, Caller, Names, Page, Params, Part, answer, answer_of, page_of};
+use super::wire::{Body, Caller, Names, Page, Params, Part, json_response, json_with_etag, page_of};
 use axum::response::Response;
 use mast_admin::Admin;
 use mast_admin::objects::listener_tls::ListenerTls;
@@ -50,7 +50,7 @@ pub(super) struct ListenerView {
 
 impl ListenerView {
     pub fn respond(&self, status: u16) -> Response {
-        answer_of(status, self.revision, self)
+        json_with_etag(status, self.revision, self)
     }
 }
 
@@ -188,7 +188,7 @@ pub(super) fn routes() -> Routes {
     responses((status = 200, body = Page<ListenerView>), (status = "4XX", body = Problem)))]
 pub async fn list(caller: Caller, Params(part): Params<Part>) -> Result<Response, Problem> {
     caller.is_global()?;
-    Ok(answer(200, &page_of(all(&caller.admin).into_iter(), &part)?))
+    Ok(json_response(200, &page_of(all(&caller.admin).into_iter(), &part)?))
 }
 
 /// Returns a listener. The response never contains its private key.

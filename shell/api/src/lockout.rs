@@ -1,7 +1,7 @@
 //! Routes that revoke a device and suspend a tenant. Both are bans, which `mast apply` leaves alone.
 
 use super::session_requests::SessionRequests;
-use super::wire::{Body, Caller, Names, answer, check_description, check_label, done};
+use super::wire::{Body, Caller, Names, check_description, check_label, done, json_response};
 use super::{Routes, bans};
 use axum::response::Response;
 use mast_admin::access::tokens;
@@ -130,7 +130,10 @@ async fn revoke_device(
     let warning = user
         .is_none()
         .then_some("no user was banned, so its credentials may still work with another client ID");
-    Ok(answer(200, &Revoked { bans: ids, user, warnings: warning.into_iter().map(str::to_owned).collect() }))
+    Ok(json_response(
+        200,
+        &Revoked { bans: ids, user, warnings: warning.into_iter().map(str::to_owned).collect() },
+    ))
 }
 
 /// Stores the bans in one commit, and disconnects their clients. Returns their IDs.

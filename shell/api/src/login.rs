@@ -3,7 +3,7 @@
 use super::Routes;
 use super::access::{self, LOGIN_COOKIE};
 use super::tokens::Scope;
-use super::wire::{AdminHandle, Body, Caller, Params, admin_of, answer, done};
+use super::wire::{AdminHandle, Body, Caller, Params, admin_of, done, json_response};
 use axum::extract::{ConnectInfo, State};
 use axum::http::HeaderMap;
 use axum::http::header::{CONTENT_TYPE, SET_COOKIE};
@@ -131,7 +131,10 @@ async fn log_in(
     };
     let cookie = identity::log_in(&admin, source).await?;
     let caller = super::wire::with_credential(&handle, &identity::credential_of(&cookie), headers)?;
-    Ok((set_cookie(&admin, headers, LOGIN_COOKIE, &cookie), answer(200, &Scope::of(&caller, Some(&cookie))))
+    Ok((
+        set_cookie(&admin, headers, LOGIN_COOKIE, &cookie),
+        json_response(200, &Scope::of(&caller, Some(&cookie))),
+    )
         .into_response())
 }
 

@@ -3,7 +3,7 @@
 use super::Routes;
 use super::nodes;
 use super::wire::AdminHandle;
-use super::wire::{Caller, Names, Page, answer};
+use super::wire::{Caller, Names, Page, json_response};
 use axum::middleware::from_fn_with_state;
 use axum::response::Response;
 use mast_base::model::problem::Problem;
@@ -60,7 +60,7 @@ fn view(attempts: Attempts, node: Option<String>) -> RefusedLogin {
 fn list(caller: &Caller, tenant: Option<&str>) -> Response {
     let (control, all) = (&caller.admin.control, caller.admin.control.auth.refused.list(tenant));
     let items = all.into_iter().map(|attempts| view(attempts, control.node())).collect();
-    answer(200, &Page::<RefusedLogin>::whole(items))
+    json_response(200, &Page::<RefusedLogin>::whole(items))
 }
 
 pub(super) fn routes(handle: &AdminHandle) -> Routes {

@@ -3,7 +3,7 @@
 
 use super::connectors::report;
 use super::tenants::Usage;
-use super::wire::{AdminHandle, Caller, Page, answer, caller, escape, page_size};
+use super::wire::{AdminHandle, Caller, Page, caller, escape, json_response, page_size};
 use axum::Router;
 use axum::body::{Body, to_bytes};
 use axum::extract::{Query, Request, State};
@@ -89,7 +89,7 @@ pub fn respond(reply: &Reply) -> Response {
         *response.status_mut() = axum::http::StatusCode::from_u16(reply.status).unwrap_or_default();
         return response;
     }
-    answer(reply.status, &reply.body)
+    json_response(reply.status, &reply.body)
 }
 
 /// The members' names, for messages.
@@ -262,7 +262,7 @@ pub(super) async fn gather_as<T: Serialize + DeserializeOwned>(
         add(&mut body, part);
     }
     // `T` may have a `missing` field too. The conversion keeps only the later one.
-    let mut response = answer(200, &json!(Gathered { body, missing: others.missing }));
+    let mut response = json_response(200, &json!(Gathered { body, missing: others.missing }));
     response.headers_mut().extend(revision.map(|revision| (ETAG, revision)));
     response
 }
@@ -326,7 +326,7 @@ pub async fn listed(State(handle): State<AdminHandle>, request: Request, next: N
         }
     }
     let body = Page { items, total: None, next: cursor };
-    answer(200, &Gathered { body, missing: (!missing.is_empty()).then_some(missing) })
+    json_response(200, &Gathered { body, missing: (!missing.is_empty()).then_some(missing) })
 }
 
 fn uri_of(path: &str, pairs: &[(String, String)], limit: usize, after: Option<&str>) -> Uri {

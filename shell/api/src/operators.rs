@@ -1,7 +1,7 @@
 //! Routes for the console's password accounts.
 
 use super::Routes;
-use super::wire::{Body, Caller, Names, Page, Params, TenantPart, answer, answer_of, page_of};
+use super::wire::{Body, Caller, Names, Page, Params, TenantPart, json_response, json_with_etag, page_of};
 use axum::Extension;
 use axum::extract::ConnectInfo;
 use axum::response::Response;
@@ -125,7 +125,7 @@ async fn store(
             let account = build(&caller)?;
             account.tenant().map(|tenant| caller.tenant(tenant)).transpose()?;
             let revision = caller.store(&admin, account.clone()).await?;
-            Ok(answer_of(status, revision, &view(&account, revision)))
+            Ok(json_with_etag(status, revision, &view(&account, revision)))
         })
         .await
 }
@@ -138,7 +138,7 @@ async fn list_operators(caller: Caller, Params(query): Params<TenantPart>) -> Re
     let (caller, part) = caller.narrowed(query)?;
     let state = caller.admin.state();
     let seen = state.operators.values().filter(|stored| sees(&caller, &stored.value));
-    Ok(answer(
+    Ok(json_response(
         200,
         &page_of(seen.map(|stored| (stored.value.id.clone(), view(&stored.value, stored.revision))), &part)?,
     ))

@@ -1,6 +1,6 @@
 //! Routes that summarise the broker or one tenant: counters and their history.
 
-use super::wire::{AdminHandle, Caller, Params, answer};
+use super::wire::{AdminHandle, Caller, Params, json_response};
 use super::{Routes, nodes};
 use axum::extract::Request;
 use axum::extract::State;
@@ -71,7 +71,7 @@ async fn overview(caller: Caller, Params(query): Params<TenantQuery>) -> Result<
         Some(name) => by_tenant.get(&caller.tenant(name)?).copied().unwrap_or(0),
         None => by_tenant.values().sum(),
     };
-    Ok(answer(
+    Ok(json_response(
         200,
         &Overview {
             version: env!("CARGO_PKG_VERSION").to_owned(),

@@ -2,7 +2,7 @@
 
 use super::Routes;
 use super::plan_change::{self, PlanChange};
-use super::wire::{Body, Caller, Names, Page, Params, Part, answer, answer_of, done, page_of};
+use super::wire::{Body, Caller, Names, Page, Params, Part, done, json_response, json_with_etag, page_of};
 use axum::response::Response;
 use mast_admin::Admin;
 use mast_admin::node::client_binding;
@@ -242,7 +242,7 @@ pub(super) async fn write(
     }
     let status = if matches!(mode, Mode::Create) { 201 } else { 200 };
     let view = view(&admin, stored, warnings);
-    Ok(answer_of(status, view.revision, &view))
+    Ok(json_with_etag(status, view.revision, &view))
 }
 
 /// Lists the plans.
@@ -254,7 +254,7 @@ async fn list_plans(caller: Caller, Params(part): Params<Part>) -> Result<Respon
     let Page { items, total, next } =
         page_of(all.into_iter().map(|stored| (stored.value.name.clone(), stored)), &part)?;
     let items = items.into_iter().map(|stored| view(&caller.admin, stored, Vec::new())).collect();
-    Ok(answer(200, &Page::<PlanView> { items, total, next }))
+    Ok(json_response(200, &Page::<PlanView> { items, total, next }))
 }
 
 /// Creates an empty plan.
@@ -274,7 +274,7 @@ async fn read_plan(caller: Caller, Names(name): Names<String>) -> Result<Respons
     let stored = stored.ok_or_else(|| Problem::missing("plan"))?;
     let warnings = conflicts(&caller.admin, &stored.value);
     let view = view(&caller.admin, stored, warnings);
-    Ok(answer_of(200, view.revision, &view))
+    Ok(json_with_etag(200, view.revision, &view))
 }
 
 /// Creates a plan, or replaces all its settings. Its limits, rules and presence are active once the request returns.

@@ -2,7 +2,7 @@
 
 use super::Routes;
 use super::owner::Owner;
-use super::wire::{Body, Caller, Names, answer};
+use super::wire::{Body, Caller, Names, json_response};
 use axum::response::Response;
 use mast_admin::Admin;
 use mast_base::model::declared::PresenceObject;
@@ -58,7 +58,7 @@ fn respond(admin: &Admin, tenant: &str) -> Response {
             owner: Owner::Store,
         }
     };
-    answer(200, &view)
+    json_response(200, &view)
 }
 
 /// Shows whether a tenant's clients have presence messages.

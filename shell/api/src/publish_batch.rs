@@ -3,7 +3,7 @@
 use super::Routes;
 use super::publish::NewMessage;
 use super::sender::{self, Sender};
-use super::wire::{Body, Caller, answer};
+use super::wire::{Body, Caller, json_response};
 use axum::response::Response;
 use futures_util::future::join_all;
 use mast_base::model::problem::Problem;
@@ -161,5 +161,5 @@ async fn publish_batch(caller: Caller, Body(batch): Body<MessageBatch>) -> Resul
         sender::count(&caller, error.as_ref());
         results.push(MessageResult { status: error.as_ref().map_or(204, |problem| problem.status), error });
     }
-    Ok(answer(200, &BatchResults { published: count - failed, failed, results }))
+    Ok(json_response(200, &BatchResults { published: count - failed, failed, results }))
 }

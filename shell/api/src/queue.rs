@@ -3,7 +3,7 @@
 use super::origin::OriginView;
 use super::ownership::check_session;
 use super::sessions;
-use super::wire::{AdminHandle, Caller, Names, Page, answer, done};
+use super::wire::{AdminHandle, Caller, Names, Page, done, json_response};
 use super::{Routes, nodes};
 use crate::message_access::MessageAccess;
 use axum::middleware::from_fn_with_state;
@@ -75,7 +75,7 @@ pub(super) fn response(
     let clock = caller.admin.timeline().current();
     match found {
         Answer::Done => Ok(done()),
-        Answer::Inspected(Inspected::Count(purged)) => Ok(answer(200, &Purged { purged })),
+        Answer::Inspected(Inspected::Count(purged)) => Ok(json_response(200, &Purged { purged })),
         Answer::Inspected(Inspected::Queue(messages)) => {
             let found = messages.len();
             let items = messages.into_iter().filter(|(message, _)| access.may_read(message)).map(
@@ -94,7 +94,7 @@ pub(super) fn response(
             );
             let items = Vec::from_iter(items);
             let total = (items.len() < found).then_some(found);
-            Ok(answer(200, &Page { items, next: None, total }))
+            Ok(json_response(200, &Page { items, next: None, total }))
         }
         Answer::Busy if kind == "session" => {
             Err(Problem::new(409, "busy", "this client is connecting or disconnecting", "try again"))

@@ -1,7 +1,7 @@
 //! Routes that record the input of this node's shards, for `mast replay`.
 
 use super::Routes;
-use super::wire::{Body, Caller, answer, done};
+use super::wire::{Body, Caller, done, json_response};
 use axum::response::Response;
 use mast_base::model::problem::Problem;
 use mast_base::task;
@@ -86,7 +86,7 @@ pub(super) fn routes() -> Routes {
     responses((status = 200, body = RecordingsView), (status = "4XX", body = Problem)))]
 pub async fn list(caller: Caller) -> Result<Response, Problem> {
     caller.is_global()?;
-    Ok(answer(200, &view(&caller)?))
+    Ok(json_response(200, &view(&caller)?))
 }
 
 /// Selects the shards to record, and the payloads to include.
@@ -187,7 +187,7 @@ pub async fn begin(caller: Caller, Body(new): Body<NewRecording>) -> Result<Resp
     let mut view = view(&caller)?;
     let names: Vec<_> = files.iter().filter_map(|progress| progress.file()).collect();
     view.items.retain(|item| names.iter().any(|path| path.ends_with(&item.name)));
-    Ok(answer(201, &view))
+    Ok(json_response(201, &view))
 }
 
 fn stop(caller: &Caller, recordings: &[Arc<Progress>]) {

@@ -1,6 +1,6 @@
 //! Reloads the configuration, as SIGHUP does.
 
-use super::wire::{AdminHandle, Caller, Page, answer};
+use super::wire::{AdminHandle, Caller, Page, json_response};
 use super::{Routes, nodes};
 use axum::Extension;
 use axum::middleware::from_fn_with_state;
@@ -41,7 +41,7 @@ async fn reload(caller: Caller, forwarded: Option<Extension<nodes::Forwarded>>) 
             .extend(membership::settle(&caller.admin, Scope::All).await.err().map(|problem| problem.what));
         caller.admin.connectors.ready(|_| true).await;
     }
-    Ok(answer(
+    Ok(json_response(
         200,
         &Page::whole(vec![Reloaded {
             node: caller.admin.control.config().node_name.clone(),

@@ -4,7 +4,7 @@ use super::Routes;
 use super::history::StoredMessage;
 use super::publish::NewMessage;
 use super::sender::{self, Sender};
-use super::wire::{Body, Caller, Names, Params, answer};
+use super::wire::{Body, Caller, Names, Params, json_response};
 use axum::response::Response;
 use bytes::Bytes;
 use mast_admin::node::http_clients::{Expected, Failure, Outcome, Publication, Reply};
@@ -169,5 +169,5 @@ async fn send_request(
         let what = format!("the device replied, but its reply was discarded: {}", problem.what);
         Problem { status: 424, code: "reply_discarded", what, ..problem }
     })?;
-    crate::fair_use::encode_payloads(packet.len(), move || answer(200, &view(&packet))).await
+    crate::fair_use::encode_payloads(packet.len(), move || json_response(200, &view(&packet))).await
 }

@@ -2,7 +2,7 @@
 
 use super::Routes;
 use super::tenants::check_tenant_name;
-use super::wire::{Body, Caller, Names, answer};
+use super::wire::{Body, Caller, Names, json_response};
 use axum::response::Response;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -108,7 +108,7 @@ async fn begin_restore(caller: Caller, Body(request): Body<RestoreRequest>) -> R
     }
     let body = u64::from(caller.admin.control.config().limits.max_admin_body).min(MAX_PART_BODY);
     let upload = Upload::new(tenant, bytes, body.saturating_sub(PART_OVERHEAD) / 4 * 3);
-    Ok(answer(201, &online::begin(&caller.admin, caller.who.clone(), upload, force).await?))
+    Ok(json_response(201, &online::begin(&caller.admin, caller.who.clone(), upload, force).await?))
 }
 
 /// Uploads the next part of a backup. After the last one, the node verifies the backup and restores the tenant.
@@ -129,7 +129,7 @@ async fn upload_restore(
             .map_err(|_| Problem::invalid("data is not base64", "encode it with padding").at("data"))
     };
     let data = caller.requester().compute(decode).await?;
-    Ok(answer(200, &online::add_part(&caller.admin, &id, offset, data).await?))
+    Ok(json_response(200, &online::add_part(&caller.admin, &id, offset, data).await?))
 }
 
 /// Returns the status of one of this node's latest restores.
@@ -138,5 +138,5 @@ async fn upload_restore(
     responses((status = 200, body = RestoreStatus), (status = "4XX", body = Problem)))]
 async fn read_restore(caller: Caller, Names(id): Names<String>) -> Result<Response, Problem> {
     caller.is_global()?;
-    Ok(answer(200, &caller.admin.restores.status(&id)?))
+    Ok(json_response(200, &caller.admin.restores.status(&id)?))
 }

@@ -2,7 +2,7 @@
 
 use super::Routes;
 use super::origin::OriginView;
-use super::wire::{Caller, Names, Page, Params, answer, bad_cursor, done, page_size};
+use super::wire::{Caller, Names, Page, Params, bad_cursor, done, json_response, page_size};
 use crate::message_access::MessageAccess;
 use axum::response::Response;
 use base64::Engine;
@@ -147,7 +147,7 @@ pub async fn list(
             messages.iter().filter(|message| access.may_read(message)).map(|message| view(message, clock)),
         );
         match next {
-            None => return Ok(answer(200, &Page { total: None, items, next: None })),
+            None => return Ok(json_response(200, &Page { total: None, items, next: None })),
             Some(next) => cursor = next,
         }
         if items.len() >= size || (requests >= MAX_SHARD_REQUESTS && !items.is_empty()) {
@@ -156,7 +156,7 @@ pub async fn list(
     }
     // The page is full, or the scan reached its request limit. The next page continues after the last match.
     let next = items.last().map(|last| last.topic.clone());
-    Ok(answer(200, &Page { total: None, items, next }))
+    Ok(json_response(200, &Page { total: None, items, next }))
 }
 
 async fn find(admin: &Admin, tenant: TenantId, topic: &str) -> Result<Arc<Message>, Problem> {
@@ -193,7 +193,7 @@ pub async fn read(
     crate::fair_use::encode_payloads(message.size(), move || {
         let payload = STANDARD.encode(message.payload());
         let origin = message.origin().map(OriginView::from);
-        answer(200, &RetainedDetails { message: RetainedMessage { about, payload }, origin })
+        json_response(200, &RetainedDetails { message: RetainedMessage { about, payload }, origin })
     })
     .await
 }

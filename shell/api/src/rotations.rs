@@ -1,6 +1,6 @@
 //! Routes that change a password without an outage, and list the clients that have yet to change.
 
-use super::wire::{AdminHandle, Body, Caller, Names, Params, answer};
+use super::wire::{AdminHandle, Body, Caller, Names, Params, json_response};
 use super::{Routes, nodes, users};
 use axum::extract::{Request, State};
 use axum::middleware::{Next, from_fn_with_state};
@@ -141,7 +141,7 @@ async fn rotate_password(
             }
             (None, None) => return Err(Problem::invalid("no rotation is in progress", "send the new password").at("password")),
         };
-        let response = answer(200, &view(&rotation));
+        let response = json_response(200, &view(&rotation));
         batch.put(&admin.state(), rotation)?;
         if is_new {
             batch.put(&admin.state(), user)?;
@@ -239,5 +239,5 @@ async fn list_rotations(
         add_earlier_sessions(admin, id, &started, &mut found).await?;
     }
     found.tidy();
-    Ok(answer(200, &found))
+    Ok(json_response(200, &found))
 }

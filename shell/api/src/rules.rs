@@ -4,7 +4,7 @@
 use super::Routes;
 use super::nodes;
 use super::wire::AdminHandle;
-use super::wire::{Body, Caller, Names, Page, Params, Part, answer, answer_of, page_of};
+use super::wire::{Body, Caller, Names, Page, Params, Part, json_response, json_with_etag, page_of};
 use axum::middleware::from_fn_with_state;
 use axum::response::Response;
 use mast_admin::Admin;
@@ -73,7 +73,7 @@ fn read_list(caller: &Caller, of: &str) -> Response {
     let stored = caller.admin.state().get::<RulesObject>(&[of]).cloned();
     let (rules, revision) = stored.map(|stored| (stored.value.rules, stored.revision)).unwrap_or_default();
     let plan_rules = caller.admin.state().plan_of(of).and_then(|plan| plan.rules.clone());
-    answer_of(200, revision, &RulesView { plan_rules, ..RulesView::new(rules, revision) })
+    json_with_etag(200, revision, &RulesView { plan_rules, ..RulesView::new(rules, revision) })
 }
 
 async fn apply(caller: Caller, of: String, new: NewRules) -> Result<Response, Problem> {
@@ -90,7 +90,7 @@ async fn apply(caller: Caller, of: String, new: NewRules) -> Result<Response, Pr
         admin.commit(batch).await
     });
     clear.await?;
-    Ok(answer_of(200, 0, &RulesView::new(Vec::new(), 0)))
+    Ok(json_with_etag(200, 0, &RulesView::new(Vec::new(), 0)))
 }
 
 async fn replace(caller: Caller, of: String, rules: Vec<RuleSpec>) -> Result<Response, Problem> {
@@ -119,7 +119,7 @@ async fn replace(caller: Caller, of: String, rules: Vec<RuleSpec>) -> Result<Res
         .await?;
     // The change is stored, so a failure of this check must not fail the request.
     let warnings = requester.compute(move || Ok(client_binding::warnings(&admin, tenant.as_deref()))).await;
-    Ok(answer_of(200, view.revision, &RulesView { warnings: warnings.unwrap_or_default(), ..view }))
+    Ok(json_with_etag(200, view.revision, &RulesView { warnings: warnings.unwrap_or_default(), ..view }))
 }
 
 async fn remove(caller: Caller, of: String) -> Result<Response, Problem> {
@@ -226,5 +226,5 @@ pub async fn denied(
     }
     let name = |d: &DeniedView| format!("{}\n{}\n{}", d.client, d.action, d.topic);
     all.sort_by_cached_key(name);
-    Ok(answer(200, &page_of(all.into_iter().map(|d| (name(&d), d)), &part)?))
+    Ok(json_response(200, &page_of(all.into_iter().map(|d| (name(&d), d)), &part)?))
 }

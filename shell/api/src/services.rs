@@ -2,7 +2,7 @@
 
 use super::Routes;
 use super::change::describe_errors;
-use super::wire::{Body, Caller, Names, Page, Params, Part, answer, answer_of, page_of};
+use super::wire::{Body, Caller, Names, Page, Params, Part, json_response, json_with_etag, page_of};
 use axum::response::Response;
 use mast_admin::Admin;
 use mast_admin::access::tokens;
@@ -264,7 +264,7 @@ async fn write(caller: Caller, name: String, change: ServiceChange, mode: Mode) 
         settle(&admin).await.err().map(|problem| format!("{}; the broker keeps trying", problem.what));
     let mut view = ServiceView { secret, ..view(&admin, stored) };
     view.warnings.extend(unsettled);
-    Ok(answer_of(200, view.revision, &view))
+    Ok(json_with_etag(200, view.revision, &view))
 }
 
 /// Lists the services.
@@ -276,7 +276,7 @@ async fn list_services(caller: Caller, Params(part): Params<Part>) -> Result<Res
     let Page { items, total, next } =
         page_of(all.into_iter().map(|stored| (stored.value.name.clone(), stored)), &part)?;
     let items = items.into_iter().map(|stored| view(&caller.admin, stored)).collect();
-    Ok(answer(200, &Page::<ServiceView> { items, total, next }))
+    Ok(json_response(200, &Page::<ServiceView> { items, total, next }))
 }
 
 /// Returns a service.
@@ -286,7 +286,7 @@ async fn read_service(caller: Caller, Names(name): Names<String>) -> Result<Resp
     caller.is_global()?;
     let stored = caller.admin.state().get::<ServiceObject>(&[name.as_str()]).cloned();
     let view = view(&caller.admin, stored.ok_or_else(|| Problem::missing("service"))?);
-    Ok(answer_of(200, view.revision, &view))
+    Ok(json_with_etag(200, view.revision, &view))
 }
 
 /// Creates a service and returns its secret, or replaces its settings. It gets every message that is published after the response.

@@ -4,7 +4,7 @@ use super::Routes;
 use super::nodes;
 use super::ownership::check_session;
 use super::wire::AdminHandle;
-use super::wire::{Caller, Names, Page, Params, answer, bad_cursor, done, page_size};
+use super::wire::{Caller, Names, Page, Params, bad_cursor, done, json_response, page_size};
 use axum::middleware::from_fn_with_state;
 use axum::response::Response;
 use futures_util::StreamExt as _;
@@ -269,7 +269,7 @@ pub async fn list(
     Names(tenant): Names<String>,
     Params(query): Params<SessionQuery>,
 ) -> Result<Response, Problem> {
-    Ok(answer(200, &local_page(&caller, caller.tenant(&tenant)?, query).await?))
+    Ok(json_response(200, &local_page(&caller, caller.tenant(&tenant)?, query).await?))
 }
 
 /// A page of the sessions on this node.
@@ -338,7 +338,7 @@ pub async fn read(
     Names((tenant, client)): Names<(String, String)>,
 ) -> Result<Response, Problem> {
     let id = caller.tenant(&tenant)?;
-    Ok(answer(200, &one(&caller.admin, id, &client).await?))
+    Ok(json_response(200, &one(&caller.admin, id, &client).await?))
 }
 
 /// Writes an audit record for an action on a session.
@@ -450,7 +450,7 @@ pub async fn subscriptions(
     let size = page_size(query.limit)?;
     let (items, more) = subscriptions_of(&caller.admin, id, &client, query.after.as_deref(), size).await?;
     let next = items.last().filter(|_| more).map(|last| last.filter.clone());
-    Ok(answer(200, &Page { total: None, items, next }))
+    Ok(json_response(200, &Page { total: None, items, next }))
 }
 
 /// Lists all of a tenant's subscriptions, grouped by session. A short or empty page may still have a next
@@ -485,17 +485,17 @@ pub async fn all_subscriptions(
             items.extend(more_items);
             if let (true, Some(last)) = (more, items.last()) {
                 let next = format!("{}:{}", cursor.write(), last.filter);
-                return Ok(answer(200, &Page { total: None, items, next: Some(next) }));
+                return Ok(json_response(200, &Page { total: None, items, next: Some(next) }));
             }
         }
         after = None;
         match next {
-            None => return Ok(answer(200, &Page { total: None, items, next: None })),
+            None => return Ok(json_response(200, &Page { total: None, items, next: None })),
             Some(next) => cursor = next,
         }
         if items.len() >= size {
             break;
         }
     }
-    Ok(answer(200, &Page { total: None, items, next: Some(cursor.write()) }))
+    Ok(json_response(200, &Page { total: None, items, next: Some(cursor.write()) }))
 }

@@ -1,7 +1,7 @@
 //! Routes that turn a tenant's Sparkplug birth certificates on and off.
 
 use super::Routes;
-use super::wire::{Body, Caller, Names, answer};
+use super::wire::{Body, Caller, Names, json_response};
 use axum::response::Response;
 use mast_admin::Admin;
 use mast_base::model::declared::SparkplugObject;
@@ -31,7 +31,7 @@ fn is_enabled(admin: &Admin, tenant: &str) -> bool {
     responses((status = 200, body = Sparkplug), (status = "4XX", body = Problem)))]
 async fn read_sparkplug(caller: Caller, Names(tenant): Names<String>) -> Result<Response, Problem> {
     caller.tenant(&tenant)?;
-    Ok(answer(200, &Sparkplug { enabled: is_enabled(&caller.admin, &tenant) }))
+    Ok(json_response(200, &Sparkplug { enabled: is_enabled(&caller.admin, &tenant) }))
 }
 
 /// Turns Sparkplug awareness on or off. Existing certificates stay.
@@ -51,7 +51,7 @@ async fn put_sparkplug(
             (true, false) => batch.delete(&SparkplugObject { tenant }),
             (false, false) | (true, true) => {}
         }
-        admin.commit(batch).await.map(|_| answer(200, &wanted))
+        admin.commit(batch).await.map(|_| json_response(200, &wanted))
     });
     changed.await
 }

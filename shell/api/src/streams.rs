@@ -2,7 +2,7 @@
 
 use super::Routes;
 use super::declared::{self, DeclarationView, DeclaredSettings};
-use super::wire::{Body, Caller, Names, Page, Params, Part, answer, answer_of, page_of};
+use super::wire::{Body, Caller, Names, Page, Params, Part, json_response, json_with_etag, page_of};
 use axum::response::Response;
 use mast_admin::state::Stored;
 use mast_base::model::declared::{HistoryUse, StreamObject};
@@ -48,7 +48,7 @@ fn view(
 
 async fn respond(caller: &Caller, stored: &Stored<StreamObject>) -> Response {
     let usage = caller.admin.control.store().history_use().await;
-    answer_of(200, stored.revision, &view(caller, stored, usage.as_deref()))
+    json_with_etag(200, stored.revision, &view(caller, stored, usage.as_deref()))
 }
 
 async fn write(
@@ -74,7 +74,7 @@ async fn list_streams(
     let usage = caller.admin.control.store().history_use().await;
     let all = Vec::from_iter(caller.admin.state().of_tenant::<StreamObject>(&tenant).cloned());
     let views = all.iter().map(|stored| (stored.value.name.clone(), view(&caller, stored, usage.as_deref())));
-    Ok(answer(200, &page_of(views, &part)?))
+    Ok(json_response(200, &page_of(views, &part)?))
 }
 
 /// Shows a stream with its size.

@@ -4,7 +4,7 @@ use super::Routes;
 use super::ranking::of_all_edges;
 use super::ranking::{Ranked, Ranking};
 use super::sessions::{SubscriptionView, subscription_view};
-use super::wire::{AdminHandle, Caller, Names, Params, Part, answer};
+use super::wire::{AdminHandle, Caller, Names, Params, Part, json_response};
 use axum::middleware::from_fn_with_state;
 use axum::response::Response;
 use futures_util::StreamExt;
@@ -121,7 +121,7 @@ async fn list_subscribers(
             slot = next;
         }
     }
-    Ok(answer(200, &ranking.finish()))
+    Ok(json_response(200, &ranking.finish()))
 }
 
 /// Lists a tenant's shared subscription groups on all edges, ordered by name.
@@ -178,5 +178,5 @@ async fn list_groups(
             }
         });
     let views = views.buffered(16).collect().await;
-    Ok(answer(200, &page.with_items(views)))
+    Ok(json_response(200, &page.with_items(views)))
 }

@@ -3,7 +3,9 @@
 use super::Routes;
 use super::change::removed_by_put;
 use super::ownership::{self, Decisions};
-use super::wire::{Body, Caller, Names, Page, Params, Part as PageQuery, answer, answer_of, done, page_of};
+use super::wire::{
+    Body, Caller, Names, Page, Params, Part as PageQuery, done, json_response, json_with_etag, page_of,
+};
 use axum::response::Response;
 use mast_admin::Admin;
 use mast_admin::objects::ownership::Lockable;
@@ -147,7 +149,7 @@ async fn list_identity(
     caller.tenant(&tenant)?;
     let all = Part::ALL.into_iter().filter_map(|part| stored(&caller.admin, &tenant, part));
     let views = all.map(|stored| view(&caller, &stored)).map(|view| (view.name.to_owned(), view));
-    Ok(answer(200, &page_of(views, &page)?))
+    Ok(json_response(200, &page_of(views, &page)?))
 }
 
 /// Shows a tenant's client CA, host name, HTTP authenticator, token issuer or database of users.
@@ -159,7 +161,7 @@ async fn read_identity(
     Names((tenant, name)): Names<(String, String)>,
 ) -> Result<Response, Problem> {
     let stored = find(&caller, &tenant, &name)?;
-    Ok(answer_of(200, stored.revision, &view(&caller, &stored)))
+    Ok(json_with_etag(200, stored.revision, &view(&caller, &stored)))
 }
 
 /// Creates or replaces a part. A new host name is served only after the global operator approves it.
@@ -395,5 +397,5 @@ pub(super) async fn write(
     });
     let mut view = committed.await?;
     view.warnings.extend(warnings);
-    Ok(answer_of(200, view.revision, &view))
+    Ok(json_with_etag(200, view.revision, &view))
 }

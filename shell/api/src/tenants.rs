@@ -5,7 +5,8 @@ use super::nodes;
 use super::owner::Owner;
 use super::wire::AdminHandle;
 use super::wire::{
-    Body, Caller, Names, Page, Params, Part, answer, answer_of, check_description, page_of, present,
+    Body, Caller, Names, Page, Params, Part, check_description, json_response, json_with_etag, page_of,
+    present,
 };
 use axum::middleware::from_fn_with_state;
 use axum::response::Response;
@@ -182,7 +183,7 @@ pub async fn list(caller: Caller, Params(part): Params<Part>) -> Result<Response
     let names: Vec<String> = items.into_iter().map(str::to_owned).collect();
     drop(state);
     let items = names.iter().filter_map(|name| find_tenant(admin, name)).collect();
-    Ok(answer(200, &Page::<TenantView> { items, total, next }))
+    Ok(json_response(200, &Page::<TenantView> { items, total, next }))
 }
 
 fn name_problem(error: NameError) -> Problem {
@@ -230,7 +231,7 @@ async fn finish(
         admin.change(|admin| async move { admin.admit_ready_tenants().await }).await?;
     }
     let view = find_tenant(admin, &name).ok_or_else(|| Problem::missing("tenant"))?;
-    Ok(answer_of(status, view.revision, &TenantView { warnings, ..view }))
+    Ok(json_with_etag(status, view.revision, &TenantView { warnings, ..view }))
 }
 
 pub(super) async fn add(caller: Caller, new: NewTenant) -> Result<Response, Problem> {
@@ -278,7 +279,7 @@ pub(super) async fn add(caller: Caller, new: NewTenant) -> Result<Response, Prob
 pub async fn read(caller: Caller, Names(name): Names<String>) -> Result<Response, Problem> {
     let found = find_tenant(&caller.admin, &name).filter(|_| caller.sees(&name));
     let view = found.ok_or_else(|| Problem::missing("tenant"))?;
-    Ok(answer_of(200, view.revision, &view))
+    Ok(json_with_etag(200, view.revision, &view))
 }
 
 pub(super) fn owned_by_file(admin: &Admin, name: &str) -> Result<(), Problem> {
@@ -404,7 +405,7 @@ pub async fn delete(caller: Caller, Names(name): Names<String>) -> Result<Respon
             find_tenant(&admin, &name).ok_or_else(|| Problem::missing("tenant"))
         })
         .await?;
-    Ok(answer_of(202, view.revision, &view))
+    Ok(json_with_etag(202, view.revision, &view))
 }
 
 /// Returns a tenant's current usage. In a cluster it covers all edges, and `missing` lists edges that did not
@@ -423,7 +424,7 @@ pub async fn usage(caller: Caller, Names(name): Names<String>) -> Result<Respons
     }
     (sum.log_bytes, sum.log_messages) = caller.admin.control.log_of(id);
     sum.users = caller.admin.catalog().count(UserObject::KIND, &name) as u64;
-    Ok(answer(200, &sum))
+    Ok(json_response(200, &sum))
 }
 
 /// Renders one tenant's metrics, for a scrape that uses a token of that tenant.

@@ -3,7 +3,7 @@
 use super::Routes;
 use super::wire::AdminHandle;
 use super::wire::TenantPart;
-use super::wire::{Body, Caller, Names, Page, Params, answer, check_description, done, page_of};
+use super::wire::{Body, Caller, Names, Page, Params, check_description, done, json_response, page_of};
 use axum::extract::State;
 use axum::http::{header::AUTHORIZATION, request::Parts};
 use axum::response::Response;
@@ -90,7 +90,7 @@ async fn list(caller: Caller, Params(query): Params<TenantPart>) -> Result<Respo
     let (caller, part) = caller.narrowed(query)?;
     let state = caller.admin.state();
     let seen = state.tokens.values().map(|stored| &stored.value).filter(|token| sees(&caller, token));
-    Ok(answer(200, &page_of(seen.map(|token| (token.id.clone(), view(token))), &part)?))
+    Ok(json_response(200, &page_of(seen.map(|token| (token.id.clone(), view(token))), &part)?))
 }
 
 /// Creates a token. A tenant token creates tokens for its own tenant. The first permanent global token with
@@ -143,7 +143,7 @@ pub async fn create(caller: Caller, Body(new): Body<NewToken>) -> Result<Respons
             commit(&admin, batch, replaces).await
         })
         .await?;
-    Ok(answer(201, &CreatedToken { token, about, bootstrap_revoked }))
+    Ok(json_response(201, &CreatedToken { token, about, bootstrap_revoked }))
 }
 
 pub(super) const fn replaces_bootstrap(token: &TokenObject) -> bool {
@@ -251,7 +251,7 @@ impl Scope {
 #[utoipa::path(get, path = "/api/v1/scope", tag = "tokens", operation_id = "token_scope",
     responses((status = 200, body = Scope), (status = "4XX", body = Problem)))]
 pub(crate) async fn scope(caller: Caller) -> Response {
-    answer(200, &Scope::of(&caller, super::access::login_cookie(&caller.headers)))
+    json_response(200, &Scope::of(&caller, super::access::login_cookie(&caller.headers)))
 }
 
 /// Creates a global token for `mast token reset`. The bearer value is a recovery key instead of a token.

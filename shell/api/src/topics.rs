@@ -2,7 +2,7 @@
 
 use super::Routes;
 use super::retained::{PROTOCOL_LIMITS, scan};
-use super::wire::{Caller, Names, Page, Params, Part, answer, page_of};
+use super::wire::{Caller, Names, Page, Params, Part, json_response, page_of};
 use crate::message_access::MessageAccess;
 use axum::response::Response;
 use mast_base::model::problem::Problem;
@@ -82,5 +82,5 @@ async fn list_topics(
     let children = children.into_iter().map(|(level, child)| {
         (format!("/{level}"), TopicView { topic: format!("{prefix}{level}"), ..child })
     });
-    Ok(answer(200, &page_of(children, &Part { limit: query.limit, after: query.after })?))
+    Ok(json_response(200, &page_of(children, &Part { limit: query.limit, after: query.after })?))
 }

@@ -1,7 +1,7 @@
 //! Packet traces. A trace runs on all edges, because its client may connect to any.
 
 use super::ownership::check_session;
-use super::wire::{AdminHandle, Caller, Names, Params, answer};
+use super::wire::{AdminHandle, Caller, Names, Params, json_response};
 use super::{Routes, nodes};
 use crate::message_access::MessageAccess;
 use axum::Extension;
@@ -81,7 +81,7 @@ fn view(caller: &Caller, trace: Option<Arc<Trace>>) -> Result<Response, Problem>
         None => Vec::new(),
     };
     let items = items.iter().map(|packet| json!(packet)).collect();
-    Ok(answer(200, &TraceView { running: until > Some(caller.admin.now()), until, items }))
+    Ok(json_response(200, &TraceView { running: until > Some(caller.admin.now()), until, items }))
 }
 
 /// Returns a client's running or last trace.

@@ -1,6 +1,6 @@
 //! Routes that report hourly usage, as pages of JSON or as a CSV file.
 
-use super::wire::{Caller, Page, Params, answer, bad_cursor};
+use super::wire::{Caller, Page, Params, bad_cursor, json_response};
 use super::{Routes, usage_range};
 use axum::response::{IntoResponse, Response};
 use futures_util::{StreamExt, stream};
@@ -189,7 +189,7 @@ pub(super) fn routes() -> Routes {
 #[utoipa::path(get, path = "/api/v1/usage", tag = "usage", params(UsageQuery),
     responses((status = 200, body = Page<UsageRow>), (status = "4XX", body = Problem)))]
 async fn list_usage(caller: Caller, Params(query): Params<UsageQuery>) -> Result<Response, Problem> {
-    Ok(answer(200, &Report::new(caller, query)?.next_page().await?))
+    Ok(json_response(200, &Report::new(caller, query)?.next_page().await?))
 }
 
 /// Streams the rows of `/api/v1/usage` as CSV. A failure after the response has started closes the connection.

@@ -2,7 +2,7 @@
 
 use super::Routes;
 use super::users::owned_by_file;
-use super::wire::{Body, Caller, Names, answer};
+use super::wire::{Body, Caller, Names, json_response};
 use axum::response::Response;
 use mast_base::model::problem::Problem;
 use mast_base::model::records::UserObject;
@@ -74,5 +74,5 @@ async fn change_users(
         }
         admin.commit(batch).await.map(|_| changed)
     });
-    Ok(answer(200, &UsersChanged { changed: changed.await? }))
+    Ok(json_response(200, &UsersChanged { changed: changed.await? }))
 }

@@ -3,7 +3,7 @@
 use super::Routes;
 use super::user_csv::{self, Digests, rejected};
 use super::users::{NewUser, check_credential, check_new, creation_time, hash_of, new_user, owned_by_file};
-use super::wire::{Caller, Names, answer};
+use super::wire::{Caller, Names, json_response};
 use axum::body::Body;
 use axum::response::Response;
 use http_body_util::BodyExt;
@@ -465,10 +465,10 @@ async fn import_users(
     let credentials =
         task::spawn_blocking(move || credentials_csv(&admin, &owner, generated.try_recv().ok()?));
     match (result, credentials.await.map_err(|_| Problem::slow())?) {
-        (Ok(imported), credentials) => Ok(answer(201, &Imported { credentials, ..imported })),
+        (Ok(imported), credentials) => Ok(json_response(201, &Imported { credentials, ..imported })),
         (Err(problem), credentials @ Some(_)) if problem.code == "import_incomplete" => {
             let incomplete = Some(format!("{}; {}", problem.what, problem.way_out));
-            Ok(answer(202, &Imported { credentials, incomplete, ..Imported::default() }))
+            Ok(json_response(202, &Imported { credentials, incomplete, ..Imported::default() }))
         }
         (Err(problem), _) => Err(problem),
     }

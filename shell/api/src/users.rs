@@ -2,7 +2,7 @@
 
 use super::Routes;
 use super::wire::{
-    Body, Caller, Names, Page, Params, Part, answer, answer_of, check_label, page_of, page_size,
+    Body, Caller, Names, Page, Params, Part, check_label, json_response, json_with_etag, page_of, page_size,
 };
 use axum::response::Response;
 use mast_admin::Admin;
@@ -154,7 +154,10 @@ async fn list(
         let found = state.of_tenant::<UserObject>(&tenant).filter(|stored| is_match(&stored.value));
         let Page { items, total, next } =
             page_of(found.map(|stored| (stored.value.name.clone(), stored)), &part)?;
-        Ok(answer(200, &Page::<UserView> { items: items.into_iter().map(view).collect(), total, next }))
+        Ok(json_response(
+            200,
+            &Page::<UserView> { items: items.into_iter().map(view).collect(), total, next },
+        ))
     };
     caller.requester().compute(search).await
 }
@@ -169,7 +172,7 @@ fn page(caller: &Caller, tenant: &str, part: &Part) -> Result<Response, Problem>
     let page = page_of(users.map(|stored| (stored.value.name.clone(), stored)), part)?;
     let total = Some(caller.admin.catalog().count(UserObject::KIND, tenant));
     let page = Page { items: page.items.into_iter().map(view).collect(), next: page.next, total };
-    Ok(answer(200, &page))
+    Ok(json_response(200, &page))
 }
 
 /// Fails if the configuration gives the tenant a password file, because the API cannot change its users then.
@@ -392,7 +395,7 @@ pub async fn create(
             store_user(&caller, &admin, user).await
         })
         .await?;
-    Ok(answer_of(201, view.revision, &view))
+    Ok(json_with_etag(201, view.revision, &view))
 }
 
 fn check_can_create(caller: &Caller, tenant: &str, name: &str) -> Result<(), Problem> {
@@ -432,7 +435,7 @@ pub async fn read(
     caller.tenant(&tenant)?;
     let stored = caller.admin.state().get::<UserObject>(&[&tenant, &user]).cloned();
     let stored = stored.ok_or_else(|| Problem::missing("user"))?;
-    Ok(answer_of(200, stored.revision, &view(&stored)))
+    Ok(json_with_etag(200, stored.revision, &view(&stored)))
 }
 
 /// Updates a user. Existing connections keep their permissions until they close.
@@ -484,7 +487,7 @@ pub async fn change(
             store_user(&caller, &admin, user).await
         })
         .await?;
-    Ok(answer_of(200, view.revision, &view))
+    Ok(json_with_etag(200, view.revision, &view))
 }
 
 /// Deletes a user. The user can no longer log in; existing sessions remain until they end.

@@ -493,7 +493,7 @@ pub fn page_of<T>(all: impl Iterator<Item = (String, T)>, part: &Part) -> Result
 }
 
 /// A JSON response.
-pub fn answer<T: Serialize>(status: u16, value: &T) -> Response {
+pub fn json_response<T: Serialize>(status: u16, value: &T) -> Response {
     let mut body = serde_json::to_vec(value).unwrap_or_default();
     body.push(b'\n');
     body.shrink_to_fit();
@@ -502,8 +502,8 @@ pub fn answer<T: Serialize>(status: u16, value: &T) -> Response {
 }
 
 /// A JSON response with an object's revision as its `ETag`.
-pub fn answer_of<T: Serialize>(status: u16, revision: u64, value: &T) -> Response {
-    let mut response = answer(status, value);
+pub fn json_with_etag<T: Serialize>(status: u16, revision: u64, value: &T) -> Response {
+    let mut response = json_response(status, value);
     if let Ok(tag) = HeaderValue::from_str(&format!("\"{revision}\"")) {
         response.headers_mut().insert(header::ETAG, tag);
     }

@@ -3,7 +3,7 @@
 use super::{CHANGE_TIMEOUT, MEMBER_TIMEOUT, cores_failed, edge_of, log_of, survey};
 use crate::Routes;
 use crate::nodes::respond;
-use crate::wire::{Body, Caller, Names, Params, answer, done};
+use crate::wire::{Body, Caller, Names, Params, done, json_response};
 use axum::response::Response;
 use mast_base::model::problem::Problem;
 use mast_cluster::members::{Question, Recipients, token_of};
@@ -93,7 +93,7 @@ async fn rebalance(caller: Caller) -> Result<Response, Problem> {
     if step.is_none() {
         caller.note("rebalance", "cluster".to_owned()).await?;
     }
-    Ok(answer(200, &Rebalancing { step }))
+    Ok(json_response(200, &Rebalancing { step }))
 }
 
 #[derive(Deserialize, utoipa::IntoParams)]

@@ -9,7 +9,7 @@ use super::shared::{self, SharedConnectorView};
 use super::view::ConnectorView;
 use crate::Routes;
 use crate::nodes::Gathered;
-use crate::wire::{Caller, Names, Page, Params, Part, answer, bad_cursor, page_size};
+use crate::wire::{Caller, Names, Page, Params, Part, bad_cursor, json_response, page_size};
 use axum::response::Response;
 use mast_admin::Admin;
 use mast_admin::objects::connector_name::ConnectorName;
@@ -215,7 +215,7 @@ fn respond<T: Serialize>(
 ) -> Response {
     let missing = BTreeSet::from_iter(selected.missing.into_iter().chain(missing).flatten());
     let body = Page { items, total: selected.body.total, next: selected.body.next };
-    answer(200, &Gathered { body, missing: (!missing.is_empty()).then(|| Vec::from_iter(missing)) })
+    json_response(200, &Gathered { body, missing: (!missing.is_empty()).then(|| Vec::from_iter(missing)) })
 }
 
 fn mentions(connector: &Connector, search: &str) -> bool {

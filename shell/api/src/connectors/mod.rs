@@ -18,7 +18,7 @@ use self::settings::ConnectorSettings;
 use self::view::{ConnectorView, one, views};
 use self::write::{discard_backlog, may_change};
 use super::ownership::{self, Decisions};
-use super::wire::{Body, Caller, Names, Page, Params, Part, answer, answer_of, page_of};
+use super::wire::{Body, Caller, Names, Page, Params, Part, json_response, json_with_etag, page_of};
 use super::{Routes, nodes};
 use axum::Extension;
 use axum::response::Response;
@@ -48,7 +48,7 @@ async fn list_connectors(
     forwarded: Option<Extension<nodes::Forwarded>>,
 ) -> Result<Response, Problem> {
     let all = views(&caller, &tenant, None, forwarded.is_some()).await?;
-    Ok(answer(200, &page_of(all.into_iter(), &part)?))
+    Ok(json_response(200, &page_of(all.into_iter(), &part)?))
 }
 
 /// Shows a connector with its state.
@@ -61,7 +61,7 @@ async fn read_connector(
     forwarded: Option<Extension<nodes::Forwarded>>,
 ) -> Result<Response, Problem> {
     let view = one(&caller, &tenant, &name, forwarded.is_some()).await?;
-    Ok(answer_of(200, view.revision, &view))
+    Ok(json_with_etag(200, view.revision, &view))
 }
 
 /// Creates or replaces a connector. It gets every matching message that is published after the response. If it cannot

@@ -9,7 +9,7 @@ use super::settings::{
 use super::summary::Summary;
 use super::view::ConnectorView;
 use crate::Routes;
-use crate::wire::{Body, Caller, Names, answer_of, done};
+use crate::wire::{Body, Caller, Names, done, json_with_etag};
 use axum::response::Response;
 use mast_admin::Admin;
 use mast_admin::objects::connector_name::ConnectorName;
@@ -111,7 +111,7 @@ async fn respond(caller: &Caller, name: &str, warnings: Vec<String>) -> Result<R
     let mut view = SharedConnectorView::new(caller, name, &definition, summary).await?;
     view.missing = report.missing;
     view.connector.warnings = warnings;
-    Ok(answer_of(200, view.connector.revision, &view))
+    Ok(json_with_etag(200, view.connector.revision, &view))
 }
 
 pub(crate) fn is_of_file(admin: &Admin, name: &str) -> bool {

@@ -6,7 +6,7 @@ use super::settings::{
 use super::view::{ConnectorView, is_of_file, one};
 use crate::connector_checks;
 use crate::ownership::{self, Decisions};
-use crate::wire::{Caller, answer_of};
+use crate::wire::{Caller, json_with_etag};
 use axum::response::Response;
 use mast_admin::Admin;
 use mast_admin::node::control::Control;
@@ -183,7 +183,7 @@ pub(crate) async fn write(
     warnings.extend(connector_checks::collision_warning(&caller, &tenant, &name));
     warnings.extend(connector_checks::alarm_warnings(&caller, &tenant, &name));
     let view = ConnectorView { warnings, ..one(&caller, &tenant, &name, false).await? };
-    Ok(answer_of(200, view.revision, &view))
+    Ok(json_with_etag(200, view.revision, &view))
 }
 
 /// A stored change of a connector.

@@ -14,7 +14,7 @@ mod services;
 mod shared_connectors;
 
 use super::Routes;
-use super::wire::{Body, Caller, PAGE_MAX, Page, Params, answer, bad_cursor};
+use super::wire::{Body, Caller, PAGE_MAX, Page, Params, bad_cursor, json_response};
 use axum::response::Response;
 use declarable::{Change, Declarable, Mistakes, Wanted};
 use format::{Action, Applied, ApplyRequest, KeyChange, Kind, MAX_RESOURCES, Outcome, Resource, Spec};
@@ -85,7 +85,9 @@ async fn export(caller: Caller, Params(query): Params<ExportQuery>) -> Result<Re
         query.after.map(|text| serde_json::from_str(&text).map_err(|_| bad_cursor())).transpose()?;
     let (requester, kind) = (caller.requester(), query.kind);
     requester
-        .compute(move || Ok(answer(200, &of_kind!(kind, page(&caller, kind, tenant.as_deref(), after)))))
+        .compute(move || {
+            Ok(json_response(200, &of_kind!(kind, page(&caller, kind, tenant.as_deref(), after))))
+        })
         .await
 }
 
@@ -169,7 +171,7 @@ async fn apply(caller: Caller, Body(request): Body<ApplyRequest>) -> Result<Resp
         warnings =
             requester.compute(move || Ok(binding_warnings(&caller, &request))).await.unwrap_or_default();
     }
-    Ok(answer(200, &Applied { items, warnings }))
+    Ok(json_response(200, &Applied { items, warnings }))
 }
 
 /// The warnings about `%c` for the rule lists or users of a request that has been applied.
