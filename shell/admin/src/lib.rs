@@ -200,18 +200,22 @@ impl Admin {
     }
 
     /// Sends a request to the shard that serves a client.
-    pub async fn ask_of(
+    pub async fn request_for_client(
         &self,
         tenant: TenantId,
         client: &str,
         ask: Ask,
     ) -> Result<shard_rpc::ShardResponse, shard_rpc::TimedOut> {
-        self.shard_rpc().ask_of((tenant, self.control.is_spread(tenant)), client, ask).await
+        self.shard_rpc().request_for_client((tenant, self.control.is_spread(tenant)), client, ask).await
     }
 
     /// Waits until every shard has processed all messages sent to it so far.
     pub async fn settle(&self) -> Result<(), Problem> {
-        self.shard_rpc().ask_all(&mast_core::ask::Ask::Fence).await.map(|_| ()).map_err(|_| Problem::slow())
+        self.shard_rpc()
+            .request_all(&mast_core::ask::Ask::Fence)
+            .await
+            .map(|_| ())
+            .map_err(|_| Problem::slow())
     }
 
     /// Applies the stored tenant limits.

@@ -240,7 +240,7 @@ async fn upgrade(caller: Caller) -> Result<Response, Problem> {
 async fn cores_failed(caller: &Caller, error: ApiError) -> Problem {
     let mut what = format!("the cores did not complete the request: {error}");
     if let Ok(edge) = edge_of(caller) {
-        let offline = Survey::new(reports(&caller.admin, edge).await, Vec::new()).absent_cores();
+        let offline = Survey::new(reports(&caller.admin, edge).await, Vec::new()).offline_cores();
         if !offline.is_empty() {
             what += &format!("; no response from {}", offline.join(", "));
         }

@@ -127,12 +127,12 @@ pub(super) fn check_remote_identity(
 async fn has_persistent_session(caller: &Caller, tenant_name: &str, client: &str) -> Result<bool, Problem> {
     let tenant = caller.tenant(tenant_name)?;
     let ask = Ask::Session { tenant, client: client.into() };
-    let (own, _) = caller.admin.ask_of(tenant, client, ask).await.map_err(|_| Problem::slow())?;
+    let (own, _) = caller.admin.request_for_client(tenant, client, ask).await.map_err(|_| Problem::slow())?;
     if let Answer::Session(info) = own {
         return Ok(info.persistent);
     }
     let uri = format!("/api/v1/tenants/{}/sessions/{}", escape(tenant_name), escape(client));
-    match nodes::ask_owner(caller, Method::GET, uri).await {
+    match nodes::request_owner(caller, Method::GET, uri).await {
         None => Ok(false),
         Some(reply) if reply.status == 200 => Ok(reply.body["persistent"] == true),
         Some(_) => Err(Problem::slow()),
@@ -209,7 +209,7 @@ async fn oldest_message(caller: &Caller, tenant: &str, name: &str) -> Result<Opt
     for client in [side_queue::client_id(name), client_id(name)] {
         let ask = Ask::Inspect(Inspection::Queue { tenant, client: client.as_str().into() });
         if let Ok((Answer::Inspected(Inspected::Queue(messages)), _)) =
-            caller.admin.ask_of(tenant, &client, ask).await
+            caller.admin.request_for_client(tenant, &client, ask).await
             && let Ok(access) = MessageAccess::of(caller, tenant)
             && let Some((message, _)) = messages.iter().find(|(message, _)| access.may_read(message))
         {

@@ -75,11 +75,12 @@ async fn local(
 ) -> Result<Option<(Vec<DeadLetterView>, u64)>, Problem> {
     let client = collector_id(name);
     let ask = Ask::Inspect(Inspection::Queue { tenant, client: client.as_str().into() });
-    let messages = match caller.admin.ask_of(tenant, &client, ask).await.map_err(|_| Problem::slow())?.0 {
-        Answer::Inspected(Inspected::Queue(messages)) => messages,
-        Answer::Busy | Answer::Failed(_) | Answer::ReadFailed => return Err(Problem::slow()),
-        _ => return Ok(None),
-    };
+    let messages =
+        match caller.admin.request_for_client(tenant, &client, ask).await.map_err(|_| Problem::slow())?.0 {
+            Answer::Inspected(Inspected::Queue(messages)) => messages,
+            Answer::Busy | Answer::Failed(_) | Answer::ReadFailed => return Err(Problem::slow()),
+            _ => return Ok(None),
+        };
     let access = MessageAccess::of(caller, tenant)?;
     let views = messages.iter().filter(|(message, _)| access.may_read(message)).filter_map(|(message, _)| {
         let (letter, size) = (DeadLetter::of(message)?, message.payload().len());
@@ -107,7 +108,7 @@ async fn anywhere(
         return Ok(found);
     }
     let uri = format!("/api/v1/tenants/{}/connectors/{}/dead-letters", escape(tenant), escape(name));
-    let pages = nodes::ask_others::<Page<DeadLetterView>>(caller, Method::GET, uri).await.body;
+    let pages = nodes::request_others::<Page<DeadLetterView>>(caller, Method::GET, uri).await.body;
     let pages = pages.into_iter().filter_map(|page| Some((page.items, page.total? as u64)));
     Ok(pages.max_by_key(|(_, total)| *total).unwrap_or_default())
 }

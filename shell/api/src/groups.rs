@@ -131,11 +131,16 @@ impl Group {
     }
 
     /// The response of the shard that leads the group, with its number. `None` if it is not on this node.
-    async fn ask(&self, admin: &Admin, action: GroupAction) -> Result<Option<(u16, Answer)>, Problem> {
+    async fn request(&self, admin: &Admin, action: GroupAction) -> Result<Option<(u16, Answer)>, Problem> {
         let (tenant, name, filter) = (self.tenant, self.name.as_str().into(), self.filter.as_str().into());
         let request = Ask::Inspect(Inspection::Group { tenant, name, filter, action });
         for shard in 0..admin.shard_rpc().shards() {
-            match admin.shard_rpc().ask(ShardIx(shard), request.clone()).await.map_err(|_| Problem::slow())?.0
+            match admin
+                .shard_rpc()
+                .request(ShardIx(shard), request.clone())
+                .await
+                .map_err(|_| Problem::slow())?
+                .0
             {
                 Answer::Missing => {}
                 found => return Ok(Some((shard, found))),
@@ -148,7 +153,7 @@ impl Group {
         queue::response(
             caller,
             self.tenant,
-            self.ask(&caller.admin, action).await?.map_or(Answer::Missing, |(_, found)| found),
+            self.request(&caller.admin, action).await?.map_or(Answer::Missing, |(_, found)| found),
             "group",
         )
     }
@@ -169,7 +174,7 @@ impl Group {
                 "ask the operator",
             ));
         }
-        self.ask(&caller.admin, GroupAction::Show).await?.ok_or_else(|| Problem::missing("group"))?;
+        self.request(&caller.admin, GroupAction::Show).await?.ok_or_else(|| Problem::missing("group"))?;
         caller.note_in(verb, "group", (tenant, &self.name)).await?;
         self.respond(caller, action).await
     }
@@ -205,7 +210,7 @@ impl Group {
     async fn local_part(&self, admin: &Admin) -> Result<EdgePart, Problem> {
         let mut part = EdgePart::default();
         if let Some((shard, Answer::Inspected(Inspected::Group(state)))) =
-            self.ask(admin, GroupAction::Show).await?
+            self.request(admin, GroupAction::Show).await?
         {
             part.load = Some(self.load(admin, shard, state).await);
         }
@@ -235,7 +240,7 @@ impl Group {
             escape(&self.name),
             escape(&self.filter)
         );
-        for other in nodes::ask_others::<EdgePart>(caller, Method::GET, uri).await.body {
+        for other in nodes::request_others::<EdgePart>(caller, Method::GET, uri).await.body {
             load = load.or(other.load);
             clients.extend(other.clients);
         }

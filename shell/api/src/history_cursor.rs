@@ -148,7 +148,8 @@ impl Cursor {
 }
 
 async fn fetch(admin: &Admin, tenant: TenantId, request: Inspection) -> Result<HistoryPage, Problem> {
-    match admin.shard_rpc().ask_home(tenant, Ask::Inspect(request)).await.map_err(|_| Problem::slow())?.0 {
+    match admin.shard_rpc().request_home(tenant, Ask::Inspect(request)).await.map_err(|_| Problem::slow())?.0
+    {
         Answer::Inspected(Inspected::History(page)) => Ok(page),
         _ => Err(unreadable_log()),
     }

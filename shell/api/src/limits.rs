@@ -119,10 +119,10 @@ impl LimitChange {
 
 /// A tenant's usage and limit hits, summed over this node's shards.
 async fn shard_usage(admin: &Admin, id: TenantId) -> Result<TenantUsage, Problem> {
-    let answers =
-        admin.shard_rpc().ask_all(&Ask::Limits { tenant: id }).await.map_err(|_| Problem::slow())?;
+    let responses =
+        admin.shard_rpc().request_all(&Ask::Limits { tenant: id }).await.map_err(|_| Problem::slow())?;
     let mut sum = TenantUsage::default();
-    for reply in answers {
+    for reply in responses {
         let Answer::Limits(part) = reply else { return Err(Problem::missing("tenant")) };
         sum.add(&part);
     }
@@ -264,7 +264,7 @@ pub(super) async fn of_all_edges(caller: &Caller, tenant: &str) -> Result<Vec<Li
     let mut limits = all(&caller.admin, tenant, caller.tenant(tenant)?).await?;
     if limits.iter().any(|limit| limit.value.is_some() && limit.used.is_some()) {
         let uri = format!("/api/v1/tenants/{tenant}/limits");
-        for page in nodes::ask_others::<Page<LimitView>>(caller, Method::GET, uri).await.body {
+        for page in nodes::request_others::<Page<LimitView>>(caller, Method::GET, uri).await.body {
             limits.iter_mut().zip(&page.items).for_each(|(sum, part)| add(sum, part));
         }
     }

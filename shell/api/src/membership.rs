@@ -28,9 +28,9 @@ pub async fn join(
             Arc::new(Edge::new(&config, Arc::clone(members), health.clone(), admin.shard_rpc().clone()));
         let edge = Arc::clone(admin.edge.get_or_init(|| edge));
         let admin = Arc::downgrade(admin);
-        Box::new(move |question| {
+        Box::new(move |request| {
             let (edge, router, admin) = (Arc::clone(&edge), router.clone(), Weak::clone(&admin));
-            Box::pin(async move { nodes::reply(&edge, router, &admin, question).await })
+            Box::pin(async move { nodes::reply(&edge, router, &admin, request).await })
         })
     };
     let joined = Members::join(store.connection(), store.root(), me, gone_after, handler).await;

@@ -111,8 +111,8 @@ pub async fn forward_to_edge(
     let edge = super::cluster::edge_of(caller)?;
     let uri = format!("/api/v1/cluster/nodes/{}/{what}", escape(node));
     let token = caller.credential.clone();
-    let question = Question::Api(ApiRequest { method: method.to_owned(), uri, token, body });
-    let responses = edge.members.ask(Recipients::Edge(node), &question, WRITE_TIMEOUT).await;
+    let request = Question::Api(ApiRequest { method: method.to_owned(), uri, token, body });
+    let responses = edge.members.ask(Recipients::Edge(node), &request, WRITE_TIMEOUT).await;
     if let Some(reply) = responses.replies.into_values().next() {
         return Ok(respond(&reply));
     }
@@ -162,14 +162,14 @@ pub(super) fn body_of<T: DeserializeOwned>(reply: &Reply) -> Option<T> {
 }
 
 /// Sends a GET request to one other edge.
-pub(super) async fn ask_edge(caller: &Caller, node: &str, uri: String) -> Option<Reply> {
+pub(super) async fn request_edge(caller: &Caller, node: &str, uri: String) -> Option<Reply> {
     let edge = caller.admin.edge.get()?;
-    let question = forwarded_request(caller, &Method::GET, uri);
-    edge.members.ask(Recipients::Edge(node), &question, READ_TIMEOUT).await.replies.into_values().next()
+    let request = forwarded_request(caller, &Method::GET, uri);
+    edge.members.ask(Recipients::Edge(node), &request, READ_TIMEOUT).await.replies.into_values().next()
 }
 
 /// The response of the other edge that holds a session. `None` if no other edge holds it.
-pub(super) async fn ask_owner(caller: &Caller, method: Method, uri: String) -> Option<Reply> {
+pub(super) async fn request_owner(caller: &Caller, method: Method, uri: String) -> Option<Reply> {
     let edge = caller.admin.edge.get()?;
     let timeout = if method.is_safe() { READ_TIMEOUT } else { WRITE_TIMEOUT };
     let responses =
@@ -184,14 +184,14 @@ pub(super) async fn ask_owner(caller: &Caller, method: Method, uri: String) -> O
 }
 
 /// The successful responses of the other edges, if there are any.
-pub(super) async fn ask_others<T: DeserializeOwned>(
+pub(super) async fn request_others<T: DeserializeOwned>(
     caller: &Caller,
     method: Method,
     uri: String,
 ) -> Gathered<Vec<T>> {
     let Some(edge) = caller.admin.edge.get() else { return Gathered { body: Vec::new(), missing: None } };
-    let question = forwarded_request(caller, &method, uri);
-    let responses = edge.members.ask(Recipients::Edges, &question, READ_TIMEOUT).await;
+    let request = forwarded_request(caller, &method, uri);
+    let responses = edge.members.ask(Recipients::Edges, &request, READ_TIMEOUT).await;
     let mut missing = names(&responses.silent);
     let mut body = Vec::new();
     for (member, reply) in responses.replies {
@@ -212,7 +212,7 @@ pub async fn on_owning_edge(State(handle): State<AdminHandle>, request: Request,
     if own.status != 404 {
         return respond(&own);
     }
-    respond(&ask_owner(&caller, method, uri).await.unwrap_or(own))
+    respond(&request_owner(&caller, method, uri).await.unwrap_or(own))
 }
 
 /// Middleware that sums the usage counters of all edges.
@@ -257,7 +257,7 @@ pub(super) async fn gather_as<T: Serialize + DeserializeOwned>(
     let revision = response.headers().get(ETAG).cloned();
     let own = read(response).await;
     let Some(mut body) = body_of::<T>(&own) else { return respond(&own) };
-    let others = ask_others::<T>(&caller, method, uri).await;
+    let others = request_others::<T>(&caller, method, uri).await;
     for part in others.body {
         add(&mut body, part);
     }
@@ -307,7 +307,7 @@ pub async fn listed(State(handle): State<AdminHandle>, request: Request, next: N
             *request.uri_mut() = uri;
             Some(read(next.clone().run(request).await).await)
         } else {
-            ask_edge(&caller, &node, uri.to_string()).await
+            request_edge(&caller, &node, uri.to_string()).await
         };
         match (reply.as_ref().and_then(body_of::<Page<Value>>), reply) {
             (Some(page), _) => {

@@ -94,9 +94,9 @@ pub(super) fn owned_by_plan(what: &str) -> Problem {
 fn tenants_of(admin: &Admin, plan: &str) -> Vec<String> {
     let mut tenants = admin.state().tenants_of_plan(plan);
     tenants.retain(|tenant| {
-        let is_ending =
+        let is_deleting =
             admin.state().get::<TenantObject>(&[tenant.as_str()]).map(|stored| stored.value.ending);
-        is_ending.map_or_else(|| admin.control.id_of(tenant).is_some(), |is_ending| !is_ending)
+        is_deleting.map_or_else(|| admin.control.id_of(tenant).is_some(), |is_deleting| !is_deleting)
     });
     tenants
 }

@@ -59,7 +59,12 @@ async fn respond(
     response(
         caller,
         tenant,
-        caller.admin.ask_of(tenant, client, Ask::Inspect(inspection)).await.map_err(|_| Problem::slow())?.0,
+        caller
+            .admin
+            .request_for_client(tenant, client, Ask::Inspect(inspection))
+            .await
+            .map_err(|_| Problem::slow())?
+            .0,
         "session",
     )
 }

@@ -165,7 +165,7 @@ pub async fn begin(caller: Caller, Body(new): Body<NewRecording>) -> Result<Resp
         caller
             .admin
             .shard_rpc()
-            .tell(shard, ShardMessage::Record(Some(Box::new(writer.with_snapshot(started)))));
+            .notify(shard, ShardMessage::Record(Some(Box::new(writer.with_snapshot(started)))));
         receivers.push(receiver);
     }
     for receiver in receivers {
@@ -192,7 +192,7 @@ pub async fn begin(caller: Caller, Body(new): Body<NewRecording>) -> Result<Resp
 
 fn stop(caller: &Caller, recordings: &[Arc<Progress>]) {
     for progress in recordings {
-        caller.admin.shard_rpc().tell(progress.shard, ShardMessage::Record(None));
+        caller.admin.shard_rpc().notify(progress.shard, ShardMessage::Record(None));
     }
 }
 

@@ -92,8 +92,8 @@ pub(super) async fn scan(
     cursor: Box<RetainedCursor>,
     max: u32,
 ) -> Result<(Vec<Arc<Message>>, Option<Box<RetainedCursor>>), Problem> {
-    let answer = admin.shard_rpc().ask_home(tenant, Ask::Retained { tenant, cursor, max }).await;
-    match answer.map_err(|_| Problem::slow())?.0 {
+    let response = admin.shard_rpc().request_home(tenant, Ask::Retained { tenant, cursor, max }).await;
+    match response.map_err(|_| Problem::slow())?.0 {
         Answer::Retained { messages, next } => Ok((messages, next)),
         _ => Err(Problem::missing("tenant")),
     }
@@ -228,7 +228,7 @@ pub async fn delete(
         })
         .await?;
     let ask = Ask::RemoveRetained { tenant: id, topic: topic.as_str().into() };
-    match caller.admin.shard_rpc().ask_home(id, ask).await.map_err(|_| Problem::slow())?.0 {
+    match caller.admin.shard_rpc().request_home(id, ask).await.map_err(|_| Problem::slow())?.0 {
         Answer::Done => Ok(done()),
         Answer::Failed(result) => Err(Problem::not_stored(&result)),
         _ => Err(Problem::missing("retained message")),

@@ -177,7 +177,8 @@ async fn add_earlier_sessions(
             && room > 0
         {
             let ask = Ask::Sessions { tenant, from, max: MAX_ITEMS as u32, filter: SessionFilter::default() };
-            let Ok((Answer::Sessions { sessions, next }, _)) = admin.shard_rpc().ask(shard, ask).await else {
+            let Ok((Answer::Sessions { sessions, next }, _)) = admin.shard_rpc().request(shard, ask).await
+            else {
                 return Err(Problem::slow());
             };
             next_page = next;

@@ -217,9 +217,9 @@ pub async fn denied(
     Params(part): Params<Part>,
 ) -> Result<Response, Problem> {
     let id = caller.tenant(&tenant)?;
-    let answers = caller.admin.shard_rpc().ask_all(&Ask::Denials { tenant: id }).await;
+    let responses = caller.admin.shard_rpc().request_all(&Ask::Denials { tenant: id }).await;
     let mut all = Vec::new();
-    for reply in answers.map_err(|_| Problem::slow())? {
+    for reply in responses.map_err(|_| Problem::slow())? {
         if let Answer::Denials(denials) = reply {
             all.extend(denials.iter().map(view));
         }

@@ -45,7 +45,7 @@ impl SessionRequests<'_> {
         let uri = format!("/api/v1/tenants/{}/sessions/{path}", self.tenant);
         match local {
             Ok(found) => Ok(Some(found)),
-            Err(Problem { status: 404, .. }) => match nodes::ask_owner(self.caller, method, uri).await {
+            Err(Problem { status: 404, .. }) => match nodes::request_owner(self.caller, method, uri).await {
                 Some(reply) if reply.status != 409 => {
                     nodes::body_of::<T>(&reply).map(Some).ok_or_else(unavailable)
                 }
@@ -58,7 +58,7 @@ impl SessionRequests<'_> {
 
     /// The responses of the other edges, all of which must respond.
     async fn get_from_all<T: DeserializeOwned>(&self, uri: String) -> Result<Vec<T>, Problem> {
-        let others = nodes::ask_others::<T>(self.caller, Method::GET, uri).await;
+        let others = nodes::request_others::<T>(self.caller, Method::GET, uri).await;
         if others.missing.is_none() { Ok(others.body) } else { Err(unavailable()) }
     }
 
@@ -147,7 +147,7 @@ impl SessionRequests<'_> {
             self.tenant,
             escape(user)
         );
-        nodes::body_of(&nodes::ask_edge(self.caller, node, uri).await?)
+        nodes::body_of(&nodes::request_edge(self.caller, node, uri).await?)
     }
 
     /// Another client that has a session of this user, or has recently had one.

@@ -236,8 +236,9 @@ async fn page(
         }
         let max = size.saturating_sub(items.len()) as u32;
         let ask = Ask::Sessions { tenant, from: cursor.slot, max, filter: filter.clone() };
-        let answer = admin.shard_rpc().ask(ShardIx(cursor.shard), ask).await.map_err(|_| Problem::slow())?;
-        let (Answer::Sessions { sessions, next }, peers) = answer else { return Err(Problem::slow()) };
+        let response =
+            admin.shard_rpc().request(ShardIx(cursor.shard), ask).await.map_err(|_| Problem::slow())?;
+        let (Answer::Sessions { sessions, next }, peers) = response else { return Err(Problem::slow()) };
         items.extend(sessions.iter().zip(&peers).map(|(info, peer)| view(admin, info, peer)));
         cursor = match next {
             Some(slot) => SessionCursor { shard: cursor.shard, slot },
@@ -315,7 +316,7 @@ pub(super) async fn with_backlogs(
 pub(super) async fn one(admin: &Admin, tenant: TenantId, client: &str) -> Result<SessionView, Problem> {
     let ask = Ask::SessionWithBacklog { tenant, client: client.into() };
     // `ask_of` sends the request to the shard that serves this client.
-    match admin.ask_of(tenant, client, ask).await.map_err(|_| Problem::slow())? {
+    match admin.request_for_client(tenant, client, ask).await.map_err(|_| Problem::slow())? {
         (Answer::Session(info), peers) => {
             let mut session = view(admin, &info, peers.first().map_or("", |peer| peer));
             if let Some(connection) = &mut session.connection {
@@ -367,7 +368,7 @@ pub async fn disconnect(
     note(&caller, "disconnect", &tenant, &client).await?;
     let reason = Reason::ADMINISTRATIVE_ACTION;
     let ask = Ask::Disconnect { tenant: id, client: client.as_str().into(), reason };
-    match caller.admin.ask_of(id, &client, ask).await.map_err(|_| Problem::slow())?.0 {
+    match caller.admin.request_for_client(id, &client, ask).await.map_err(|_| Problem::slow())?.0 {
         Answer::Done => Ok(done()),
         _ => Err(Problem::new(
             409,
@@ -405,7 +406,7 @@ pub async fn delete(
     one(&caller.admin, id, &client).await?;
     note(&caller, "delete", &tenant, &client).await?;
     let ask = Ask::EndSession { tenant: id, client: client.as_str().into() };
-    match caller.admin.ask_of(id, &client, ask).await.map_err(|_| Problem::slow())?.0 {
+    match caller.admin.request_for_client(id, &client, ask).await.map_err(|_| Problem::slow())?.0 {
         Answer::Done => Ok(done()),
         Answer::Busy => Err(Problem::new(
             409,
@@ -427,7 +428,7 @@ async fn subscriptions_of(
 ) -> Result<(Vec<SubscriptionView>, bool), Problem> {
     let ask =
         Ask::Subscriptions { tenant, client: client.into(), after: after.map(Into::into), max: size as u32 };
-    match admin.ask_of(tenant, client, ask).await.map_err(|_| Problem::slow())?.0 {
+    match admin.request_for_client(tenant, client, ask).await.map_err(|_| Problem::slow())?.0 {
         Answer::Subscriptions { subscriptions, more } => {
             Ok((subscriptions.iter().map(|info| subscription_view(client, info)).collect(), more))
         }

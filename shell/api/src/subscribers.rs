@@ -77,7 +77,7 @@ pub(super) fn routes(handle: &AdminHandle) -> Routes {
 }
 
 pub(super) async fn inspect(admin: &Admin, shard: u16, inspection: Inspection) -> Option<Inspected> {
-    match admin.shard_rpc().ask(ShardIx(shard), Ask::Inspect(inspection)).await.ok()?.0 {
+    match admin.shard_rpc().request(ShardIx(shard), Ask::Inspect(inspection)).await.ok()?.0 {
         Answer::Inspected(found) => Some(found),
         _ => None,
     }

@@ -415,10 +415,14 @@ pub async fn delete(caller: Caller, Names(name): Names<String>) -> Result<Respon
     responses((status = 200, body = Usage), (status = "4XX", body = Problem)))]
 pub async fn usage(caller: Caller, Names(name): Names<String>) -> Result<Response, Problem> {
     let id = caller.tenant(&name)?;
-    let answers =
-        caller.admin.shard_rpc().ask_all(&Ask::Usage { tenant: id }).await.map_err(|_| Problem::slow())?;
+    let responses = caller
+        .admin
+        .shard_rpc()
+        .request_all(&Ask::Usage { tenant: id })
+        .await
+        .map_err(|_| Problem::slow())?;
     let mut sum = Usage::default();
-    for reply in answers {
+    for reply in responses {
         let Answer::Usage(counters) = reply else { return Err(Problem::missing("tenant")) };
         add_counters(&mut sum, &counters);
     }
@@ -430,16 +434,19 @@ pub async fn usage(caller: Caller, Names(name): Names<String>) -> Result<Respons
 /// Renders one tenant's metrics, for a scrape that uses a token of that tenant.
 pub async fn metrics(admin: &Admin, name: &str) -> Result<String, Problem> {
     let id = admin.control.tenant(name).ok_or_else(|| Problem::missing("tenant"))?;
-    let answers = admin.shard_rpc().ask_all(&Ask::Usage { tenant: id }).await.map_err(|_| Problem::slow())?;
+    let responses =
+        admin.shard_rpc().request_all(&Ask::Usage { tenant: id }).await.map_err(|_| Problem::slow())?;
     let mut sum = TenantCounters::default();
-    for reply in answers {
+    for reply in responses {
         if let Answer::Usage(counters) = reply {
             add_tenant(&mut sum, &counters);
         }
     }
     let mut dropped = DropTotals::default();
     let mut discarded = DiscardTotals::default();
-    for reply in admin.shard_rpc().ask_all(&Ask::Drops { tenant: id }).await.map_err(|_| Problem::slow())? {
+    for reply in
+        admin.shard_rpc().request_all(&Ask::Drops { tenant: id }).await.map_err(|_| Problem::slow())?
+    {
         if let Answer::Drops(Some(drops)) = reply {
             dropped.add(drops.totals());
             discarded.add(drops.discards().totals());

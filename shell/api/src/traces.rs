@@ -121,7 +121,7 @@ async fn start_trace(
     }
     let trace = Arc::new(Trace::new(id, &client, admin.control.node(), admin.now() + 1000 * seconds));
     admin.traces.insert(&tenant, &client, Arc::clone(&trace), admin.now())?;
-    admin.shard_rpc().tell_all(|| ShardMessage::Trace(Arc::clone(&trace)));
+    admin.shard_rpc().notify_all(|| ShardMessage::Trace(Arc::clone(&trace)));
     admin.settle().await?;
     view(&caller, Some(trace))
 }

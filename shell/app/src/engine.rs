@@ -117,7 +117,7 @@ struct Common<'a> {
     log_limit: Arc<RateLimited<&'static str>>,
     pressure: Arc<Pressure>,
     clock: Clock,
-    questions: Arc<PendingRequests>,
+    pending_requests: Arc<PendingRequests>,
     authenticator: Arc<Authenticator>,
     /// The main runtime, which runs slow work such as re-authentication for the shards.
     runtime: tokio::runtime::Handle,
@@ -167,8 +167,10 @@ impl AllInOne {
             .map(|_| Arc::new(Mailbox::within(Budget::of(&config).share(8 * u64::from(shards.max(2))))))
             .collect();
         let (store_health, shards_health) = (health.register("store"), health.register("shards"));
-        let (answers, told) = (Arc::new(PendingCommits::default()), Arc::new(PendingChanges::default()));
-        let sinks = || sinks_of(&mailboxes, CommitSink(Arc::clone(&answers), Arc::clone(&told)));
+        let (pending_commits, pending_changes) =
+            (Arc::new(PendingCommits::default()), Arc::new(PendingChanges::default()));
+        let sinks =
+            || sinks_of(&mailboxes, CommitSink(Arc::clone(&pending_commits), Arc::clone(&pending_changes)));
         let clock = platform.clock();
         let (store, restored, records, registry) = match &clustered {
             None => open_store(&config, platform, clock, &health, sinks)?,
@@ -197,7 +199,7 @@ impl AllInOne {
             log_limit,
             pressure: Arc::clone(&pressure),
             clock,
-            questions: Arc::default(),
+            pending_requests: Arc::default(),
             authenticator: Arc::new(authenticator),
             runtime: tokio::runtime::Handle::current(),
             bus: bus.clone(),
@@ -259,10 +261,16 @@ impl AllInOne {
             Arc::clone(&acceptor),
             mailboxes.clone(),
         );
-        let writer = Writer::new(client.clone(), ShardIx(shards), answers);
-        let shard_rpc = ShardRpc::new(mailboxes.clone(), common.questions);
-        let admin =
-            Arc::new(Admin::new((records, told), writer, shard_rpc, control, recordings, common.clock));
+        let writer = Writer::new(client.clone(), ShardIx(shards), pending_commits);
+        let shard_rpc = ShardRpc::new(mailboxes.clone(), common.pending_requests);
+        let admin = Arc::new(Admin::new(
+            (records, pending_changes),
+            writer,
+            shard_rpc,
+            control,
+            recordings,
+            common.clock,
+        ));
         let context = Shared {
             admin,
             admin_handle,
@@ -367,10 +375,10 @@ fn tenancy(registry: &Registry, auth: &mast_net::auth::AuthState, config: &Confi
 }
 
 /// The store's event sinks: one for each shard, and one for the admin API.
-fn sinks_of(mailboxes: &[Arc<Mailbox>], answers: CommitSink) -> Vec<Box<dyn Sink>> {
+fn sinks_of(mailboxes: &[Arc<Mailbox>], pending_commits: CommitSink) -> Vec<Box<dyn Sink>> {
     let mut sinks: Vec<Box<dyn Sink>> =
         mailboxes.iter().map(|m| Box::new(StoreSink(Arc::clone(m))) as Box<dyn Sink>).collect();
-    sinks.push(Box::new(answers));
+    sinks.push(Box::new(pending_commits));
     sinks
 }
 
@@ -450,7 +458,7 @@ fn start_shards(
 fn shard_setup(index: u16, common: &Common<'_>) -> Arc<ShardSetup> {
     let limit = Arc::clone(&common.log_limit);
     let clock = common.clock;
-    let questions = Arc::clone(&common.questions);
+    let pending_requests = Arc::clone(&common.pending_requests);
     let logins = logins::ShardLogins::new(common, index);
     Arc::new(ShardSetup {
         shard: ShardIx(index),
@@ -460,7 +468,7 @@ fn shard_setup(index: u16, common: &Common<'_>) -> Arc<ShardSetup> {
         bus: common.bus.clone(),
         beat: AtomicU64::new(0),
         logins: Box::new(logins),
-        answer: Box::new(move |token, answer, peers| questions.answered(token, answer, peers)),
+        answer: Box::new(move |token, answer, peers| pending_requests.complete(token, answer, peers)),
         log: Box::new(move |cause, write| {
             let now = Duration::from_micros(clock.mono().0);
             if let Some(held_back) = limit.permit(cause, now) {

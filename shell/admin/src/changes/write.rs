@@ -29,12 +29,12 @@ struct RestoreQueue {
 
 impl PendingCommits {
     fn begin(&self) -> (OpId, oneshot::Receiver<CommitResult>) {
-        let (reply, answer) = oneshot::channel();
+        let (reply, response) = oneshot::channel();
         let mut open = self.open.lock().unwrap_or_else(PoisonError::into_inner);
         open.0 = open.0.wrapping_add(1);
         let idx = open.0;
         open.1.insert(idx, reply);
-        (OpId { idx, generation: 0 }, answer)
+        (OpId { idx, generation: 0 }, response)
     }
 
     fn end(&self, op: OpId, result: CommitResult) {
@@ -111,10 +111,10 @@ impl Writer {
     }
 
     async fn submit(&self, commit: impl FnOnce(OpId) -> Result<(), Refusal>) -> CommitResult {
-        let (op, answer) = self.waiting.begin();
+        let (op, response) = self.waiting.begin();
         if let Err(refusal) = commit(op) {
             self.waiting.end(op, CommitResult::Refused(refusal));
         }
-        answer.await.unwrap_or(CommitResult::Unknown)
+        response.await.unwrap_or(CommitResult::Unknown)
     }
 }

@@ -125,16 +125,16 @@ pub async fn of_cluster(admin: &Admin, find: impl Future<Output = Vec<Alarm>>) -
     let Some(edge) = admin.edge.get() else { return Vec::new() };
     let history = &admin.past_alarms;
     let me = &edge.members.me.name;
-    let heard = edge.members.heard();
+    let present = edge.members.heard();
     // Heartbeats decide this, because leases do not end without a quorum. The order is that of the leases.
-    let edges = heard.iter().filter(|member| member.part == Part::Edge).map(|member| &member.name);
+    let edges = present.iter().filter(|member| member.part == Part::Edge).map(|member| &member.name);
     let ids = Vec::from_iter(edges.chain([me]).map(|name| node_id(name, 0)));
     let is_open = |past: &&PastAlarm| past.until.is_none() && past.alarm.is_of_cluster();
     let mut round = Round {
         own: lock(&history.alarms).all().filter(is_open).map(|past| past.alarm.clone()).collect(),
         is_responsible: is_responsible(node_id(me, 0), &ids),
         // The servers of an external NATS are not members.
-        hears_no_other_node: heard.iter().all(|member| member.name == *me)
+        hears_no_other_node: present.iter().all(|member| member.name == *me)
             && admin.control.config().cluster.nats.is_none(),
         has_core: admin.control.config().cluster.role == Role::CoreEdge,
         ..Round::default()

@@ -162,7 +162,7 @@ async fn delete_topic(
             return true;
         }
         let read = Ask::Retained { tenant, cursor: Box::new(RetainedCursor::new(topic)), max: 1 };
-        let Ok((Answer::Retained { messages, .. }, _)) = admin.shard_rpc().ask_home(tenant, read).await
+        let Ok((Answer::Retained { messages, .. }, _)) = admin.shard_rpc().request_home(tenant, read).await
         else {
             return false;
         };

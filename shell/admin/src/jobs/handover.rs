@@ -47,8 +47,9 @@ pub async fn recover(admin: &Admin, members: &Members) {
         }
     }
     let has_orphans = async || {
-        let counts = admin.shard_rpc().ask_all(&Ask::Orphans).await;
-        counts.is_ok_and(|counts| counts.iter().any(|answer| matches!(answer, Answer::Left { count: 1.. })))
+        let counts = admin.shard_rpc().request_all(&Ask::Orphans).await;
+        counts
+            .is_ok_and(|counts| counts.iter().any(|response| matches!(response, Answer::Left { count: 1.. })))
     };
     if others.is_empty() && !has_orphans().await {
         return;

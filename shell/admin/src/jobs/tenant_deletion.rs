@@ -109,9 +109,9 @@ async fn drive(admin: &Arc<Admin>, name: &str, deletion: &Mutex<Deletion>) {
 async fn perform(admin: &Arc<Admin>, name: &str, action: Action) -> Result<Outcome, Problem> {
     match action {
         Action::QueryShard(shard, ask) => {
-            return match admin.shard_rpc().ask(shard, ask).await.map_err(|_| Problem::slow())?.0 {
+            return match admin.shard_rpc().request(shard, ask).await.map_err(|_| Problem::slow())?.0 {
                 Answer::Failed(result) => Err(Problem::not_stored(&result)),
-                answer => Ok(Outcome::Shard(answer)),
+                response => Ok(Outcome::Shard(response)),
             };
         }
         Action::DeleteUnloadedRetained(tenant) => unloaded_tenants::delete_retained(admin, tenant).await?,
@@ -173,8 +173,8 @@ async fn request_edges(admin: &Admin, name: &str, milestone: Milestone) -> BTree
         Milestone::SessionsEnded => DeletionStep::End,
         Milestone::Forgotten => DeletionStep::Forget,
     };
-    let question = Question::EndTenant { name: name.to_owned(), step };
-    let replies = edge.members.ask(Recipients::Edges, &question, REQUEST_TIMEOUT).await.replies;
+    let request = Question::EndTenant { name: name.to_owned(), step };
+    let replies = edge.members.ask(Recipients::Edges, &request, REQUEST_TIMEOUT).await.replies;
     let confirmed = replies.into_iter().filter(|(_, reply)| reply.status == 200);
     confirmed
         .filter_map(|(edge, reply)| Some((NodeId(reply.body["node"].as_u64()?), token_of(&edge.name))))

@@ -96,7 +96,7 @@ impl Edge {
     }
 
     fn send_move_order(&self, order: Option<&MoveOrder>) {
-        self.shard_rpc.tell_all(|| ShardMessage::Move(order.cloned()));
+        self.shard_rpc.notify_all(|| ShardMessage::Move(order.cloned()));
     }
 
     /// Orders the shards to redirect their clients, and returns the number of clients.

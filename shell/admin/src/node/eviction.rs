@@ -29,7 +29,7 @@ pub async fn evict(admin: &Arc<Admin>, bans: &Bans, of: Option<&str>) -> Result<
         for shard in 0..admin.shard_rpc().shards() {
             for client in banned_on(admin, bans, (&name, tenant), ShardIx(shard)).await? {
                 let ask = Ask::Disconnect { tenant, client, reason: Reason::ADMINISTRATIVE_ACTION };
-                if matches!(admin.shard_rpc().ask(ShardIx(shard), ask).await?.0, Answer::Done) {
+                if matches!(admin.shard_rpc().request(ShardIx(shard), ask).await?.0, Answer::Done) {
                     disconnected += 1;
                 }
             }
@@ -50,7 +50,8 @@ async fn banned_on(
     while let Some(at) = from {
         let filter = SessionFilter { connected: Some(true), ..SessionFilter::default() };
         let ask = Ask::Sessions { tenant, from: at, max: SESSIONS_PER_REQUEST, filter };
-        let (Answer::Sessions { sessions, next }, peers) = admin.shard_rpc().ask(shard, ask).await? else {
+        let (Answer::Sessions { sessions, next }, peers) = admin.shard_rpc().request(shard, ask).await?
+        else {
             break;
         };
         for (session, peer) in sessions.into_iter().zip(peers) {

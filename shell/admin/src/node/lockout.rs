@@ -75,8 +75,8 @@ async fn lock_out(admin: &Admin, tenants: BTreeMap<String, Targets>) -> Result<(
     for _ in 0..MAX_ATTEMPTS {
         let mut unfinished = Vec::new();
         for (shard, request) in requests {
-            let (answer, _) = admin.shard_rpc().ask(shard, Ask::Lockout(request.clone())).await?;
-            if matches!(answer, Answer::Busy) {
+            let (response, _) = admin.shard_rpc().request(shard, Ask::Lockout(request.clone())).await?;
+            if matches!(response, Answer::Busy) {
                 unfinished.push((shard, request));
             }
         }
@@ -106,7 +106,8 @@ async fn requests_for(
         let mut from = Some(0);
         while let Some(at) = from {
             let ask = Ask::Sessions { tenant, from: at, max: SESSIONS_PER_REQUEST, filter: filter.clone() };
-            let (Answer::Sessions { sessions, next }, _) = admin.shard_rpc().ask(shard, ask).await? else {
+            let (Answer::Sessions { sessions, next }, _) = admin.shard_rpc().request(shard, ask).await?
+            else {
                 break;
             };
             for session in sessions {

@@ -25,12 +25,12 @@ pub struct PendingRequests {
 
 impl PendingRequests {
     fn begin(&self) -> (u64, oneshot::Receiver<ShardResponse>) {
-        let (reply, answer) = oneshot::channel();
+        let (reply, response) = oneshot::channel();
         let mut open = self.open.lock().unwrap_or_else(PoisonError::into_inner);
         open.0 += 1;
         let token = open.0;
         open.1.insert(token, reply);
-        (token, answer)
+        (token, response)
     }
 
     fn forget(&self, token: u64) {
@@ -38,11 +38,11 @@ impl PendingRequests {
     }
 
     /// Completes the request `token` with a shard's response.
-    pub fn answered(&self, token: u64, answer: Answer, peers: Vec<Box<str>>) {
+    pub fn complete(&self, token: u64, response: Answer, peers: Vec<Box<str>>) {
         let reply = self.open.lock().unwrap_or_else(PoisonError::into_inner).1.remove(&token);
         if let Some(reply) = reply {
             // The requester may have timed out.
-            reply.send((answer, peers)).unwrap_or_default();
+            reply.send((response, peers)).unwrap_or_default();
         }
     }
 }
@@ -69,40 +69,40 @@ impl ShardRpc {
     }
 
     /// Sends a request to one shard and waits for the response.
-    pub async fn ask(&self, shard: ShardIx, ask: Ask) -> Result<ShardResponse, TimedOut> {
+    pub async fn request(&self, shard: ShardIx, request: Ask) -> Result<ShardResponse, TimedOut> {
         let mailbox = self.mailboxes.get(usize::from(shard.0)).ok_or(TimedOut)?;
-        let (token, answer) = self.pending.begin();
-        mailbox.push(ShardMessage::Ask(token, ask));
-        let answer = tokio::time::timeout(REQUEST_TIMEOUT, answer).await;
+        let (token, response) = self.pending.begin();
+        mailbox.push(ShardMessage::Ask(token, request));
+        let response = tokio::time::timeout(REQUEST_TIMEOUT, response).await;
         self.pending.forget(token);
-        answer.map_err(|_| TimedOut)?.map_err(|_| TimedOut)
+        response.map_err(|_| TimedOut)?.map_err(|_| TimedOut)
     }
 
     /// Sends a request to the shard that serves a client. `spread` says whether the tenant uses all shards.
-    pub async fn ask_of(
+    pub async fn request_for_client(
         &self,
         (tenant, spread): (TenantId, bool),
         client: &str,
-        ask: Ask,
+        request: Ask,
     ) -> Result<ShardResponse, TimedOut> {
-        self.ask(shard_of(tenant, client, self.shards(), spread), ask).await
+        self.request(shard_of(tenant, client, self.shards(), spread), request).await
     }
 
     /// Sends a request to a tenant's home shard, which holds its retained messages.
-    pub async fn ask_home(&self, tenant: TenantId, ask: Ask) -> Result<ShardResponse, TimedOut> {
-        self.ask(shard_of(tenant, "", self.shards(), false), ask).await
+    pub async fn request_home(&self, tenant: TenantId, request: Ask) -> Result<ShardResponse, TimedOut> {
+        self.request(shard_of(tenant, "", self.shards(), false), request).await
     }
 
     /// Sends a message to one shard, without waiting.
-    pub fn tell(&self, shard: ShardIx, mail: ShardMessage) {
+    pub fn notify(&self, shard: ShardIx, message: ShardMessage) {
         if let Some(mailbox) = self.mailboxes.get(usize::from(shard.0)) {
-            mailbox.push(mail);
+            mailbox.push(message);
         }
     }
 
     /// Sends a message to every shard, without waiting.
-    pub fn tell_all(&self, mail: impl Fn() -> ShardMessage) {
-        self.mailboxes.iter().for_each(|shard| shard.push(mail()));
+    pub fn notify_all(&self, message: impl Fn() -> ShardMessage) {
+        self.mailboxes.iter().for_each(|shard| shard.push(message()));
     }
 
     /// Gives a single node's shards the records of a restored tenant, without waiting. Every shard has all records before
@@ -122,24 +122,24 @@ impl ShardRpc {
     /// # Errors
     /// A shard did not respond in time.
     pub async fn connections(&self) -> Result<u64, TimedOut> {
-        let answers = self.ask_all(&Ask::Connections).await?;
-        Ok(answers.iter().map(|answer| if let Answer::Connections(n) = answer { *n } else { 0 }).sum())
+        let responses = self.request_all(&Ask::Connections).await?;
+        Ok(responses.iter().map(|response| if let Answer::Connections(n) = response { *n } else { 0 }).sum())
     }
 
     /// This edge's ID, and the IDs of all edges with a lease. It fails on a single node.
     pub(crate) async fn leases(&self) -> Result<(NodeId, Vec<NodeId>), TimedOut> {
-        match self.ask(ShardIx(0), Ask::Nodes).await?.0 {
+        match self.request(ShardIx(0), Ask::Nodes).await?.0 {
             Answer::Nodes { own, there: leased } => Ok((own, leased)),
             _ => Err(TimedOut),
         }
     }
 
     /// Sends a request to each shard in turn, and returns all responses.
-    pub async fn ask_all(&self, ask: &Ask) -> Result<Vec<Answer>, TimedOut> {
-        let mut answers = Vec::new();
+    pub async fn request_all(&self, request: &Ask) -> Result<Vec<Answer>, TimedOut> {
+        let mut responses = Vec::new();
         for shard in 0..self.shards() {
-            answers.push(self.ask(ShardIx(shard), ask.clone()).await?.0);
+            responses.push(self.request(ShardIx(shard), request.clone()).await?.0);
         }
-        Ok(answers)
+        Ok(responses)
     }
 }

@@ -40,7 +40,7 @@ async fn collect(admin: &Admin) -> Result<(), Problem> {
             // Any request makes a shard report its events.
             let request = if is_due { Ask::Inspect(Inspection::CollectTraffic { from }) } else { Ask::Fence };
             if let Answer::Inspected(Inspected::Meters(_, rest)) =
-                admin.shard_rpc().ask(shard, request).await.map_err(|_| Problem::slow())?.0
+                admin.shard_rpc().request(shard, request).await.map_err(|_| Problem::slow())?.0
             {
                 next = rest;
             }

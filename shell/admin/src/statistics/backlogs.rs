@@ -54,7 +54,7 @@ pub async fn each_session(
         while let Some(from) = slot {
             let Ok((Answer::Sessions { sessions, next }, peers)) = admin
                 .shard_rpc()
-                .ask(shard, Ask::Sessions { tenant, from, max: u32::MAX, filter: filter.clone() })
+                .request(shard, Ask::Sessions { tenant, from, max: u32::MAX, filter: filter.clone() })
                 .await
             else {
                 return Err(Problem::slow());
@@ -77,8 +77,9 @@ async fn recount(admin: Arc<Admin>, tenant: TenantId, count: watch::Sender<Count
     count.send_modify(|count| count.logged.retain(|client, _| behind.contains(client)));
     // `ask_of` sends a request to the client's shard. In this response, `lag` counts only the session's own messages.
     let count_client = |client: Box<str>| async move {
-        if let Ok((Answer::Session(info), _)) =
-            admin.ask_of(tenant, &client, Ask::SessionWithBacklog { tenant, client: client.clone() }).await
+        if let Ok((Answer::Session(info), _)) = admin
+            .request_for_client(tenant, &client, Ask::SessionWithBacklog { tenant, client: client.clone() })
+            .await
         {
             count.send_modify(|count| {
                 match info.lag {

@@ -169,8 +169,8 @@ pub async fn of(admin: &Admin, name: &str, tenant: TenantId) -> Result<DropsObje
 /// The tenants for which [`of`] may have entries. It costs as much as one call of that.
 pub async fn affected_tenants(admin: &Admin) -> Result<BTreeSet<String>, Problem> {
     let mut ids = Vec::from_iter(lock(&admin.drops.noted).keys().copied());
-    for answer in admin.shard_rpc().ask_all(&Ask::DropSums).await.map_err(|_| Problem::slow())? {
-        if let Answer::DropSums(sums) = answer {
+    for response in admin.shard_rpc().request_all(&Ask::DropSums).await.map_err(|_| Problem::slow())? {
+        if let Answer::DropSums(sums) = response {
             ids.extend(sums.into_iter().filter(|(_, count)| *count > 0).map(|(tenant, _)| tenant));
         }
     }
@@ -194,9 +194,10 @@ async fn of_node(admin: &Admin, name: &str, tenant: TenantId) -> Result<DropsObj
     if let Some(noted) = lock(&admin.drops.noted).get(&tenant) {
         all.add_object(noted);
     }
-    let answers = admin.shard_rpc().ask_all(&Ask::Drops { tenant }).await.map_err(|_| Problem::slow())?;
-    for answer in answers {
-        if let Answer::Drops(Some(drops)) = answer {
+    let responses =
+        admin.shard_rpc().request_all(&Ask::Drops { tenant }).await.map_err(|_| Problem::slow())?;
+    for response in responses {
+        if let Answer::Drops(Some(drops)) = response {
             all.add(&drops);
         }
     }
@@ -219,8 +220,8 @@ struct SavedSums(Mutex<BTreeMap<TenantId, u64>>);
 impl SavedSums {
     async fn changed(&self, admin: &Admin) -> Result<Vec<Changed>, Problem> {
         let mut sums: BTreeMap<TenantId, u64> = BTreeMap::new();
-        for answer in admin.shard_rpc().ask_all(&Ask::DropSums).await.map_err(|_| Problem::slow())? {
-            if let Answer::DropSums(own) = answer {
+        for response in admin.shard_rpc().request_all(&Ask::DropSums).await.map_err(|_| Problem::slow())? {
+            if let Answer::DropSums(own) = response {
                 for (tenant, count) in own {
                     *sums.entry(tenant).or_default() += count;
                 }

@@ -125,8 +125,11 @@ impl History {
 }
 
 async fn measure(admin: &Admin) -> Result<BTreeMap<String, Sample>, Problem> {
-    let answers =
-        admin.shard_rpc().ask_all(&Ask::Inspect(Inspection::Totals)).await.map_err(|_| Problem::slow())?;
+    let responses = admin
+        .shard_rpc()
+        .request_all(&Ask::Inspect(Inspection::Totals))
+        .await
+        .map_err(|_| Problem::slow())?;
     let (registry, mut samples) = (admin.control.registry(), BTreeMap::<String, Sample>::new());
     let mut add = |name: &str, sample: Sample| {
         for name in [name, ALL] {
@@ -134,8 +137,8 @@ async fn measure(admin: &Admin) -> Result<BTreeMap<String, Sample>, Problem> {
         }
     };
     add(ALL, Sample::default());
-    for answer in answers {
-        let Answer::Inspected(Inspected::Totals(tenants)) = answer else { continue };
+    for response in responses {
+        let Answer::Inspected(Inspected::Totals(tenants)) = response else { continue };
         for (name, totals) in
             tenants.into_iter().filter_map(|(id, totals)| Some((registry.name(id)?, totals)))
         {

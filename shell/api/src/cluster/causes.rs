@@ -94,7 +94,7 @@ fn cause_on(survey: &Survey, status: &NodeStatus, problem: &str) -> Cause {
         return Cause::Node(node);
     }
     if is_about_surplus(problem) {
-        return survey.absent_cores().into_iter().next().map_or(Cause::MissingReplicas, Cause::Node);
+        return survey.offline_cores().into_iter().next().map_or(Cause::MissingReplicas, Cause::Node);
     }
     match problem.split_once(": ").unwrap_or_default() {
         ("store", _) if survey.is_full => Cause::Space,
@@ -114,7 +114,7 @@ fn cause_on(survey: &Survey, status: &NodeStatus, problem: &str) -> Cause {
 
 /// Every problem, once.
 pub(super) fn findings(survey: &Survey) -> Vec<Finding> {
-    let mut findings = Vec::from_iter(survey.silent_streams.iter().map(|(name, error)| Finding {
+    let mut findings = Vec::from_iter(survey.unresponsive_streams.iter().map(|(name, error)| Finding {
         cause: Cause::Quorum,
         problem: format!("publishes are not acknowledged: the stream {name} is not responding ({error})"),
     }));
@@ -156,7 +156,7 @@ fn alarm(survey: &Survey, cause: Cause, problems: &[String]) -> Alarm {
     let critical = cause == Cause::Quorum || problems.iter().any(|problem| reports_expiry(problem));
     let (subject, message) = match cause {
         Cause::Quorum => {
-            let offline = survey.absent_cores().join(", ");
+            let offline = survey.offline_cores().join(", ");
             let reason =
                 if offline.is_empty() { problems[0].clone() } else { format!("no response from {offline}") };
             (QUORUM.to_owned(), format!("the core nodes have no quorum: {reason}"))

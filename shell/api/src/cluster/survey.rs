@@ -17,7 +17,7 @@ pub(super) struct Survey {
     /// The streams that respond.
     pub streams: Vec<StreamView>,
     /// The others, by name.
-    pub silent_streams: Vec<(String, ApiError)>,
+    pub unresponsive_streams: Vec<(String, ApiError)>,
     /// The first of `streams` is the state bucket.
     has_state_bucket: bool,
     pub revival_risk: Option<RevivalRisk>,
@@ -41,7 +41,7 @@ impl Survey {
         let mut survey = Survey {
             nodes,
             streams: Vec::new(),
-            silent_streams: Vec::new(),
+            unresponsive_streams: Vec::new(),
             has_state_bucket: infos.first().is_some_and(|(_, info)| info.is_ok()),
             revival_risk: None,
             is_full: false,
@@ -49,7 +49,7 @@ impl Survey {
         for (name, info) in infos {
             match info {
                 Ok(info) => survey.streams.push(StreamView::read(&info, &known_cores)),
-                Err(error) => survey.silent_streams.push((name, error)),
+                Err(error) => survey.unresponsive_streams.push((name, error)),
             }
         }
         // The servers of an external NATS are not members.
@@ -90,7 +90,7 @@ impl Survey {
     }
 
     /// The server names of the others.
-    pub fn absent_cores(&self) -> Vec<String> {
+    pub fn offline_cores(&self) -> Vec<String> {
         self.cores().filter(|core| core.version.is_none()).map(|core| token_of(&core.name)).collect()
     }
 
@@ -108,7 +108,7 @@ impl Survey {
 
     /// Whether every stream can store.
     pub fn has_quorum(&self) -> bool {
-        self.silent_streams.is_empty() && self.streams.iter().all(|stream| stream.leader.is_some())
+        self.unresponsive_streams.is_empty() && self.streams.iter().all(|stream| stream.leader.is_some())
     }
 
     /// The number of core nodes that the streams need.
@@ -161,7 +161,7 @@ impl Survey {
 
     /// Fails if a replica cannot catch up, because its server is down.
     pub fn check_replicas_run(&self) -> Result<(), Problem> {
-        let offline = self.absent_cores();
+        let offline = self.offline_cores();
         let replicas = self.streams.iter().flat_map(|stream| &stream.replicas);
         let down =
             replicas.filter(|replica| replica.offline || !replica.current && offline.contains(&replica.name));
@@ -179,7 +179,7 @@ impl Survey {
         if self.streams.is_empty() {
             let what = format!(
                 "the streams do not respond; core nodes that are down: {}",
-                self.absent_cores().join(", ")
+                self.offline_cores().join(", ")
             );
             return Err(Problem::new(
                 503,

@@ -97,7 +97,7 @@ impl Report {
 }
 
 /// The other edges' reports, and the names of those that gave none.
-async fn ask_others(admin: &Admin, query: &Query) -> (Vec<Report>, Vec<String>) {
+async fn request_others(admin: &Admin, query: &Query) -> (Vec<Report>, Vec<String>) {
     let Some(edge) = admin.edge.get() else { return (Vec::new(), Vec::new()) };
     let request =
         ApiRequest { method: "POST".into(), uri: URI.into(), token: String::new(), body: json!(query) };
@@ -115,7 +115,8 @@ async fn ask_others(admin: &Admin, query: &Query) -> (Vec<Report>, Vec<String>) 
 
 /// The report of all edges that respond.
 pub(super) async fn gather(admin: &Admin, query: &Query) -> Gathered<Report> {
-    let (mut body, (others, missing)) = tokio::join!(Report::of_node(admin, query), ask_others(admin, query));
+    let (mut body, (others, missing)) =
+        tokio::join!(Report::of_node(admin, query), request_others(admin, query));
     for other in others {
         body.add_edge(other);
     }

@@ -175,9 +175,12 @@ async fn complete_views(
     }
     let list = format!("/api/v1/tenants/{}/connectors", escape(tenant));
     let others: Vec<ConnectorView> = match name {
-        Some(name) => nodes::ask_others(caller, Method::GET, format!("{list}/{}", escape(name))).await.body,
+        Some(name) => {
+            nodes::request_others(caller, Method::GET, format!("{list}/{}", escape(name))).await.body
+        }
         None => {
-            let pages = nodes::ask_others::<Page<_>>(caller, Method::GET, format!("{list}?limit=1000")).await;
+            let pages =
+                nodes::request_others::<Page<_>>(caller, Method::GET, format!("{list}?limit=1000")).await;
             pages.body.into_iter().flat_map(|page| page.items).collect()
         }
     };

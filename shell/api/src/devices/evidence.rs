@@ -169,8 +169,10 @@ fn ban_of(caller: &Caller, subject: &Subject<'_>) -> Option<DeviceBan> {
 
 async fn denials_of(admin: &Admin, subject: &Subject<'_>) -> Result<Vec<DeviceDenial>, Problem> {
     let request = Ask::Denials { tenant: subject.tenant_id };
-    let (response, _) =
-        admin.ask_of(subject.tenant_id, subject.client, request).await.map_err(|_| Problem::slow())?;
+    let (response, _) = admin
+        .request_for_client(subject.tenant_id, subject.client, request)
+        .await
+        .map_err(|_| Problem::slow())?;
     let Answer::Denials(all) = response else { return Ok(Vec::new()) };
     let own = all.iter().filter(|denied| *denied.client_id == *subject.client).map(|denied| DeviceDenial {
         action: denied.access.as_str().to_owned(),

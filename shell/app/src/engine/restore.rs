@@ -100,12 +100,12 @@ impl Backup {
                 "an earlier restore is running or was interrupted; repeat that one with --force".to_owned(),
             );
         }
-        if let Some(kept) =
+        if let Some(stored) =
             target.state.tenants.values().find(|t| t.value.ending && self.replaces(Some(&t.value.name)))
         {
             return refuse(format!(
                 "tenant {} is being deleted; start the broker to let it finish",
-                kept.value.name
+                stored.value.name
             ));
         }
         let others = objects.iter().filter(|object| !self.replaces(object.tenant.as_deref()));

@@ -25,7 +25,7 @@ pub(super) fn keep_name_holders(restored: &mut State, target: &State, tenant: &s
 fn set_creation_times(restored: &mut State, target: &State, tenant: &str) {
     let mut newest: BTreeMap<&str, u64> = BTreeMap::new();
     // `Stored` wraps a stored object (`value`) with the revision of its record.
-    for user in target.users.values().map(|kept| &kept.value).filter(|user| user.tenant != tenant) {
+    for user in target.users.values().map(|stored| &stored.value).filter(|user| user.tenant != tenant) {
         let created = newest.entry(&user.name).or_default();
         *created = user.created.max(*created);
     }
@@ -54,7 +54,7 @@ fn set_creation_times(restored: &mut State, target: &State, tenant: &str) {
 pub(super) fn append_audit(restored: &mut State, target: &State) -> serde_json::Result<Vec<Key>> {
     let content = |record: &AuditObject| serde_json::to_string(&AuditObject { number: 0, ..record.clone() });
     let present: BTreeSet<String> =
-        target.audit.values().map(|kept| content(&kept.value)).collect::<Result<_, _>>()?;
+        target.audit.values().map(|stored| content(&stored.value)).collect::<Result<_, _>>()?;
     let (mut all, mut number) = (target.audit.clone(), target.next_change());
     for Stored { value, revision } in std::mem::take(&mut restored.audit).into_values() {
         if !present.contains(&content(&value)?) {

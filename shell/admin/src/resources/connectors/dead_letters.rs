@@ -75,8 +75,8 @@ pub(super) async fn apply_limits(admin: &Admin, tenant: TenantId, name: &str, st
         }
         written += added;
         // The count leaves out the messages beyond the limits.
-        let Some(kept) = session_backlog(admin, tenant, &client).boxed().await else { continue };
-        if kept < std::mem::replace(&mut expected, kept) + added {
+        let Some(stored) = session_backlog(admin, tenant, &client).boxed().await else { continue };
+        if stored < std::mem::replace(&mut expected, stored) + added {
             connect_briefly(admin, tenant, name).boxed().await;
         }
     }

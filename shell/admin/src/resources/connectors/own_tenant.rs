@@ -147,7 +147,7 @@ impl OwnTenant for TenantAccess {
                 return Err(unreadable());
             }
             let ask = Ask::Retained { tenant, cursor: Box::new(RetainedCursor::new(topic)), max: 1 };
-            match self.admin.shard_rpc().ask_home(tenant, ask).await {
+            match self.admin.shard_rpc().request_home(tenant, ask).await {
                 Ok((Answer::Retained { messages, .. }, _)) => Ok(messages.into_iter().next()),
                 _ => Err(unreadable()),
             }

@@ -324,8 +324,8 @@ impl Connectors {
 
     async fn announce(&self, admin: &Arc<Admin>, owned: Vec<ConnectorName>) {
         let Some(edge) = admin.edge.get() else { return };
-        let question = Question::Connectors(owned.into_iter().map(Into::into).collect());
-        let responses = edge.members.ask(Recipients::Edges, &question, ANNOUNCE_INTERVAL).await;
+        let request = Question::Connectors(owned.into_iter().map(Into::into).collect());
+        let responses = edge.members.ask(Recipients::Edges, &request, ANNOUNCE_INTERVAL).await;
         let lists = responses.replies.into_values().map(|reply| serde_json::from_value::<Vec<_>>(reply.body));
         self.note_announcement(admin, lists.flatten().flatten().collect());
     }

@@ -196,7 +196,8 @@ async fn subscribe(
     link.wait(|session| session.is_ready().then_some(())).await;
     let ask = Ask::Subscriptions { tenant, client: client.as_str().into(), after: None, max: u32::MAX };
     // `ask_of` sends the request to the shard that serves this client.
-    let Ok((Answer::Subscriptions { subscriptions, .. }, _)) = admin.ask_of(tenant, &client, ask).await
+    let Ok((Answer::Subscriptions { subscriptions, .. }, _)) =
+        admin.request_for_client(tenant, &client, ask).await
     else {
         return Err(LinkError::Io(io::Error::other("its subscriptions cannot be read")));
     };
@@ -282,7 +283,7 @@ async fn retire(admin: &Admin, (tenant, client): (TenantId, &str), link: &Link, 
     loop {
         poll.tick().await;
         if let Ok((Answer::Session(info), _)) =
-            admin.ask_of(tenant, client, Ask::Session { tenant, client: client.into() }).await
+            admin.request_for_client(tenant, client, Ask::Session { tenant, client: client.into() }).await
             && info.lag.is_none()
             && info.queued == 0
         {
@@ -299,7 +300,10 @@ pub async fn backlog(admin: &Admin, tenant: TenantId, name: &str) -> Option<u64>
 /// The same for any of a connector's sessions.
 pub async fn session_backlog(admin: &Admin, tenant: TenantId, client: &str) -> Option<u64> {
     // `ask_of` sends the request to the shard that serves this client.
-    match admin.ask_of(tenant, client, Ask::SessionWithBacklog { tenant, client: client.into() }).await {
+    match admin
+        .request_for_client(tenant, client, Ask::SessionWithBacklog { tenant, client: client.into() })
+        .await
+    {
         // `queued` includes `lag`, unless the count has failed.
         Ok((Answer::Session(info), _)) if info.lag.is_none_or(|lag| lag <= info.queued.into()) => {
             Some(u64::from(info.queued) + u64::from(info.inflight))

@@ -42,9 +42,9 @@ fn selected_tenants(state: &State, registry: &Registry, service: &ServiceObject)
     let mut tenants = Vec::new();
     for id in registry.ids() {
         let Some(name) = registry.name(id).filter(|name| state.is_selected(service, name)) else { continue };
-        let is_ending =
+        let is_deleting =
             |filter: &String| state.service_group_phase(name, &service.name, filter) == Some(Phase::Ending);
-        if !service.topics.iter().any(is_ending) {
+        if !service.topics.iter().any(is_deleting) {
             tenants.push(Tenant {
                 id,
                 name: name.into(),

@@ -29,8 +29,10 @@ pub(super) async fn read(admin: &Admin) -> Result<BTreeMap<TenantId, Reading>, T
         for step in steps {
             let mut next = Some(0);
             while let Some(from) = next {
-                let (answer, _) = admin.shard_rpc().ask(shard, Ask::Inspect(step(from))).await?;
-                let Answer::Inspected(Inspected::Meters(found, rest)) = answer else { return Err(TimedOut) };
+                let (response, _) = admin.shard_rpc().request(shard, Ask::Inspect(step(from))).await?;
+                let Answer::Inspected(Inspected::Meters(found, rest)) = response else {
+                    return Err(TimedOut);
+                };
                 found.into_iter().for_each(|(id, meters)| readings.entry(id).or_default().add_shard(meters));
                 next = rest;
             }
