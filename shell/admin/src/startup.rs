@@ -61,7 +61,7 @@ impl Admin {
             let token = token.clone();
             let committed = self.change(|admin| async move {
                 if !admin.state().marks.is_empty() {
-                    return Err(Problem::overtaken());
+                    return Err(Problem::write_conflict());
                 }
                 let mut batch = admin.batch(SELF);
                 batch.put(&admin.state(), token)?;
@@ -69,7 +69,7 @@ impl Admin {
                 admin.commit(batch).await
             });
             match committed.await {
-                Err(problem) if problem.is_overtaken() => {
+                Err(problem) if problem.is_write_conflict() => {
                     let known = async {
                         while self.state().marks.is_empty() {
                             tokio::time::sleep(BOOTSTRAP_POLL_INTERVAL).await;
@@ -122,7 +122,7 @@ impl Admin {
             bootstrap: true,
         };
         if let Err(problem) = self.store_bootstrap_token(&object).await {
-            if !problem.is_overtaken() {
+            if !problem.is_write_conflict() {
                 return Err(problem);
             }
             // The stored token may be this node's own, from an attempt that timed out.

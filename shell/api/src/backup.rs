@@ -98,7 +98,7 @@ async fn backup(caller: Caller, Body(request): Body<Option<BackupRequest>>) -> R
     // A full store cannot write the audit record, but needs a backup most, so this failure is only logged.
     if let Err(problem) = caller.note("backup", object.clone()).await {
         mast_base::warn!(
-            problem = problem.what,
+            problem = problem.message,
             who = caller.who,
             object,
             "a backup is missing from the audit log"

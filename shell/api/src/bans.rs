@@ -217,9 +217,9 @@ pub(super) async fn disconnect_banned(admin: Arc<Admin>, bans: Vec<Ban>) -> Resu
         mast_admin::node::lockout::follow_bans(&admin, &bans).await.map(|()| count)
     });
     evicted.await.ok().and_then(Result::ok).ok_or_else(|| {
-        let what =
+        let message =
             format!("ban {id} is active, but some shards timed out: banned clients may still be connected");
-        Problem::new(503, "slow", what, "list the sessions and disconnect the remaining clients")
+        Problem::new(503, "slow", message, "list the sessions and disconnect the remaining clients")
     })
 }
 
@@ -229,8 +229,8 @@ pub(super) fn check_new(admin: &Admin, wanted: &Ban) -> Result<(), Problem> {
         return Err(Problem::exists("ban", format!("its ID is {}; remove that ban first", ban.id)));
     }
     if count >= BANS_MAX {
-        let what = format!("the limit of {BANS_MAX} bans per tenant is reached");
-        return Err(Problem::invalid(what, "remove some, or combine several with a pattern or a network"));
+        let message = format!("the limit of {BANS_MAX} bans per tenant is reached");
+        return Err(Problem::invalid(message, "remove some, or combine several with a pattern or a network"));
     }
     Ok(())
 }

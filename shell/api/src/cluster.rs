@@ -238,14 +238,14 @@ async fn upgrade(caller: Caller) -> Result<Response, Problem> {
 
 /// Explains a request that the core nodes did not complete, with the names of those that are down.
 async fn cores_failed(caller: &Caller, error: ApiError) -> Problem {
-    let mut what = format!("the cores did not complete the request: {error}");
+    let mut message = format!("the cores did not complete the request: {error}");
     if let Ok(edge) = edge_of(caller) {
         let offline = Survey::new(reports(&caller.admin, edge).await, Vec::new()).offline_cores();
         if !offline.is_empty() {
-            what += &format!("; no response from {}", offline.join(", "));
+            message += &format!("; no response from {}", offline.join(", "));
         }
     }
-    Problem::new(503, "no_answer", what, "check `mast cluster status` and try again")
+    Problem::new(503, "no_answer", message, "check `mast cluster status` and try again")
 }
 
 /// A verification that has started.
@@ -274,12 +274,12 @@ async fn verify(caller: Caller) -> Result<Response, Problem> {
 async fn audit(caller: &Caller, action: &'static str, node: &str) -> Result<(), Problem> {
     match caller.note(action, format!("node/{node}")).await {
         Err(problem) if problem.code == Problem::slow().code => {
-            let Problem { what, way_out, .. } = cores_failed(caller, ApiError::Silence).await;
+            let Problem { message, hint, .. } = cores_failed(caller, ApiError::Silence).await;
             Err(Problem::new(
                 problem.status,
                 problem.code,
-                format!("nothing changed, because {what}"),
-                way_out,
+                format!("nothing changed, because {message}"),
+                hint,
             ))
         }
         outcome => outcome,

@@ -34,13 +34,18 @@ pub(super) async fn on_all_edges(
     let Some(change) = stored.filter(|_| response.status().as_u16() < 400) else { return response };
     let Confirmation { mut missing, lagging, failed, .. } = propagation::confirm(&admin, change, None).await;
     if !failed.is_empty() {
-        let what = format!("the change is stored, but cannot be applied on {}", failed.join("; "));
-        return Problem::new(409, "not_applied", what, "correct this on that edge, and repeat the request")
-            .into_response();
+        let message = format!("the change is stored, but cannot be applied on {}", failed.join("; "));
+        return Problem::new(
+            409,
+            "not_applied",
+            message,
+            "correct this on that edge, and repeat the request",
+        )
+        .into_response();
     }
     if !lagging.is_empty() && !has_secret && !may_have_secret {
-        let what = format!("the change is stored, but not yet active on {}", lagging.join(", "));
-        return Problem::new(503, "slow", what, "check `mast cluster status` and the log of that edge")
+        let message = format!("the change is stored, but not yet active on {}", lagging.join(", "));
+        return Problem::new(503, "slow", message, "check `mast cluster status` and the log of that edge")
             .into_response();
     }
     missing.extend(lagging);

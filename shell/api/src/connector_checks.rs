@@ -112,13 +112,13 @@ pub(super) fn check_remote_identity(
     }
     let prefix = identity_prefix(&caller.admin.control);
     if keys.client_id.as_ref().is_some_and(|id| id.starts_with(&prefix) && *id != target.identity) {
-        let what = format!("client IDs that start with \"{prefix}\" are assigned by the broker");
-        return Err(Problem::invalid(what, "remove client_id, or choose another one").at("client_id"));
+        let message = format!("client IDs that start with \"{prefix}\" are assigned by the broker");
+        return Err(Problem::invalid(message, "remove client_id, or choose another one").at("client_id"));
     }
     // A consumer's name has `_` in place of the dots between the node, the tenant and the connector.
     if keys.stream.is_some() && name.contains('_') {
-        let what = "a connector that reads a stream cannot have _ in its name, because another tenant's consumer could have the same name";
-        return Err(Problem::invalid(what, "use - instead").at("name"));
+        let message = "a connector that reads a stream cannot have _ in its name, because another tenant's consumer could have the same name";
+        return Err(Problem::invalid(message, "use - instead").at("name"));
     }
     Ok(())
 }
@@ -153,9 +153,9 @@ pub(super) async fn check_leftover_sessions(
     for client in [client_id(name), side_queue::client_id(name), collector_id(name)] {
         // A concurrent request may have created the connector.
         if has_persistent_session(caller, tenant, &client).await? && !is_stored() {
-            let what = format!("a removed connector of this name has left the session {client}");
+            let message = format!("a removed connector of this name has left the session {client}");
             let hint = "choose another name, or ask the operator to delete that session";
-            return Err(Problem::new(409, "backlog_left", what, hint).at("name"));
+            return Err(Problem::new(409, "backlog_left", message, hint).at("name"));
         }
     }
     Ok(())

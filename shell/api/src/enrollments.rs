@@ -145,8 +145,8 @@ pub(super) fn check_scope(caller: &Caller, tenant: Option<&str>) -> Result<(), P
 /// Validates everything but the code.
 pub(super) fn check(caller: &Caller, enrollment: &EnrollmentObject) -> Result<(), Problem> {
     if !mast_config::connector::is_valid_name(&enrollment.name) {
-        let what = "an enrollment's name is 1 to 64 of A-Z, a-z, 0-9, _ and -";
-        return Err(Problem::invalid(what, "choose another name").at("name"));
+        let message = "an enrollment's name is 1 to 64 of A-Z, a-z, 0-9, _ and -";
+        return Err(Problem::invalid(message, "choose another name").at("name"));
     }
     if enrollment.uses == Some(0) {
         return Err(
@@ -202,8 +202,8 @@ async fn create(caller: Caller, tenant: Option<String>, new: NewEnrollment) -> R
     check_scope(&caller, tenant.as_deref())?;
     caller.may_write()?;
     if new.expires_in.is_some_and(|secs| !(1..=MAX_LIFETIME_SECS).contains(&secs)) {
-        let what = "a code can last for one second to 100 years";
-        return Err(Problem::invalid(what, "omit it for a code that never expires").at("expires_in"));
+        let message = "a code can last for one second to 100 years";
+        return Err(Problem::invalid(message, "omit it for a code that never expires").at("expires_in"));
     }
     let code = generate_code(tenant.as_deref()).map_err(|_| Problem::no_random())?;
     let created = caller.admin.now();
@@ -379,8 +379,8 @@ async fn assign_serial(
         users::owned_by_file(&admin, &tenant, caller.reader())?;
         let former = find_serial(&caller, &name, &serial);
         if let Some(other) = former.as_ref().filter(|former| former.tenant != tenant) {
-            let what = format!("this serial number is assigned to the tenant {}", other.tenant);
-            return Err(Problem::new(409, "exists", what, "remove that assignment first"));
+            let message = format!("this serial number is assigned to the tenant {}", other.tenant);
+            return Err(Problem::new(409, "exists", message, "remove that assignment first"));
         }
         let is_used = admin.state().get::<UserObject>(&[tenant.as_str(), serial.as_str()]).is_some();
         let assignment = SerialObject { enrollment: name, serial, tenant, is_used };

@@ -164,8 +164,8 @@ fn removal_seconds(admin: &Admin) -> u64 {
 
 fn check_room(admin: &Admin, tenant: &str) -> Result<(), Problem> {
     if erasures::active_in(&admin.state(), tenant).len() >= MAX_ERASURES {
-        let what = format!("{MAX_ERASURES} erasures of this tenant are in progress");
-        return Err(Problem::new(429, "throttled", what, "wait until they have finished"));
+        let message = format!("{MAX_ERASURES} erasures of this tenant are in progress");
+        return Err(Problem::new(429, "throttled", message, "wait until they have finished"));
     }
     Ok(())
 }

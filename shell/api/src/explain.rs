@@ -80,8 +80,8 @@ pub async fn explain(
 ) -> Result<Response, Problem> {
     caller.tenant(&tenant)?;
     if query.groups.len() > GROUPS_MAX {
-        let what = format!("a request can name at most {GROUPS_MAX} groups");
-        return Err(Problem::invalid(what, "remove some").at("groups"));
+        let message = format!("a request can name at most {GROUPS_MAX} groups");
+        return Err(Problem::invalid(message, "remove some").at("groups"));
     }
     caller.requester().compute(move || evaluate(&caller, &tenant, query)).await
 }

@@ -163,8 +163,8 @@ async fn run_anonymous(handle: &AdminHandle, request: Request, next: Next) -> Re
     if response.status() != StatusCode::PAYLOAD_TOO_LARGE {
         return response;
     }
-    let what = format!("without a token or login, a body is limited to {} KiB", MAX_ANONYMOUS_BODY >> 10);
-    Problem::new(413, "body_too_large", what, "send less").into_response()
+    let message = format!("without a token or login, a body is limited to {} KiB", MAX_ANONYMOUS_BODY >> 10);
+    Problem::new(413, "body_too_large", message, "send less").into_response()
 }
 
 async fn refuse(problem: Problem, mut body: Body) -> Response {

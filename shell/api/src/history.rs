@@ -141,8 +141,8 @@ pub(super) fn rewind_time(admin: &Admin, text: &str, oldest: Wall) -> Result<Wal
         Start::Earliest => Ok(oldest),
         Start::Time(time) if time >= oldest => Ok(time),
         Start::Time(_) => {
-            let what = format!("the history begins only at {}", rfc3339(oldest.0));
-            Err(Problem::new(409, "too_old", what, "choose a later time, or `earliest`").at("to"))
+            let message = format!("the history begins only at {}", rfc3339(oldest.0));
+            Err(Problem::new(409, "too_old", message, "choose a later time, or `earliest`").at("to"))
         }
         _ => Err(Problem::invalid(
             "a rewind needs a time, not a position",

@@ -79,13 +79,13 @@ async fn approve_host(
         caller.tenant(&tenant)?;
         let former = stored(&admin, &tenant, Part::Host).map(|stored| stored.value);
         if let Some(other) = former.iter().flat_map(|former| &former.claims).find(|other| **other != name) {
-            let what = format!("tenant {tenant} claims the host name {other} instead");
-            return Err(Problem::new(409, "claimed", what, "approve that name, or delete it first"));
+            let message = format!("tenant {tenant} claims the host name {other} instead");
+            return Err(Problem::new(409, "claimed", message, "approve that name, or delete it first"));
         }
         let rival = claimant(&admin, &name).filter(|rival| rival.tenant != tenant);
         if let Some(rival) = rival.as_ref().filter(|rival| rival.approved) {
-            let what = format!("this host name is approved for tenant {}", rival.tenant);
-            return Err(Problem::new(409, "claimed", what, "delete it first"));
+            let message = format!("this host name is approved for tenant {}", rival.tenant);
+            return Err(Problem::new(409, "claimed", message, "delete it first"));
         }
         let settings = former.as_ref().map_or(settings.into(), |former| former.settings.clone());
         let claims = vec![name.clone()];

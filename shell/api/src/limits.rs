@@ -205,12 +205,12 @@ fn check(admin: &Admin, tenant: &str, key: Row, value: Option<u64>, observe: boo
 
 pub(super) fn check_value(key: Row, value: Option<u64>, observe: bool) -> Result<(), Problem> {
     if observe && key.is_share() {
-        let what = format!("{} cannot be observed", key.name());
-        return Err(Problem::invalid(what, "set it without observe").at("observe"));
+        let message = format!("{} cannot be observed", key.name());
+        return Err(Problem::invalid(message, "set it without observe").at("observe"));
     }
     let Some(value) = value else { return Ok(()) };
-    key.check(value).map_err(|what| {
-        Problem::invalid(what.0, "send a value in this range, or delete the limit").at("value")
+    key.check(value).map_err(|message| {
+        Problem::invalid(message.0, "send a value in this range, or delete the limit").at("value")
     })
 }
 

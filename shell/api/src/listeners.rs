@@ -294,12 +294,12 @@ fn tls_changes(current: &ListenerView, fields: Map<String, Value>) -> Result<Map
                 return Err(Problem::invalid("this request cannot change the authenticators", hint));
             }
             ("tls", ..) => {
-                let what = "TLS cannot be turned on or off while the listener is open";
-                return Err(Problem::invalid(what, "delete the listener and create it again"));
+                let message = "TLS cannot be turned on or off while the listener is open";
+                return Err(Problem::invalid(message, "delete the listener and create it again"));
             }
             _ => {
-                let what = format!("{field} cannot be changed while the listener is open");
-                return Err(Problem::invalid(what, "delete the listener and create it again"));
+                let message = format!("{field} cannot be changed while the listener is open");
+                return Err(Problem::invalid(message, "delete the listener and create it again"));
             }
         }
     }

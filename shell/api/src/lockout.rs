@@ -83,9 +83,9 @@ async fn user_to_ban(
     if ban_user.is_none()
         && let Some(other) = sessions.other_client_of(&user, client).await?
     {
-        let what = format!("nothing was revoked: its user {user:?} also serves the client {other:?}");
+        let message = format!("nothing was revoked: its user {user:?} also serves the client {other:?}");
         let hint = "ban the user and all its clients (--ban-user), or only this client ID (--keep-user) and then rotate the password";
-        return Err(Problem::new(409, "shared_user", what, hint).at("ban_user"));
+        return Err(Problem::new(409, "shared_user", message, hint).at("ban_user"));
     }
     Ok(Some(user))
 }
@@ -124,8 +124,8 @@ async fn revoke_device(
     }
     let ids = store(caller, tenant, objects).await?;
     if !is_complete {
-        let what = "the client ID is banned, but its user is not, because a shard or an edge did not respond, or its session is moving";
-        return Err(Problem::new(503, "slow", what, "repeat the request, or ban the user yourself"));
+        let message = "the client ID is banned, but its user is not, because a shard or an edge did not respond, or its session is moving";
+        return Err(Problem::new(503, "slow", message, "repeat the request, or ban the user yourself"));
     }
     let warning = user
         .is_none()

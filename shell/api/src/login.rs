@@ -247,7 +247,7 @@ async fn sign_on(admin: &Arc<Admin>, callback: Callback, attempt: &Attempt) -> R
     let config = admin.control.config();
     let source = Provider::discover(&config).await?.complete(code, attempt).await?;
     identity::log_in(admin, source).await.map_err(|problem| match problem.status {
-        401 | 404 => Refusal { code: "no_role", cause: format!("{}; check oidc.roles", problem.what) },
-        _ => Refusal { code: "unavailable", cause: problem.what },
+        401 | 404 => Refusal { code: "no_role", cause: format!("{}; check oidc.roles", problem.message) },
+        _ => Refusal { code: "unavailable", cause: problem.message },
     })
 }

@@ -63,8 +63,8 @@ pub async fn serve(router: Router, forwarded: ApiRequest) -> Reply {
     let response = match request {
         Ok(request) => TowerToHyperService::new(router).call(request).await,
         Err(error) => {
-            let what = format!("invalid forwarded request: {error}");
-            return reply_of(&Problem::new(400, "path", what, "use the same version on all members"));
+            let message = format!("invalid forwarded request: {error}");
+            return reply_of(&Problem::new(400, "path", message, "use the same version on all members"));
         }
     };
     match response {
@@ -179,8 +179,8 @@ pub(super) async fn request_owner(caller: &Caller, method: Method, uri: String) 
         return reply;
     }
     let unresponsive = names(&responses.silent).join(", ");
-    let what = format!("not found on the edges that responded; no response from {unresponsive}");
-    Some(reply_of(&Problem::new(503, "node_silent", what, "check `mast cluster status`, and try again")))
+    let message = format!("not found on the edges that responded; no response from {unresponsive}");
+    Some(reply_of(&Problem::new(503, "node_silent", message, "check `mast cluster status`, and try again")))
 }
 
 /// The successful responses of the other edges, if there are any.

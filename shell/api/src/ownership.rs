@@ -27,8 +27,8 @@ pub(super) struct Decisions {
 }
 
 fn owned_by_operator<T: Lockable>() -> Problem {
-    let what = format!("the operator manages this {}", T::KIND);
-    Problem::new(403, "owned_by_operator", what, "ask the operator to make the change, or to unlock it")
+    let message = format!("the operator manages this {}", T::KIND);
+    Problem::new(403, "owned_by_operator", message, "ask the operator to make the change, or to unlock it")
 }
 
 /// Fails if the caller belongs to a tenant and the object is locked.

@@ -60,8 +60,9 @@ pub(super) struct PlanChange {
 
 pub(super) fn check_name(name: &str) -> Result<(), Problem> {
     registry::check_name(name).map_err(|_| {
-        let what = "a plan's name must be 1 to 64 characters from A-Z, a-z, 0-9, _ and -, and not reserved";
-        Problem::invalid(what, "choose another name").at("name")
+        let message =
+            "a plan's name must be 1 to 64 characters from A-Z, a-z, 0-9, _ and -, and not reserved";
+        Problem::invalid(message, "choose another name").at("name")
     })
 }
 
@@ -94,8 +95,10 @@ fn change_declarations<T: Declaration>(
         let Some(change) = change else { continue };
         settings.extend(change);
         settings.retain(|_, value| !value.is_null());
-        let object = declared::parse::<T>(ANY_TENANT, &name, &settings)
-            .map_err(|problem| Problem { what: format!("{kind} {name:.64}: {}", problem.what), ..problem })?;
+        let object = declared::parse::<T>(ANY_TENANT, &name, &settings).map_err(|problem| Problem {
+            message: format!("{kind} {name:.64}: {}", problem.message),
+            ..problem
+        })?;
         all.insert(name, object.settings());
     }
     if all.len() > T::MAX_PER_TENANT {
@@ -122,8 +125,8 @@ fn change_declarations<T: Declaration>(
 fn check_filters_of<T: Declaration>(former: &PlanObject, plan: &PlanObject) -> Result<(), Problem> {
     for (name, settings) in T::of_plan(plan) {
         if T::of_plan(former).get(name).is_some_and(|former| filter_of(former) != filter_of(settings)) {
-            let what = format!("the filter of the {} {name} cannot be changed", T::KIND);
-            return Err(Problem::invalid(what, "declare one with another name"));
+            let message = format!("the filter of the {} {name} cannot be changed", T::KIND);
+            return Err(Problem::invalid(message, "declare one with another name"));
         }
     }
     Ok(())

@@ -159,7 +159,7 @@ async fn roll_out_plan(admin: &Arc<Admin>, plan: &PlanObject) -> Vec<String> {
     let mut warnings = conflicts(admin, plan);
     match outcome {
         Ok(Ok(())) => {}
-        Ok(Err(problem)) => warnings.push(format!("{}; the broker keeps trying", problem.what)),
+        Ok(Err(problem)) => warnings.push(format!("{}; the broker keeps trying", problem.message)),
         Err(_) => {
             warnings.push("the remaining tenants get their streams and groups in the background".to_owned())
         }
@@ -317,13 +317,13 @@ async fn remove(caller: Caller, name: String) -> Result<(), Problem> {
     let tenants = tenants_of(admin, &name);
     if !tenants.is_empty() {
         let named = tenants[..tenants.len().min(MAX_NAMED_TENANTS)].join(", ");
-        let what =
+        let message =
             format!("the plan {name} is in use by {} of the tenants, including {named}", tenants.len());
-        return Err(Problem::new(409, "in_use", what, "give them another plan with `mast tenant set`"));
+        return Err(Problem::new(409, "in_use", message, "give them another plan with `mast tenant set`"));
     }
     if let Some(connector) = connector_selecting(admin, &name) {
-        let what = format!("the plan {name} is in use by the shared connector {connector}");
-        return Err(Problem::new(409, "in_use", what, "remove it from that connector's plans first"));
+        let message = format!("the plan {name} is in use by the shared connector {connector}");
+        return Err(Problem::new(409, "in_use", message, "remove it from that connector's plans first"));
     }
     super::services::check_plan_unused(admin, &name)?;
     let mut batch = admin.batch(&caller.who);

@@ -133,9 +133,9 @@ async fn publish_into(caller: &Caller, tenant: String, messages: Vec<Encoded>) -
 async fn publish_batch(caller: Caller, Body(batch): Body<MessageBatch>) -> Result<Response, Problem> {
     let count = batch.messages.len();
     if count > MAX_MESSAGES {
-        let what =
+        let message =
             format!("nothing was published: the batch has {count} messages, and the limit is {MAX_MESSAGES}");
-        return Err(Problem::invalid(what, "split the batch").at("messages"));
+        return Err(Problem::invalid(message, "split the batch").at("messages"));
     }
     let mut errors = Errors::new();
     let mut by_tenant = BTreeMap::<String, Vec<Encoded>>::new();

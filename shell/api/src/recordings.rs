@@ -128,8 +128,8 @@ pub async fn begin(caller: Caller, Body(new): Body<NewRecording>) -> Result<Resp
         time: new.seconds.map(Duration::from_secs),
     };
     if new.seconds.is_some_and(|s| s == 0 || s > 31_536_000) || wanted.max_bytes < 1 << 20 {
-        let what = "seconds must be 1 to 31536000, and max_bytes at least 1048576";
-        return Err(Problem::invalid(what, "choose other values, or omit them"));
+        let message = "seconds must be 1 to 31536000, and max_bytes at least 1048576";
+        return Err(Problem::invalid(message, "choose other values, or omit them"));
     }
     let object = match (&new.tenant, &new.client) {
         (Some(tenant), Some(client)) => format!("client/{tenant}/{client}"),
@@ -141,12 +141,12 @@ pub async fn begin(caller: Caller, Body(new): Body<NewRecording>) -> Result<Resp
     let writers = match opened {
         Ok(Ok(writers)) => writers,
         Ok(Err(StartError::Runs)) => {
-            let what = "a recording is already running";
-            return Err(Problem::new(409, "runs", what, "stop it first: `mast record stop`"));
+            let message = "a recording is already running";
+            return Err(Problem::new(409, "runs", message, "stop it first: `mast record stop`"));
         }
         Ok(Err(StartError::NoRoom(used_bytes))) => {
-            let what = format!("existing recordings use {used_bytes} bytes, leaving no space");
-            return Err(Problem::new(409, "no_room", what, "move them elsewhere, or raise max_bytes"));
+            let message = format!("existing recordings use {used_bytes} bytes, leaving no space");
+            return Err(Problem::new(409, "no_room", message, "move them elsewhere, or raise max_bytes"));
         }
         Ok(Err(StartError::Io(error))) => return Err(failed(&caller, &error)),
         Err(_) => return Err(Problem::slow()),
@@ -173,10 +173,10 @@ pub async fn begin(caller: Caller, Body(new): Body<NewRecording>) -> Result<Resp
             Ok(Ok(Ok(()))) => {}
             Ok(Ok(Err(TooLarge { shard, room }))) => {
                 stop(&caller, &files);
-                let what = format!(
+                let message = format!(
                     "not recorded: a shard's state needs {shard} bytes, but the file size limit is {room}"
                 );
-                return Err(Problem::new(409, "no_room", what, "raise max_bytes"));
+                return Err(Problem::new(409, "no_room", message, "raise max_bytes"));
             }
             Ok(Err(_)) | Err(_) => {
                 stop(&caller, &files);

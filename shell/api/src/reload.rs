@@ -38,7 +38,7 @@ async fn reload(caller: Caller, forwarded: Option<Extension<nodes::Forwarded>>) 
         caller.admin.reconcile(Cause::Reload).await?;
         warnings.extend(mast_admin::resources::declared::apply_configured(&caller.admin).await);
         warnings
-            .extend(membership::settle(&caller.admin, Scope::All).await.err().map(|problem| problem.what));
+            .extend(membership::settle(&caller.admin, Scope::All).await.err().map(|problem| problem.message));
         caller.admin.connectors.ready(|_| true).await;
     }
     Ok(json_response(

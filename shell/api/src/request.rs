@@ -136,7 +136,7 @@ fn no_reply(topic: &str) -> Problem {
 /// The error of a request whose command has gone out. The status and code of a refusal would say that it has not.
 fn ended_early(cause: Problem) -> Problem {
     if cause.code == STOPPING {
-        return Problem { what: format!("{}; {MAY_HAVE_ARRIVED}", cause.what), ..cause };
+        return Problem { message: format!("{}; {MAY_HAVE_ARRIVED}", cause.message), ..cause };
     }
     let what = format!("the caller lost its access while it waited; {MAY_HAVE_ARRIVED}");
     let hint =
@@ -166,8 +166,8 @@ async fn send_request(
     let packet = exchange.run(&caller).await?;
     // The status 429 would say that the command was not published.
     let _reserved = crate::fair_use::reserve_reply(&caller, packet.len()).map_err(|problem| {
-        let what = format!("the device replied, but its reply was discarded: {}", problem.what);
-        Problem { status: 424, code: "reply_discarded", what, ..problem }
+        let what = format!("the device replied, but its reply was discarded: {}", problem.message);
+        Problem { status: 424, code: "reply_discarded", message: what, ..problem }
     })?;
     crate::fair_use::encode_payloads(packet.len(), move || json_response(200, &view(&packet))).await
 }

@@ -76,7 +76,7 @@ pub(super) async fn alarms(admin: &Admin) -> Vec<Alarm> {
 fn room(admin: &Admin, tenant: &str) -> Result<u64, Problem> {
     let config = admin.control.config();
     let disk = rustix::fs::statvfs(&config.data_dir).map_err(|error| Problem {
-        what: format!("cannot measure the data disk: {error}"),
+        message: format!("cannot measure the data disk: {error}"),
         ..Problem::slow()
     })?;
     let half = disk.f_bavail.saturating_mul(disk.f_frsize).saturating_sub(config.store.reserve_bytes) / 2;
@@ -101,10 +101,10 @@ async fn begin_restore(caller: Caller, Body(request): Body<RestoreRequest>) -> R
     }
     let room = room(&caller.admin, &tenant)?;
     if bytes > room {
-        let what = format!("the backup has {bytes} bytes, but this node has room for {room}");
+        let message = format!("the backup has {bytes} bytes, but this node has room for {room}");
         let hint =
             "make room on the data disk or raise store.max_bytes, or restore while the broker is stopped";
-        return Err(Problem::new(413, "too_large", what, hint));
+        return Err(Problem::new(413, "too_large", message, hint));
     }
     let body = u64::from(caller.admin.control.config().limits.max_admin_body).min(MAX_PART_BODY);
     let upload = Upload::new(tenant, bytes, body.saturating_sub(PART_OVERHEAD) / 4 * 3);

@@ -113,9 +113,9 @@ async fn rotate_password(
 ) -> Result<Response, Problem> {
     users::find_changeable(&caller, &tenant, &name)?;
     if !(1..=MAX_OVERLAP_SECS).contains(&new.expires_in) {
-        let what = "the old password can work for one second to 366 days";
+        let message = "the old password can work for one second to 366 days";
         return Err(
-            Problem::invalid(what, "to end it at once, set the user's password instead").at("expires_in")
+            Problem::invalid(message, "to end it at once, set the user's password instead").at("expires_in")
         );
     }
     let hash = users::hash_of(&caller, new.password, new.hash).await?;
@@ -136,8 +136,8 @@ async fn rotate_password(
             }
             (None, Some(running)) => RotationObject { until, ..running },
             (Some(_), Some(_)) => {
-                let what = "this user's previous password still works, and another rotation would lock its clients out";
-                return Err(Problem::new(409, "exists", what, "finish that rotation first"));
+                let message = "this user's previous password still works, and another rotation would lock its clients out";
+                return Err(Problem::new(409, "exists", message, "finish that rotation first"));
             }
             (None, None) => return Err(Problem::invalid("no rotation is in progress", "send the new password").at("password")),
         };

@@ -63,8 +63,8 @@ fn authorize(caller: &Caller, tenant: &str) -> Result<Access, Problem> {
         check_role(caller)?;
     }
     if caller.admin.is_starting(tenant) {
-        let what = "the tenant is starting: its plan or a shared connector is not in place yet";
-        return Err(Problem::new(503, "not_published", what, "try again"));
+        let message = "the tenant is starting: its plan or a shared connector is not in place yet";
+        return Err(Problem::new(503, "not_published", message, "try again"));
     }
     Ok(Access { identity: identity(caller, id), grants })
 }
@@ -119,13 +119,13 @@ impl<'a> Sender<'a> {
         let Some(Packet::Publish(publish)) = decode(&packet) else { return Err(super::publish::not_mqtt()) };
         if self.access.grants.as_ref().is_some_and(|grants| !grants.may_publish(publish.topic)) {
             return Err(Problem {
-                way_out: "check the service's publish grants".into(),
+                hint: "check the service's publish grants".into(),
                 ..refused(Reason::NOT_AUTHORIZED)
             });
         }
         preflight::check(&self.settings, &self.limits, &publish).map_err(|violation| {
             let problem = refused(violation.reason);
-            Problem { what: format!("{}: {}", problem.what, violation.why), ..problem }
+            Problem { message: format!("{}: {}", problem.message, violation.why), ..problem }
         })?;
         let tenant = self.access.identity.tenant;
         if preflight::is_reserved(&self.caller.admin.control.shard_config(), tenant, &publish) {
@@ -166,8 +166,8 @@ pub(super) fn count(caller: &Caller, problem: Option<&Problem>) {
 }
 
 pub(super) fn not_sent_in_time() -> Problem {
-    let what = "the message was not published, because its turn did not come in time";
-    Problem::new(503, "not_published", what, "check the tenant's publish rates and /readyz, and try again")
+    let message = "the message was not published, because its turn did not come in time";
+    Problem::new(503, "not_published", message, "check the tenant's publish rates and /readyz, and try again")
 }
 
 /// `not_sent` is the reason for which the request has stopped sending.

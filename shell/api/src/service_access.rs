@@ -39,7 +39,7 @@ pub(super) fn grants_in(admin: &Admin, login: &ServiceLogin, tenant: &str) -> Re
     match state.service(&login.name) {
         Some(service) if exists && state.is_selected(service, tenant) => Ok(service.grants()),
         Some(_) | None => Err(Problem {
-            way_out: "check the tenant and the service's selector".into(),
+            hint: "check the tenant and the service's selector".into(),
             ..refused(Reason::NOT_AUTHORIZED)
         }),
     }
@@ -49,8 +49,8 @@ pub(super) fn grants_in(admin: &Admin, login: &ServiceLogin, tenant: &str) -> Re
 pub(super) fn check_uncorrelated(caller: &Caller, tenant: &str, topic: &str) -> Result<(), Problem> {
     match &caller.service {
         Some(login) if !grants_in(&caller.admin, login, tenant)?.may_receive(topic) => {
-            let what = "an uncorrelated reply needs a Response Topic within the service's topics or subscribe grants";
-            Err(Problem::new(403, "denied", what, "grant that topic, or omit uncorrelated"))
+            let message = "an uncorrelated reply needs a Response Topic within the service's topics or subscribe grants";
+            Err(Problem::new(403, "denied", message, "grant that topic, or omit uncorrelated"))
         }
         Some(_) | None => Ok(()),
     }

@@ -143,8 +143,8 @@ pub(super) fn check_plan_unused(admin: &Admin, plan: &str) -> Result<(), Problem
     let Some(service) = state.services().find(|service| service.selector.names_plan(plan)) else {
         return Ok(());
     };
-    let what = format!("the plan {plan} is in use by the service {}", service.name);
-    Err(Problem::new(409, "in_use", what, "remove it there with `mast service set`"))
+    let message = format!("the plan {plan} is in use by the service {}", service.name);
+    Err(Problem::new(409, "in_use", message, "remove it there with `mast service set`"))
 }
 
 fn view(admin: &Admin, stored: Stored<ServiceObject>) -> ServiceView {
@@ -197,8 +197,8 @@ pub(super) async fn settle(admin: &Arc<Admin>) -> Result<(), Problem> {
     match tokio::time::timeout(SETTLE_TIMEOUT, task).await {
         Ok(Ok(outcome)) => outcome,
         Ok(Err(_)) | Err(_) => {
-            let what = "the change is stored, but has not reached the groups of all tenants yet";
-            Err(Problem::new(503, "slow", what, "the broker continues in the background"))
+            let message = "the change is stored, but has not reached the groups of all tenants yet";
+            Err(Problem::new(503, "slow", message, "the broker continues in the background"))
         }
     }
 }
@@ -261,7 +261,7 @@ async fn write(caller: Caller, name: String, change: ServiceChange, mode: Mode) 
     let (stored, secret) = caller.requester().change(move |_| commit(caller, name, change, mode)).await?;
     // The secret cannot be read again, so an error must not replace the response.
     let unsettled =
-        settle(&admin).await.err().map(|problem| format!("{}; the broker keeps trying", problem.what));
+        settle(&admin).await.err().map(|problem| format!("{}; the broker keeps trying", problem.message));
     let mut view = ServiceView { secret, ..view(&admin, stored) };
     view.warnings.extend(unsettled);
     Ok(json_with_etag(200, view.revision, &view))

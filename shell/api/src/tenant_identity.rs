@@ -386,8 +386,8 @@ pub(super) async fn write(
         let current = stored(&admin, &tenant, part).map_or(0, |stored| stored.revision);
         caller.check_match(current)?;
         if current != revision {
-            let what = "change not applied: it conflicts with a concurrent change".to_owned();
-            return Err(Problem { what, ..Problem::overtaken() });
+            let message = "change not applied: it conflicts with a concurrent change".to_owned();
+            return Err(Problem { message, ..Problem::write_conflict() });
         }
         check_claims(&caller, &object)?;
         let mut batch = admin.batch(&caller.who);

@@ -222,9 +222,9 @@ async fn finish(
     );
     let of_services = mast_admin::resources::services::groups::settle(admin, Some(&name)).await;
     if let Err(problem) = of_plan.and(of_connectors).and(of_services) {
-        let what = format!("the tenant is stored, but not set up yet: {}", problem.what);
-        let hint = format!("the broker keeps trying; {}", problem.way_out);
-        return Err(Problem::new(problem.status, "not_started", what, hint));
+        let message = format!("the tenant is stored, but not set up yet: {}", problem.message);
+        let hint = format!("the broker keeps trying; {}", problem.hint);
+        return Err(Problem::new(problem.status, "not_started", message, hint));
     }
     if admin.is_starting(&name) {
         // A background job may have stored the last step, and not yet have admitted the tenant.

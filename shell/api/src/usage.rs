@@ -130,8 +130,8 @@ impl Report {
         }
         let limit = query.limit.unwrap_or(DEFAULT_PAGE_SIZE);
         if !(1..=MAX_PAGE_SIZE).contains(&limit) {
-            let what = format!("limit must be 1 to {MAX_PAGE_SIZE}");
-            return Err(Problem::invalid(what, "request fewer rows, and continue with `next`"));
+            let message = format!("limit must be 1 to {MAX_PAGE_SIZE}");
+            return Err(Problem::invalid(message, "request fewer rows, and continue with `next`"));
         }
         let selection = Selection {
             hours: usage_range::hours(query.from.as_deref(), query.to.as_deref(), caller.admin.now())?,

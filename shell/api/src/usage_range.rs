@@ -61,8 +61,8 @@ pub(super) fn hours(from: Option<&str>, to: Option<&str>, now_ms: u64) -> Result
         return Err(Problem::invalid(format!("from ({from}) is not before to ({to})"), hint).at("from"));
     }
     if end - start > MAX_DAYS * 24 {
-        let what = format!("the range from {from} to {to} is longer than {MAX_DAYS} days");
-        return Err(Problem::invalid(what, "request several shorter ranges").at("from"));
+        let message = format!("the range from {from} to {to} is longer than {MAX_DAYS} days");
+        return Err(Problem::invalid(message, "request several shorter ranges").at("from"));
     }
     Ok(start..end)
 }
@@ -73,7 +73,7 @@ mod tests {
 
     #[test]
     fn a_usage_range_consists_of_whole_utc_hours() {
-        let range = |from, to| hours(from, to, 40 * 24 * HOUR_MS + 1).map_err(|problem| problem.what);
+        let range = |from, to| hours(from, to, 40 * 24 * HOUR_MS + 1).map_err(|problem| problem.message);
         assert_eq!(range(None, None), Ok(31 * 24..40 * 24 + 1));
         assert_eq!(range(None, Some("1970-02")), Ok(0..31 * 24));
         assert_eq!(range(Some("1970-01-02"), Some("1970-01-02T05:00:00Z")), Ok(24..29));

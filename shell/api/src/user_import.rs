@@ -225,7 +225,7 @@ fn check(admin: &Admin, tenant: &str, body: Vec<u8>) -> Result<Checked, Problem>
         match checked {
             Ok(user) => users.extend(user),
             Err(problem) if mistakes.len() < MAX_REPORTED => {
-                mistakes.push(format!("row {line}: {}", problem.what))
+                mistakes.push(format!("row {line}: {}", problem.message))
             }
             Err(_) => unreported += 1,
         }
@@ -379,7 +379,7 @@ impl Import {
         while progress < total && result.is_ok() {
             match self.caller.requester().change(|_| Arc::clone(&self).store_batch(progress)).await {
                 Ok(next) => (progress, attempts) = (next, 1),
-                Err(problem) if problem.is_overtaken() && attempts < BATCH_ATTEMPTS => {
+                Err(problem) if problem.is_write_conflict() && attempts < BATCH_ATTEMPTS => {
                     tokio::time::sleep(CONFLICT_PAUSE * attempts).await;
                     attempts += 1;
                 }
@@ -389,7 +389,8 @@ impl Import {
         result.map_err(|problem| match progress {
             0 => problem,
             stored => {
-                let message = format!("the import stopped after {stored} of {total} users: {}", problem.what);
+                let message =
+                    format!("the import stopped after {stored} of {total} users: {}", problem.message);
                 mast_base::warn!(tenant, "{message}");
                 Problem::new(503, "import_incomplete", message, RESUME)
             }
@@ -467,7 +468,7 @@ async fn import_users(
     match (result, credentials.await.map_err(|_| Problem::slow())?) {
         (Ok(imported), credentials) => Ok(json_response(201, &Imported { credentials, ..imported })),
         (Err(problem), credentials @ Some(_)) if problem.code == "import_incomplete" => {
-            let incomplete = Some(format!("{}; {}", problem.what, problem.way_out));
+            let incomplete = Some(format!("{}; {}", problem.message, problem.hint));
             Ok(json_response(202, &Imported { credentials, incomplete, ..Imported::default() }))
         }
         (Err(problem), _) => Err(problem),

@@ -310,8 +310,8 @@ pub(super) async fn scram_verifier(caller: &Caller, password: Zeroizing<String>)
     let create = move || StoredHash::create_scram(password.as_bytes());
     let created = caller.admin.hash(caller.tenant.as_deref(), HashCost::NEW_SCRAM, create).await?;
     created.map(|verifier| verifier.to_string()).map_err(|error| {
-        let what = format!("cannot create a SCRAM verifier: {error}");
-        Problem::invalid(what, "choose another password, or send a hash").at("password")
+        let message = format!("cannot create a SCRAM verifier: {error}");
+        Problem::invalid(message, "choose another password, or send a hash").at("password")
     })
 }
 
@@ -473,7 +473,7 @@ pub async fn change(
             let mut user = find_changeable(&caller, &tenant, &name)?;
             if sets_password && is_scram(&user.hash) != was_scram {
                 let what = "change not applied: another request changed the user's kind of hash";
-                return Err(Problem { what: what.to_owned(), ..Problem::overtaken() });
+                return Err(Problem { message: what.to_owned(), ..Problem::write_conflict() });
             }
             user.hash = hash.unwrap_or(user.hash);
             if let Some(pattern) = change.client_id {

@@ -358,12 +358,12 @@ impl<T: DeserializeOwned> Body<T> {
         let writable = write_back.map(|write_back| write_back.writable(text)).transpose()?.flatten();
         writable.map_or_else(|| serde_json::from_slice(text), serde_json::from_value).map(Body).map_err(
             |error| {
-                let what = if bytes.is_empty() {
+                let message = if bytes.is_empty() {
                     "the request has no body".to_owned()
                 } else {
                     format!("invalid request body: {}", without_type_name(&error.to_string()))
                 };
-                Problem::new(400, "body", what, "send JSON as /api/v1/openapi.json describes it")
+                Problem::new(400, "body", message, "send JSON as /api/v1/openapi.json describes it")
             },
         )
     }
@@ -527,8 +527,8 @@ pub fn check_label(what: &str, name: &str, max: usize) -> Result<(), Problem> {
 /// Validates a description: at most 1024 bytes without control characters.
 pub fn check_description(text: &str) -> Result<(), Problem> {
     if text.len() > 1024 || text.chars().any(char::is_control) {
-        let what = "a description must be at most 1024 bytes without control characters";
-        return Err(Problem::invalid(what, "make it shorter").at("description"));
+        let message = "a description must be at most 1024 bytes without control characters";
+        return Err(Problem::invalid(message, "make it shorter").at("description"));
     }
     Ok(())
 }

@@ -495,7 +495,7 @@ impl Engine for AllInOne {
         // Before any client connects, apply the stored admin changes and resume unfinished tenant deletions.
         self.context.admin.control.reconfigure_shards();
         if let Err(problem) = self.context.admin.begin().await {
-            return Err(format!("administration: {}; {}", problem.what, problem.way_out));
+            return Err(format!("administration: {}; {}", problem.message, problem.hint));
         }
         self.context.admin_handle.store(Some(Arc::clone(&self.context.admin)));
         if let StoreHandle::Shared(store) = &self.context.store {
@@ -509,7 +509,7 @@ impl Engine for AllInOne {
         for listener in self.bound_listeners.drain(..) {
             self.loops.extend(self.acceptor.listen(listener).map_err(|e| e.to_string())?);
         }
-        self.context.admin.reconcile(Cause::Ready).await.map_err(|problem| problem.what)?;
+        self.context.admin.reconcile(Cause::Ready).await.map_err(|problem| problem.message)?;
         let acceptor = Arc::clone(&self.acceptor);
         let limits = move || acceptor.in_force.load().config.limits.clone();
         let shards = self.mailboxes.clone();
@@ -543,7 +543,7 @@ impl Engine for AllInOne {
         task::spawn(async move {
             if let Err(problem) = admin.reconcile(Cause::Reload).await {
                 mast_base::error!(
-                    problem = problem.what,
+                    problem = problem.message,
                     "reload incomplete; banned clients may stay connected"
                 );
             }
@@ -579,7 +579,7 @@ impl Engine for AllInOne {
         handover::leave(&self.context.admin).await;
         mast_admin::statistics::usage::stop(&self.context.admin).await;
         if let Err(problem) = drops::save(&self.context.admin).await {
-            mast_base::warn!(problem = problem.what, "failed to store the drop statistics");
+            mast_base::warn!(problem = problem.message, "failed to store the drop statistics");
         }
         if let Some(edge) = edge {
             edge.members.say_goodbye().await;

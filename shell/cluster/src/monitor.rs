@@ -329,17 +329,12 @@ impl Monitor {
         }
         let Some(away) = status.away.iter().find(|away| away.has_name(core)) else {
             let away = status.away.iter().map(OfflineCore::display_name).collect::<Vec<_>>().join(", ");
-            let way_out = if away.is_empty() {
+            let hint = if away.is_empty() {
                 "all voting cores are running; stop a core before removing it".to_owned()
             } else {
                 format!("offline cores: {away}")
             };
-            return Err(Problem::new(
-                409,
-                "not_away",
-                format!("{core} is not an offline voting core"),
-                way_out,
-            ));
+            return Err(Problem::new(409, "not_away", format!("{core} is not an offline voting core"), hint));
         };
         let which = json!({ "peer": away.name, "peer_id": away.peer });
         let removed = self.system.request("SERVER.REMOVE", &which).await;

@@ -73,7 +73,7 @@ pub(crate) async fn keep_deleting(admin: Arc<Admin>) {
     loop {
         admin.ended_logins.added.notified().await;
         while let Err(problem) = delete_marked(&admin).await {
-            mast_base::warn!(problem = problem.what, "failed to delete ended console logins; will retry");
+            mast_base::warn!(problem = problem.message, "failed to delete ended console logins; will retry");
             tokio::time::sleep(RETRY_INTERVAL).await;
         }
     }

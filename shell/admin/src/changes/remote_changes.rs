@@ -176,7 +176,7 @@ pub async fn apply_changes(admin: Arc<Admin>) {
         let keys: Vec<Key> = changed.keys().cloned().collect();
         if let Err(problem) = admin.reconcile(Cause::Remote(&keys)).await {
             mast_base::warn!(
-                problem = problem.what,
+                problem = problem.message,
                 "failed to apply a change from another node; will retry"
             );
             admin.pending.requeue(changed);

@@ -50,11 +50,11 @@ impl StoredSize {
     /// Checks that a tenant may store `bytes` more.
     pub fn check(&self, tenant: &str, bytes: u64) -> Result<(), Problem> {
         self.pool.try_charge(tenant, bytes).map(drop).map_err(|exceeded| {
-            let what = format!(
+            let message = format!(
                 "change not applied: {exceeded}, the memory for users, rules, bans, tokens and accounts"
             );
             let hint = "delete objects that are no longer needed, or raise limits.memory_budget and restart";
-            Problem::new(413, "too_large", what, hint)
+            Problem::new(413, "too_large", message, hint)
         })
     }
 }

@@ -178,7 +178,7 @@ where
         match find(Arc::clone(&admin)).await {
             Ok(active) => round(&admin, active).await,
             Err(problem) => {
-                mast_base::debug!(problem = problem.what, "failed to evaluate the alarms; will retry")
+                mast_base::debug!(problem = problem.message, "failed to evaluate the alarms; will retry")
             }
         }
     }
@@ -192,7 +192,7 @@ async fn round(admin: &Arc<Admin>, mut active: Vec<Alarm>) {
         event = match action {
             Action::Save(owners) => {
                 let saved = save(admin, owners).await.inspect_err(|problem| {
-                    mast_base::debug!(problem = problem.what, "failed to store the alarms; will retry");
+                    mast_base::debug!(problem = problem.message, "failed to store the alarms; will retry");
                 });
                 Event::Saved { is_stored: saved.is_ok() }
             }

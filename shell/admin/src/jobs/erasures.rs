@@ -79,7 +79,7 @@ async fn perform(admin: &Arc<Admin>, action: Action) -> Event {
         Action::Blank(names) => Event::Blanked(blank(admin, &names).await),
         Action::Finish(names) => {
             let finished = admin.change(|admin| finish(admin, names)).await;
-            Event::Finished(finished.map_err(|problem| problem.what))
+            Event::Finished(finished.map_err(|problem| problem.message))
         }
     }
 }
@@ -193,7 +193,7 @@ async fn delete_topic(
 
 async fn blank(admin: &Arc<Admin>, names: &[Name]) -> Result<Duration, String> {
     for tenant in BTreeSet::from_iter(names.iter().map(|name| &name.tenant)) {
-        erase_stored_errors(admin, tenant).await.map_err(|problem| problem.what)?;
+        erase_stored_errors(admin, tenant).await.map_err(|problem| problem.message)?;
     }
     let objects = objects(&admin.state(), names);
     admin.control.store().erase(&objects).await?;

@@ -79,10 +79,10 @@ pub(crate) async fn run(admin: Arc<Admin>) {
         };
         if let Err(problem) = &result
             && !is_failing
-            && !problem.is_overtaken()
+            && !problem.is_write_conflict()
         {
             mast_base::warn!(
-                problem = problem.what,
+                problem = problem.message,
                 "failed to update a shared connector's tenants; will retry"
             );
         }

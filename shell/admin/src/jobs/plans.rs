@@ -63,14 +63,14 @@ pub(crate) async fn run(admin: Arc<Admin>) {
         *lock(&admin.plan_failure.0) = result.as_ref().err().map(|problem| {
             format!(
                 "a tenant lacks a stream or group of its plan, and stays closed if it is new: {}",
-                problem.what
+                problem.message
             )
         });
         match result {
             Ok(()) => retry_pause = POLL_INTERVAL,
             Err(problem) => {
                 mast_base::warn!(
-                    problem = problem.what,
+                    problem = problem.message,
                     "failed to give a tenant its plan's streams and groups; will retry"
                 );
                 tokio::time::sleep(retry_pause).await;

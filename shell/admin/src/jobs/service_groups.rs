@@ -36,11 +36,14 @@ pub(crate) async fn run(admin: Arc<Admin>) {
             continue;
         }
         let result = settle(&admin, None).await;
-        admin.services.set_group_failure(result.as_ref().err().map(|problem| problem.what.clone()));
+        admin.services.set_group_failure(result.as_ref().err().map(|problem| problem.message.clone()));
         match result {
             Ok(()) => retry_pause = POLL_INTERVAL,
             Err(problem) => {
-                mast_base::warn!(problem = problem.what, "failed to update a service's groups; will retry");
+                mast_base::warn!(
+                    problem = problem.message,
+                    "failed to update a service's groups; will retry"
+                );
                 tokio::time::sleep(retry_pause).await;
                 retry_pause = (retry_pause * 2).min(MAX_RETRY_PAUSE);
             }

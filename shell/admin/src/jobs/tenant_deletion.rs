@@ -96,7 +96,7 @@ async fn drive(admin: &Arc<Admin>, name: &str, deletion: &Mutex<Deletion>) {
             mast_base::info!(tenant = name, "this edge leads the deletion of a tenant");
         }
         let outcome = perform(admin, name, action).await.unwrap_or_else(|problem| {
-            mast_base::warn!(tenant = name, problem = problem.what, "tenant deletion delayed");
+            mast_base::warn!(tenant = name, problem = problem.message, "tenant deletion delayed");
             Outcome::Failed
         });
         let pause = lock(deletion).handle(outcome);
@@ -131,11 +131,11 @@ async fn perform(admin: &Arc<Admin>, name: &str, action: Action) -> Result<Outco
         Action::CatchUp => {
             let position = catch_up(admin).await?;
             drop(admin.lock_changes().await);
-            let revision = revision_of(admin, name).ok_or_else(Problem::overtaken)?;
+            let revision = revision_of(admin, name).ok_or_else(Problem::write_conflict)?;
             return Ok(Outcome::CaughtUp { position, revision });
         }
         Action::Fence { except } => store(admin)?.fence_lanes(&except).await.map_err(|error| Problem {
-            what: format!("failed to fence the edges that did not respond: {error}"),
+            message: format!("failed to fence the edges that did not respond: {error}"),
             ..Problem::slow()
         })?,
         Action::Purge { before } => {
@@ -223,7 +223,7 @@ async fn remove_records(admin: Arc<Admin>, name: String, revision: Option<Seq>) 
     let tenant = admin.state().get::<TenantObject>(&[&name]).cloned();
     let tenant = tenant
         .filter(|stored| stored.value.ending && revision.is_none_or(|revision| revision.0 == stored.revision))
-        .ok_or_else(Problem::overtaken)?;
+        .ok_or_else(Problem::write_conflict)?;
     let listeners = {
         let state = admin.state();
         admin.catalog().names::<ListenerObject>(&state, &name, usize::MAX).concat()

@@ -21,20 +21,20 @@ const RECORD_BYTES: usize = 256;
 
 /// The error for a request that needs an unloaded tenant.
 pub fn problem(name: &str) -> Problem {
-    let what = format!(
+    let message = format!(
         "the tenant {name} has stored data but is not served, because it was missing from the configuration at startup"
     );
     let hint = format!(
         "to use the data, put [tenant.{name}] into the configuration file and restart; to delete the data, leave the \
          tenant out of the file and run `mast tenant delete {name}`"
     );
-    Problem::new(409, "unloaded", what, hint)
+    Problem::new(409, "unloaded", message, hint)
 }
 
 /// A warning for each unloaded tenant.
 pub fn warnings(admin: &Admin) -> Vec<String> {
     let problems = admin.control.unloaded_tenants().into_iter().map(|(_, name)| problem(&name));
-    problems.map(|problem| format!("{}; {}", problem.what, problem.way_out)).collect()
+    problems.map(|problem| format!("{}; {}", problem.message, problem.hint)).collect()
 }
 
 /// Deletes the retained messages of an unloaded tenant, which no shard knows.
@@ -42,7 +42,7 @@ pub(crate) async fn delete_retained(admin: &Admin, tenant: TenantId) -> Result<(
     let store = admin.control.store().clone();
     let read = task::spawn_blocking(move || retained_topics(&store, tenant)).await;
     let topics = read.map_err(|_| Problem::slow())?.map_err(|error| Problem {
-        what: format!("failed to list the retained messages: {error}"),
+        message: format!("failed to list the retained messages: {error}"),
         ..Problem::slow()
     })?;
     let mut writes = Vec::new();

@@ -31,7 +31,7 @@ pub(crate) struct PlanPolicies {
 
 fn compile_rules(plan: &PlanObject) -> Option<Arc<RuleList>> {
     let list = compile(&plan.rule_owner(), plan.rules.as_ref()?).unwrap_or_else(|problem| {
-        mast_base::error!(plan = plan.name, problem = problem.what, "invalid rules; using an empty list");
+        mast_base::error!(plan = plan.name, problem = problem.message, "invalid rules; using an empty list");
         Arc::default()
     });
     Some(list)

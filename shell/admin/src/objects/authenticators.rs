@@ -84,7 +84,7 @@ impl AuthenticatorObject {
     pub fn restore_headers(&mut self, stored: &Settings) -> Result<(), Problem> {
         for (key, value) in &mut self.settings {
             *value = secret::restored(key, value, stored)
-                .map_err(|what| Problem::invalid(what, "send the secret itself").at("settings"))?;
+                .map_err(|message| Problem::invalid(message, "send the secret itself").at("settings"))?;
         }
         let Some(headers) = self.settings.get_mut("headers") else { return Ok(()) };
         let Some(mut lines) = header_lines(headers) else { return Ok(()) };
@@ -96,8 +96,8 @@ impl AuthenticatorObject {
             let shown = redacted(line);
             let at = unused.iter().position(|header| redacted(header).eq_ignore_ascii_case(&shown));
             *line = unused.remove(at.ok_or_else(|| {
-                let what = format!("\"{shown}\" stands for a stored header, but none has this name");
-                Problem::invalid(what, "send the header with its value").at("settings")
+                let message = format!("\"{shown}\" stands for a stored header, but none has this name");
+                Problem::invalid(message, "send the header with its value").at("settings")
             })?);
         }
         *headers = json!(lines);

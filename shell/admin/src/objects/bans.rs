@@ -53,7 +53,9 @@ impl BanObject {
     /// An error is not expected: the ban was validated before it was stored.
     pub(crate) fn applicable(&self) -> Option<Ban> {
         self.ban()
-            .inspect_err(|problem| mast_base::error!(ban = self.id, "failed to apply ban: {}", problem.what))
+            .inspect_err(|problem| {
+                mast_base::error!(ban = self.id, "failed to apply ban: {}", problem.message)
+            })
             .ok()
     }
 

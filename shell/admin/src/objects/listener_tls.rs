@@ -146,8 +146,8 @@ impl ListenerTls {
                 ("cert_pem".into(), "key_pem".into(), Some(PemPair { cert: cert.clone(), key: key.clone() }))
             }
             _ => {
-                let what = "tls needs a certificate and its key, both as files or both as text";
-                return Err(Problem::invalid(what, "send cert and key, or cert_pem and key_pem"));
+                let message = "tls needs a certificate and its key, both as files or both as text";
+                return Err(Problem::invalid(message, "send cert and key, or cert_pem and key_pem"));
             }
         };
         for (field, is_set) in
@@ -159,8 +159,8 @@ impl ListenerTls {
             }
         }
         if !(MIN_RECORD_SIZE..=MAX_RECORD_SIZE).contains(&self.max_record_size) {
-            let what = format!("max_record_size must be {MIN_RECORD_SIZE} to {MAX_RECORD_SIZE} bytes");
-            return Err(Problem::invalid(what, "choose a size in that range").at("max_record_size"));
+            let message = format!("max_record_size must be {MIN_RECORD_SIZE} to {MAX_RECORD_SIZE} bytes");
+            return Err(Problem::invalid(message, "choose a size in that range").at("max_record_size"));
         }
         Ok(TlsFiles {
             cert,
@@ -185,9 +185,9 @@ impl ListenerTls {
         // Released versions of `mast listener certificate` send a null `client_ca` whenever the flag is absent.
         let removes_ca = self.client_ca.is_some() && changes.get("client_ca").is_some_and(Value::is_null);
         if removes_ca && changes.get("require_client_cert").is_none_or(|required| *required == true) {
-            let what = "removing client_ca lets clients connect without a certificate";
+            let message = "removing client_ca lets clients connect without a certificate";
             let hint = "omit client_ca to keep it, or also set require_client_cert to false";
-            return Err(Problem::invalid(what, hint).at("client_ca"));
+            return Err(Problem::invalid(message, hint).at("client_ca"));
         }
         let mut fields = serde_json::json!(self);
         for (new, replaced) in

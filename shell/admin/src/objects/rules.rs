@@ -164,8 +164,9 @@ fn templates(rule: &str, texts: &[String]) -> Result<Vec<Template>, Problem> {
 fn build_one(spec: &RuleSpec, number: usize, of: &str) -> Result<OrderedRule, Problem> {
     let name = spec.name.as_str();
     if name.is_empty() || name.len() > 128 || name.chars().any(char::is_control) {
-        let what = format!("rule {} needs a name of 1 to 128 bytes without control characters", number + 1);
-        return Err(Problem::invalid(what, "add a name: denials are reported by rule name"));
+        let message =
+            format!("rule {} needs a name of 1 to 128 bytes without control characters", number + 1);
+        return Err(Problem::invalid(message, "add a name: denials are reported by rule name"));
     }
     if of != NODE && !spec.tenants.is_empty() {
         return Err(invalid_rule(name, "only node rules can have tenant patterns"));
@@ -238,10 +239,10 @@ fn check_entries(specs: &[RuleSpec]) -> Result<(), Problem> {
         conditions += lengths[2..].iter().map(|(_, length)| length).sum::<usize>();
     }
     if conditions > CONDITIONS_MAX {
-        let what = format!(
+        let message = format!(
             "the conditions of a list can have at most {CONDITIONS_MAX} entries in all, not {conditions}"
         );
-        return Err(Problem::invalid(what, "name groups or patterns instead of single clients"));
+        return Err(Problem::invalid(message, "name groups or patterns instead of single clients"));
     }
     Ok(())
 }
@@ -278,17 +279,17 @@ fn check_cost(list: &RuleList) -> Result<(), Problem> {
 /// because its author must have meant something else.
 pub fn build(of: &str, specs: &[RuleSpec]) -> Result<Arc<RuleList>, Problem> {
     if specs.len() > RULES_MAX {
-        let what = format!("a list can have at most {RULES_MAX} rules");
-        return Err(Problem::invalid(what, "combine rules with placeholders and patterns"));
+        let message = format!("a list can have at most {RULES_MAX} rules");
+        return Err(Problem::invalid(message, "combine rules with placeholders and patterns"));
     }
     check_entries(specs)?;
     let list = compile(of, specs)?;
     check_cost(&list)?;
     if let Some((hidden, by)) = list.hidden().first() {
         let name = |n: &u32| specs.get(*n as usize).map_or("", |spec| spec.name.as_str());
-        let what =
+        let message =
             format!("rule \"{}\" is unreachable: the earlier rule \"{}\" shadows it", name(hidden), name(by));
-        return Err(Problem::invalid(what, "put the narrower rule first, or remove it"));
+        return Err(Problem::invalid(message, "put the narrower rule first, or remove it"));
     }
     Ok(list)
 }
@@ -339,6 +340,10 @@ mod tests {
             { "name": "late", "effect": "deny", "action": "publish", "topics": ["x"] },
         ]));
         let problem = shadow.err().unwrap_or_else(|| panic!("a hidden rule was taken"));
-        assert!(problem.what.contains("\"late\"") && problem.what.contains("\"all\""), "{}", problem.what);
+        assert!(
+            problem.message.contains("\"late\"") && problem.message.contains("\"all\""),
+            "{}",
+            problem.message
+        );
     }
 }

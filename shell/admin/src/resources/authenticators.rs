@@ -122,7 +122,7 @@ impl Admin {
                     self.use_authenticator(prepared);
                     continue;
                 }
-                Ok(Err(problem)) => problem.what,
+                Ok(Err(problem)) => problem.message,
                 Err(error) => error.to_string(),
             };
             mast_base::error!(
@@ -158,7 +158,7 @@ impl Admin {
                 Err(problem) => mast_base::error!(
                     listener,
                     "failed to apply the listener's authenticator chain: {}",
-                    problem.what
+                    problem.message
                 ),
             }
         }

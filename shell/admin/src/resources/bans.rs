@@ -82,7 +82,7 @@ pub async fn remove_expired(admin: Arc<Admin>) {
             admin.commit(batch).await
         });
         if let Err(problem) = removed.await {
-            mast_base::warn!(problem = problem.what, "failed to remove expired bans from the store");
+            mast_base::warn!(problem = problem.message, "failed to remove expired bans from the store");
             tokio::time::sleep(RETRY_PAUSE).await;
         }
     }

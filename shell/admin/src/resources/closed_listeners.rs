@@ -53,7 +53,7 @@ pub(crate) async fn retry(admin: Weak<Admin>) {
             Ok(())
         });
         if let Err(problem) = attempt.await {
-            mast_base::debug!(problem = problem.what, "failed to retry the closed listeners");
+            mast_base::debug!(problem = problem.message, "failed to retry the closed listeners");
         }
     }
 }

@@ -165,8 +165,10 @@ impl Declaration for StreamObject {
         let overlaps = |other: &&StreamObject| topic::overlap(&other.filter, &self.filter);
         let found = state.of_tenant::<Self>(&self.tenant).map(|stored| &stored.value).find(overlaps);
         if let Some(other) = found {
-            let what = format!("the filter overlaps {} of the stream {}", other.filter, other.name);
-            return Err(Problem::invalid(what, "choose a filter that shares no topic with it").at("filter"));
+            let message = format!("the filter overlaps {} of the stream {}", other.filter, other.name);
+            return Err(
+                Problem::invalid(message, "choose a filter that shares no topic with it").at("filter")
+            );
         }
         let id = format!("{:016x}", mast_base::entropy::entropy().map_err(|_| Problem::no_random())?);
         self.id = id;
@@ -246,8 +248,8 @@ pub(super) async fn create_anchor(
 /// Ends a deleted group's anchor. The backlog stays while the group has other members.
 pub async fn discard_anchor(admin: &Admin, tenant: TenantId, name: &str) -> Result<(), Problem> {
     InternalClient::discard(admin, tenant, &anchor_id(name)).await.map_err(|error| {
-        let what = format!("the group was deleted, but its backlog was not: {error}");
-        Problem::new(503, "backlog_left", what, format!("delete the session {}", anchor_id(name)))
+        let message = format!("the group was deleted, but its backlog was not: {error}");
+        Problem::new(503, "backlog_left", message, format!("delete the session {}", anchor_id(name)))
     })
 }
 
@@ -261,8 +263,8 @@ pub async fn store<T: Declaration>(admin: &Admin, who: &str, object: T) -> Resul
             return Err(Problem::invalid(format!("a {kind}'s filter cannot be changed"), hint).at("filter"));
         }
         None if admin.state().of_tenant::<T>(&tenant).count() >= T::MAX_PER_TENANT => {
-            let what = format!("a tenant can have {} {kind}s", T::MAX_PER_TENANT);
-            return Err(Problem::invalid(what, "delete one first"));
+            let message = format!("a tenant can have {} {kind}s", T::MAX_PER_TENANT);
+            return Err(Problem::invalid(message, "delete one first"));
         }
         _ => {}
     }
@@ -310,7 +312,7 @@ async fn store_configured<T: Declaration>(admin: &Arc<Admin>, object: &T) -> Res
         }
         let own = object.clone();
         match admin.change(|admin| async move { store(&admin, SELF, own).await }).await {
-            Err(problem) if problem.is_overtaken() && attempt < MAX_ATTEMPTS => {}
+            Err(problem) if problem.is_write_conflict() && attempt < MAX_ATTEMPTS => {}
             stored => return start_or_undo(admin, stored?.0, former.is_none()).await,
         }
     }
@@ -319,16 +321,16 @@ async fn store_configured<T: Declaration>(admin: &Arc<Admin>, object: &T) -> Res
 
 async fn store_all_configured<T: Declaration>(admin: &Arc<Admin>, warnings: &mut Vec<String>) {
     for object in T::of_file(&admin.control.config()) {
-        if let Err(Problem { what, way_out, .. }) = store_configured(admin, object).await {
+        if let Err(Problem { message, hint, .. }) = store_configured(admin, object).await {
             let name = object.name().join("/");
             mast_base::error!(
                 kind = T::KIND,
                 name,
-                problem = what,
-                hint = way_out,
+                problem = message,
+                hint,
                 "configured settings not applied"
             );
-            warnings.push(format!("the {} {name} was not applied: {what}", T::KIND));
+            warnings.push(format!("the {} {name} was not applied: {message}", T::KIND));
         }
     }
 }
@@ -352,7 +354,7 @@ pub async fn maintain(admin: Arc<Admin>) {
             mast_base::warn!(
                 tenant = group.tenant,
                 group = group.name,
-                problem = problem.what,
+                problem = problem.message,
                 "failed to check a group"
             );
         }

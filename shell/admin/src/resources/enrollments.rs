@@ -157,7 +157,7 @@ async fn commit_queue(admin: Arc<Admin>, queues: Arc<Queues>, tenant: String) ->
     } else {
         match admin.commit(batch).await {
             Ok(first) => Outcome::Stored(first..=first + count - 1),
-            Err(problem) if problem.is_overtaken() => Outcome::Deferred,
+            Err(problem) if problem.is_write_conflict() => Outcome::Deferred,
             Err(problem) => Outcome::Failed(refusal_of(&problem)),
         }
     };

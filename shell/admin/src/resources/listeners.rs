@@ -114,9 +114,10 @@ pub fn chain_of(names: &[String]) -> Result<Vec<Authenticator>, Problem> {
         match found.filter(|a| !chain.contains(a)) {
             Some(authenticator) => chain.push(authenticator),
             None => {
-                let what = "valid authenticators are certificate, jwt, password and http, each at most once";
+                let message =
+                    "valid authenticators are certificate, jwt, password and http, each at most once";
                 return Err(
-                    Problem::invalid(what, "omit authenticators to use all of them").at("authenticators")
+                    Problem::invalid(message, "omit authenticators to use all of them").at("authenticators")
                 );
             }
         }
@@ -136,8 +137,8 @@ impl ListenerObject {
             .at("name"));
         }
         if self.bind.is_empty() || self.bind.len() > 16 || self.port == 0 {
-            let what = "a listener requires 1 to 16 addresses in bind, and a port";
-            return Err(Problem::invalid(what, "set both, for example \"0.0.0.0\" and 1884").at("bind"));
+            let message = "a listener requires 1 to 16 addresses in bind, and a port";
+            return Err(Problem::invalid(message, "set both, for example \"0.0.0.0\" and 1884").at("bind"));
         }
         let mut addresses = Vec::new();
         for text in &self.bind {
@@ -246,8 +247,8 @@ impl Admin {
     /// The certificates are unusable, or the listener is not open or does not use TLS.
     pub fn prepare_certificates(&self, listener: &ListenerObject) -> Result<NewCertificates, Problem> {
         let Some(tls) = self.listeners().tls(&listener.name) else {
-            let what = "this listener is not open, or does not use TLS";
-            return Err(Problem::invalid(what, "delete it and create it again with tls"));
+            let message = "this listener is not open, or does not use TLS";
+            return Err(Problem::invalid(message, "delete it and create it again with tls"));
         };
         let files = listener.tls.as_ref().map(ListenerTls::files).transpose()?;
         let files = files.ok_or_else(|| Problem::missing("certificate"))?;
@@ -283,9 +284,9 @@ impl Admin {
                 mast_base::error!(
                     listener = listener.name,
                     "failed to update the listener's certificates; keeping the previous ones: {}",
-                    problem.what
+                    problem.message
                 );
-                tls.report_failure(problem.what);
+                tls.report_failure(problem.message);
             }
         }
     }
@@ -333,10 +334,10 @@ impl Admin {
                 )
             }
             Err(problem) => {
-                if self.listeners().closed.insert(&listener.name, &problem.what) {
+                if self.listeners().closed.insert(&listener.name, &problem.message) {
                     mast_base::error!(
                         listener = listener.name,
-                        problem = problem.what,
+                        problem = problem.message,
                         "failed to open listener; retrying"
                     );
                 }

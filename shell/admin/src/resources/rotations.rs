@@ -90,7 +90,10 @@ pub(crate) async fn remove_ended(admin: Arc<Admin>) {
             admin.commit(batch).await
         });
         if let Err(problem) = removed.await {
-            mast_base::warn!(problem = problem.what, "failed to remove ended password rotations; will retry");
+            mast_base::warn!(
+                problem = problem.message,
+                "failed to remove ended password rotations; will retry"
+            );
         }
     }
 }

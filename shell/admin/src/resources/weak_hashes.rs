@@ -98,7 +98,7 @@ async fn run(handle: Weak<Admin>, queue: Arc<Queue>) {
             if let Err(problem) = replace(&admin, &tenant, users).await {
                 mast_base::warn!(
                     tenant,
-                    problem = problem.what,
+                    problem = problem.message,
                     "failed to replace weak password hashes; will retry at the next login"
                 );
             }

@@ -278,7 +278,10 @@ pub async fn save_periodically(admin: Arc<Admin>) {
         loop {
             tokio::time::sleep(SAVE_INTERVAL).await;
             if let Err(problem) = save(&admin).await {
-                mast_base::warn!(problem = problem.what, "failed to store the drop statistics; will retry");
+                mast_base::warn!(
+                    problem = problem.message,
+                    "failed to store the drop statistics; will retry"
+                );
             }
         }
     };

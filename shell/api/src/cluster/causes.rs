@@ -61,7 +61,7 @@ fn of_stream(survey: &Survey, stream: &StreamView) -> Vec<Finding> {
     } else if copies < stream.wanted {
         let advice = match survey.check_enough_cores() {
             Ok(()) => "a removed core gets a replica a few minutes after it restarts".to_owned(),
-            Err(problem) => problem.way_out,
+            Err(problem) => problem.hint,
         };
         let wanted = stream.wanted;
         let problem = format!(

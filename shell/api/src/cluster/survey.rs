@@ -151,10 +151,10 @@ impl Survey {
         let is_incomplete = |stream: &StreamView| (stream.replicas.len() as u64 + 1) < stream.wanted;
         let wanted = self.replica_count();
         if (1..wanted).contains(&running) && self.streams.iter().any(is_incomplete) {
-            let what = format!(
+            let message = format!(
                 "the streams need {wanted} replicas, but the number of running core nodes is {running}"
             );
-            return Err(Problem::new(409, "too_few_cores", what, self.more_cores_advice()));
+            return Err(Problem::new(409, "too_few_cores", message, self.more_cores_advice()));
         }
         Ok(())
     }
@@ -169,22 +169,22 @@ impl Survey {
         if down.is_empty() {
             return Ok(());
         }
-        let what = format!("the replicas on {} cannot be reached", down.join(", "));
+        let message = format!("the replicas on {} cannot be reached", down.join(", "));
         let hint = "start that node, or run `mast cluster remove` if it is permanently gone";
-        Err(Problem::new(409, "core_offline", what, hint))
+        Err(Problem::new(409, "core_offline", message, hint))
     }
 
     /// Fails if removing the core node with this server name would leave fewer running core nodes than replicas.
     pub fn check_removal(&self, core: &str) -> Result<(), Problem> {
         if self.streams.is_empty() {
-            let what = format!(
+            let message = format!(
                 "the streams do not respond; core nodes that are down: {}",
                 self.offline_cores().join(", ")
             );
             return Err(Problem::new(
                 503,
                 "no_leader",
-                what,
+                message,
                 "start a majority of the core nodes, and try again",
             ));
         }
@@ -198,9 +198,9 @@ impl Survey {
             "the number of running core nodes would be {remaining}, but the streams need {wanted} replicas"
         );
         if running.iter().any(|name| name == core) {
-            let what = format!("{core} is running, and without it {shortage}");
+            let message = format!("{core} is running, and without it {shortage}");
             let hint = format!("{}; then stop {core}, and try again", self.more_cores_advice());
-            return Err(Problem::new(409, "not_away", what, hint));
+            return Err(Problem::new(409, "not_away", message, hint));
         }
         let hint = format!("{}; to remove it anyway, send `force` (`--force`)", self.more_cores_advice());
         Err(Problem::new(409, "too_few_cores", format!("without {core}, {shortage}"), hint))

@@ -28,8 +28,8 @@ pub(super) fn check_valid_name(name: &str) -> Result<(), Problem> {
     if is_valid_name(name) {
         return Ok(());
     }
-    let what = "a connector's name is 1 to 64 of A-Z, a-z, 0-9, _ and -";
-    Err(Problem::invalid(what, "choose another name").at("name"))
+    let message = "a connector's name is 1 to 64 of A-Z, a-z, 0-9, _ and -";
+    Err(Problem::invalid(message, "choose another name").at("name"))
 }
 
 fn invalid_key(key: &str, what: String, hint: &str) -> Problem {
@@ -70,8 +70,8 @@ pub(crate) fn changed(former: &Settings, change: Settings, merge: bool) -> Resul
 /// Checks the certificates and credentials.
 pub(super) fn check_target(target: &Target) -> Result<(), Problem> {
     target.check().map_err(|failure| {
-        let what = failure.to_string();
-        invalid_key(what.split(':').next().unwrap_or_default(), what.clone(), "correct the settings")
+        let message = failure.to_string();
+        invalid_key(message.split(':').next().unwrap_or_default(), message.clone(), "correct the settings")
     })
 }
 

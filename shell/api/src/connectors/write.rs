@@ -27,10 +27,10 @@ use std::sync::Arc;
 pub(crate) fn refuse_shared(caller: &Caller, tenant: &str, name: &str) -> Result<(), Problem> {
     let Some(shared) = unmarked_name(name) else { return Ok(()) };
     ownership::check_connector(caller, tenant, name)?;
-    let what =
+    let message =
         "a name that starts with @ belongs to a shared connector, which cannot be changed for one tenant";
     let hint = format!("use /api/v1/connectors/{shared:.64}, or `mast connector --shared`");
-    Err(Problem::new(409, "shared_connector", what, hint))
+    Err(Problem::new(409, "shared_connector", message, hint))
 }
 
 pub(super) fn may_change(caller: &Caller, tenant: &str, name: &str) -> Result<(), Problem> {
@@ -59,8 +59,8 @@ pub(crate) async fn check_destinations(caller: &Caller, object: &ConnectorObject
     {
         for address in target.connector.destinations() {
             target.reach.resolve(&address.host, address.port).await.map_err(|failure| {
-                let what = format!("{}: {failure}", address.authority());
-                Problem::new(422, "destination", what, "check the URL, or ask the operator to allow it")
+                let message = format!("{}: {failure}", address.authority());
+                Problem::new(422, "destination", message, "check the URL, or ask the operator to allow it")
                     .at("url")
             })?;
         }
@@ -216,12 +216,12 @@ impl Replaced {
                 "check its state, and repeat the request before you rely on it",
             )),
             Err(ActivationError::Refused { error, new_session }) => {
-                let what = match self.undo(caller, new_session).await {
+                let message = match self.undo(caller, new_session).await {
                     Ok(()) => format!("change not applied: {error}"),
-                    Err(problem) => format!("{error}; undoing the change failed: {}", problem.what),
+                    Err(problem) => format!("{error}; undoing the change failed: {}", problem.message),
                 };
                 let hint = "check the node rules, and the tenant's limits on sessions and subscriptions";
-                Err(Problem::new(409, "not_started", what, hint))
+                Err(Problem::new(409, "not_started", message, hint))
             }
         }
     }
@@ -233,7 +233,7 @@ impl Replaced {
             let names = [&*object.tenant, &*object.name];
             let current = admin.state().get::<ConnectorObject>(&names).map(|stored| stored.revision);
             if current != Some(revision) {
-                return Err(Problem::overtaken());
+                return Err(Problem::write_conflict());
             }
             let (mut batch, discard) = (admin.batch(&who), former.is_none() && new_session);
             match former {
@@ -249,7 +249,7 @@ impl Replaced {
 
 pub(super) async fn discard_backlog(admin: &Admin, tenant: TenantId, name: &str) -> Result<(), Problem> {
     discard_session(admin, tenant, name).await.map_err(|error| {
-        let what = format!("the connector was deleted, but its backlog was not: {error}");
-        Problem::new(503, "backlog_left", what, format!("delete the session {}", client_id(name)))
+        let message = format!("the connector was deleted, but its backlog was not: {error}");
+        Problem::new(503, "backlog_left", message, format!("delete the session {}", client_id(name)))
     })
 }

@@ -110,8 +110,8 @@ impl From<Problem> for Mistakes {
         let key = problem.field.unwrap_or_default();
         // The hint of an invalid value speaks of API requests.
         match problem.code {
-            "invalid" => Mistakes::at(key, problem.what),
-            _ => Mistakes::at(key, format!("{}; {}", problem.what, problem.way_out)),
+            "invalid" => Mistakes::at(key, problem.message),
+            _ => Mistakes::at(key, format!("{}; {}", problem.message, problem.hint)),
         }
     }
 }

@@ -5,7 +5,7 @@ use axum::response::{IntoResponse, Response};
 use mast_core::store::port::{CommitResult, Refusal};
 use serde::Serialize;
 
-const OVERTAKEN: &str = "overtaken";
+const WRITE_CONFLICT: &str = "overtaken";
 
 /// An API error. Its code is stable; its texts are for people and may change.
 #[derive(Debug, Clone)]
@@ -13,9 +13,9 @@ pub struct Problem {
     /// Identifies the kind of error.
     pub code: &'static str,
     /// The error message.
-    pub what: String,
+    pub message: String,
     /// A hint on how to fix the error.
-    pub way_out: String,
+    pub hint: String,
     pub status: u16,
     /// The request field at fault.
     pub field: Option<&'static str>,
@@ -37,9 +37,9 @@ struct ProblemBody<'a> {
 
 impl Serialize for Problem {
     fn serialize<S: serde::Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        let Problem { code, what, way_out, .. } = self;
-        let what = &crate::masking::mask_text(what);
-        ProblemBody { code, message: what, hint: way_out, field: self.field }.serialize(serializer)
+        let Problem { code, message, hint, .. } = self;
+        let message = &crate::masking::mask_text(message);
+        ProblemBody { code, message, hint, field: self.field }.serialize(serializer)
     }
 }
 
@@ -64,26 +64,26 @@ impl Problem {
     pub fn new(
         status: u16,
         code: &'static str,
-        what: impl Into<String>,
-        way_out: impl Into<String>,
+        message: impl Into<String>,
+        hint: impl Into<String>,
     ) -> Problem {
-        Problem { code, what: what.into(), way_out: way_out.into(), status, field: None }
+        Problem { code, message: message.into(), hint: hint.into(), status, field: None }
     }
 
     /// A write conflict: another node's change was committed first.
-    pub fn overtaken() -> Problem {
-        let what = "change not applied: it conflicts with a concurrent change on another node";
-        Problem::new(409, OVERTAKEN, what, "check the current state, and try again")
+    pub fn write_conflict() -> Problem {
+        let message = "change not applied: it conflicts with a concurrent change on another node";
+        Problem::new(409, WRITE_CONFLICT, message, "check the current state, and try again")
     }
 
     /// Whether this is a write conflict with another node.
-    pub fn is_overtaken(&self) -> bool {
-        self.code == OVERTAKEN
+    pub fn is_write_conflict(&self) -> bool {
+        self.code == WRITE_CONFLICT
     }
 
     /// The request contains an invalid value.
-    pub fn invalid(what: impl Into<String>, way_out: impl Into<String>) -> Problem {
-        Problem::new(422, "invalid", what, way_out)
+    pub fn invalid(message: impl Into<String>, hint: impl Into<String>) -> Problem {
+        Problem::new(422, "invalid", message, hint)
     }
 
     /// The object does not exist, or the caller may not see it. Both cases get the same response.
@@ -97,17 +97,17 @@ impl Problem {
     }
 
     /// An object with that name already exists.
-    pub fn exists(kind: &str, way_out: impl Into<String>) -> Problem {
-        Problem::new(409, "exists", format!("this {kind} already exists"), way_out)
+    pub fn exists(kind: &str, hint: impl Into<String>) -> Problem {
+        Problem::new(409, "exists", format!("this {kind} already exists"), hint)
     }
 
-    /// The configuration file sets `what` through `key`, so the API cannot change it.
-    pub fn of_file(what: &str, key: &str, file: Option<&std::path::Path>) -> Problem {
+    /// The configuration file sets `subject` through `key`, so the API cannot change it.
+    pub fn of_file(subject: &str, key: &str, file: Option<&std::path::Path>) -> Problem {
         let file = file.map_or_else(|| "the configuration".to_owned(), |f| f.display().to_string());
         Problem::new(
             409,
             "owned_by_file",
-            format!("{what} is set by {key} in {file}"),
+            format!("{subject} is set by {key} in {file}"),
             format!("change it there and reload (SIGHUP), or remove {key} there first"),
         )
     }
@@ -127,7 +127,7 @@ impl Problem {
                 "change not applied: it exceeds the store's maximum commit size",
                 "make it smaller",
             ),
-            CommitResult::Refused(Refusal::Conflict { .. }) => Problem::overtaken(),
+            CommitResult::Refused(Refusal::Conflict { .. }) => Problem::write_conflict(),
             CommitResult::Refused(Refusal::Unavailable) => Problem::new(
                 503,
                 "store_unavailable",

@@ -30,7 +30,7 @@ impl Request<'_> {
         let mut settings = Settings::new();
         settings.extend(self.texts.map(|(key, text)| (key.into(), text.into())));
         settings.extend(self.lists.clone().map(|(key, list)| (key.into(), list.into())));
-        unfilled::check_change(part, &settings, &Settings::new()).map_err(|problem| problem.what)?;
+        unfilled::check_change(part, &settings, &Settings::new()).map_err(|problem| problem.message)?;
         Ok(settings)
     }
 

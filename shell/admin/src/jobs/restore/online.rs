@@ -114,13 +114,13 @@ impl Restores {
     fn add(&self, job: Job) -> Result<(), Problem> {
         let mut jobs = lock(&self.0);
         if let Some(running) = jobs.back().filter(|job| job.is_running()) {
-            let what =
+            let message =
                 format!("a restore of the tenant {} is already running on this node", running.status.tenant);
             let hint = format!(
                 "wait for it to finish; an abandoned upload ends after {} s",
                 UPLOAD_TIMEOUT.as_secs()
             );
-            return Err(Problem::new(409, "restoring", what, hint));
+            return Err(Problem::new(409, "restoring", message, hint));
         }
         if jobs.len() == MAX_STATUSES {
             jobs.pop_front();
@@ -132,11 +132,11 @@ impl Restores {
 
 /// The error for a request that needs a tenant with a marker.
 pub fn problem(tenant: &str) -> Problem {
-    let what = format!("the tenant {tenant} is closed until its restore has finished");
+    let message = format!("the tenant {tenant} is closed until its restore has finished");
     Problem::new(
         409,
         "restoring",
-        what,
+        message,
         "wait for the restore; if it was interrupted, repeat `mast restore --online`",
     )
 }
@@ -183,8 +183,8 @@ pub async fn give_up(admin: &Arc<Admin>, who: &str, marker: RestoreObject) -> Re
 }
 
 fn spool_failure(error: &io::Error) -> Problem {
-    let what = format!("cannot keep the backup in the data directory: {error}");
-    Problem::new(507, "no_room", what, "make room on the data disk, and repeat the restore")
+    let message = format!("cannot keep the backup in the data directory: {error}");
+    Problem::new(507, "no_room", message, "make room on the data disk, and repeat the restore")
 }
 
 /// The announcement of an upload.
@@ -261,12 +261,12 @@ pub async fn add_part(
     let end = offset.saturating_add(data.len() as u64);
     let (upload, status) = admin.restores.with(id, |job| (job.upload.clone(), job.status.clone()))?;
     let Some(file) = upload else {
-        let what = status.error.unwrap_or_else(|| "the upload is already complete".to_owned());
-        return Err(Problem::new(409, "not_uploading", what, "read the restore's status"));
+        let message = status.error.unwrap_or_else(|| "the upload is already complete".to_owned());
+        return Err(Problem::new(409, "not_uploading", message, "read the restore's status"));
     };
     if offset != status.done_bytes || end > status.bytes {
-        let what = format!("the next part starts at {} and ends by {}", status.done_bytes, status.bytes);
-        return Err(Problem::invalid(what, "send the parts in order").at("offset"));
+        let message = format!("the next part starts at {} and ends by {}", status.done_bytes, status.bytes);
+        return Err(Problem::invalid(message, "send the parts in order").at("offset"));
     }
     let admin = Arc::clone(admin);
     let id = id.to_owned();
@@ -275,10 +275,10 @@ pub async fn add_part(
     let store = move || {
         admin.restores.with(&id, |job| {
             if job.upload.is_none() || job.status.done_bytes != offset {
-                return Err(Problem::overtaken());
+                return Err(Problem::write_conflict());
             }
             if let Err(error) = file.write_all_at(&data, offset) {
-                job.fail(format!("{}; nothing was changed", spool_failure(&error).what));
+                job.fail(format!("{}; nothing was changed", spool_failure(&error).message));
                 return Err(spool_failure(&error));
             }
             job.status.done_bytes = end;

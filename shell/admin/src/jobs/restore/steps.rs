@@ -95,16 +95,16 @@ pub(super) async fn admit(
             let runner = marker.and_then(|marker| marker.runner);
             let place =
                 runner.map_or_else(|| "this node".to_owned(), |runner| format!("the edge {}", runner.name));
-            let what = format!("a restore of the tenant {tenant} is already running on {place}");
-            Problem::new(409, "restoring", what, "wait for it to finish")
+            let message = format!("a restore of the tenant {tenant} is already running on {place}");
+            Problem::new(409, "restoring", message, "wait for it to finish")
         }
         Refusal::BeingDeleted => {
-            let what = format!("the tenant {tenant} is being deleted");
-            Problem::new(409, "ending", what, "wait for the deletion to finish, and repeat the restore")
+            let message = format!("the tenant {tenant} is being deleted");
+            Problem::new(409, "ending", message, "wait for the deletion to finish, and repeat the restore")
         }
         Refusal::NeedsForce => {
-            let what = format!("the tenant {tenant} already has data");
-            Problem::new(409, "exists", what, "--force deletes all data of the tenant, and then restores")
+            let message = format!("the tenant {tenant} already has data");
+            Problem::new(409, "exists", message, "--force deletes all data of the tenant, and then restores")
         }
     })
 }
@@ -194,12 +194,12 @@ impl Job {
                 Ok(outcome) => outcome,
                 Err(problem) => {
                     if action != Action::Abandon {
-                        cause = problem.what.clone();
+                        cause = problem.message.clone();
                     }
                     match problem.status {
                         _ if problem.code == REPLACED => Outcome::Replaced,
-                        400..500 if !problem.is_overtaken() && problem.code != "throttled" => {
-                            cause = format!("{}; {}", problem.what, problem.way_out);
+                        400..500 if !problem.is_write_conflict() && problem.code != "throttled" => {
+                            cause = format!("{}; {}", problem.message, problem.hint);
                             Outcome::Refused
                         }
                         _ => Outcome::Failed,
@@ -265,8 +265,8 @@ impl Job {
                 self.marker()?;
                 let lagging = self.lagging_edges().await;
                 if !lagging.is_empty() {
-                    let what = format!("the tenant's objects are not active on {}", lagging.join(", "));
-                    return Err(Problem { what, ..Problem::slow() });
+                    let message = format!("the tenant's objects are not active on {}", lagging.join(", "));
+                    return Err(Problem { message, ..Problem::slow() });
                 }
             }
             Action::Load { guard } => {
@@ -276,7 +276,7 @@ impl Job {
                 let loaded =
                     on_own_thread(move || job.load(id, guard).map_err(|error| error.to_string())).await;
                 self.marker()?;
-                *records = loaded.map_err(|what| Problem { what, ..Problem::slow() })?;
+                *records = loaded.map_err(|message| Problem { message, ..Problem::slow() })?;
                 self.enter(RestorePhase::Opening);
             }
             Action::HandOver => {
@@ -303,11 +303,11 @@ impl Job {
         for _ in 0..MAX_CONFLICTS {
             let work = change(Arc::clone(self));
             match self.admin.on_behalf_of(Some(&self.request.tenant)).change(|_| work).await {
-                Err(problem) if problem.is_overtaken() => {}
+                Err(problem) if problem.is_write_conflict() => {}
                 result => return result,
             }
         }
-        Err(Problem::overtaken())
+        Err(Problem::write_conflict())
     }
 
     /// The marker, if it names this attempt.
@@ -338,8 +338,8 @@ impl Job {
             state.visit(key, &mut outsider);
             if outsider.is_found {
                 let kind = kind_of(key).unwrap_or_default();
-                let what = format!("a {kind} in the backup has the ID of one outside its tenant");
-                return Err(Problem::new(409, "exists", what, "delete that one, and repeat the restore"));
+                let message = format!("a {kind} in the backup has the ID of one outside its tenant");
+                return Err(Problem::new(409, "exists", message, "delete that one, and repeat the restore"));
             }
         }
         Ok(())
@@ -429,7 +429,7 @@ impl Job {
 
     async fn write_objects(self: &Arc<Job>) -> Result<(), Problem> {
         let objects = self.backup.objects_after(&self.plan, &self.admin.control.store().log_end());
-        let objects = objects.map_err(|error| Problem { what: error.to_string(), ..Problem::slow() })?;
+        let objects = objects.map_err(|error| Problem { message: error.to_string(), ..Problem::slow() })?;
         let mut objects =
             objects.into_iter().filter(|(key, _)| kind_of(key) != Some(TenantObject::KIND)).peekable();
         while objects.peek().is_some() {
@@ -518,7 +518,8 @@ impl Job {
             services::groups::settle(admin, Some(tenant)).await,
             admin.change(|admin| async move { admin.admit_ready_tenants().await }).await,
         ];
-        let mut warnings = Vec::from_iter(results.into_iter().filter_map(|result| Some(result.err()?.what)));
+        let mut warnings =
+            Vec::from_iter(results.into_iter().filter_map(|result| Some(result.err()?.message)));
         if admin.control.is_of_file(tenant) {
             warnings.extend(declared::apply_configured(admin).await);
         }

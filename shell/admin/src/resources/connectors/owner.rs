@@ -214,7 +214,7 @@ impl Connectors {
         lock(&self.table).update(admin, [Event::Ready]);
         // A tenant that has not joined its shared connectors stays closed, and the background job continues.
         if let Err(problem) = membership::settle(admin, membership::Scope::All).await {
-            mast_base::warn!(problem = problem.what, "a shared connector is not ready");
+            mast_base::warn!(problem = problem.message, "a shared connector is not ready");
         }
         self.ready(|_| true).await;
     }

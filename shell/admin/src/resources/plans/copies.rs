@@ -197,7 +197,10 @@ async fn start_groups(admin: &Admin, tenant: String, revision: u64) -> Result<St
         if let Some(stored) = stored
             && let Err(problem) = stored.value.start(admin).await
         {
-            return Err(Problem { what: format!("group {tenant}/{name}: {}", problem.what), ..problem });
+            return Err(Problem {
+                message: format!("group {tenant}/{name}: {}", problem.message),
+                ..problem
+            });
         }
     }
     Ok(Started { tenant, revision })
@@ -256,7 +259,7 @@ pub async fn roll_out(admin: &Arc<Admin>, tenants: &[String]) -> Result<(), Prob
     for step in tenants.chunks(TENANTS_PER_STEP) {
         let mut outcome = set_up(admin, step).await;
         for _ in 1..MAX_ATTEMPTS {
-            if outcome.as_ref().is_err_and(|problem| problem.is_overtaken() || problem.code == "slow") {
+            if outcome.as_ref().is_err_and(|problem| problem.is_write_conflict() || problem.code == "slow") {
                 outcome = set_up(admin, step).await;
             }
         }

@@ -82,14 +82,16 @@ async fn work(admin: &Admin, name: &GroupName) -> Result<Option<Work>, Problem> 
     };
     outcome.map(|()| Some(work)).map_err(|error| {
         let GroupName { tenant, service, filter } = name;
-        let what = format!(
+        let message = format!(
             "the service {service} cannot update its subscription to {filter} in the tenant {tenant}: {error}"
         );
         match error {
             ClientError::Refused(_) => {
-                Problem::new(409, "not_started", what, "check the node rules for the user $connector")
+                Problem::new(409, "not_started", message, "check the node rules for the user $connector")
             }
-            ClientError::NoRecipient | ClientError::Io(_) => Problem::new(503, "slow", what, "check the log"),
+            ClientError::NoRecipient | ClientError::Io(_) => {
+                Problem::new(503, "slow", message, "check the log")
+            }
         }
     })
 }
@@ -141,9 +143,9 @@ async fn take_steps(admin: &Arc<Admin>, names: &[GroupName]) -> Result<(), Probl
             Err(problem) => result = Err(problem),
         }
     }
-    let mut committed = Err(Problem::overtaken());
+    let mut committed = Err(Problem::write_conflict());
     for _ in 0..MAX_ATTEMPTS {
-        if committed.as_ref().is_err_and(Problem::is_overtaken) {
+        if committed.as_ref().is_err_and(Problem::is_write_conflict) {
             let steps = steps.clone();
             committed = admin.change(move |admin| commit(admin, steps)).await;
         }

@@ -22,16 +22,16 @@ async fn note_login(admin: Arc<Admin>, who: String, object: String) -> Result<u6
 }
 
 async fn audit(admin: Arc<Admin>, service: String, peer: String) {
-    let mut outcome = Err(Problem::overtaken());
+    let mut outcome = Err(Problem::write_conflict());
     for _ in 0..MAX_ATTEMPTS {
-        if outcome.as_ref().is_err_and(Problem::is_overtaken) {
+        if outcome.as_ref().is_err_and(Problem::is_write_conflict) {
             let who = format!("{SERVICE_USER_PREFIX}{service}");
             let object = format!("service/{service}/{peer}");
             outcome = admin.change(move |admin| note_login(admin, who, object)).await;
         }
     }
     if let Err(problem) = outcome {
-        mast_base::warn!(service, peer, problem = problem.what, "failed to audit a service's login");
+        mast_base::warn!(service, peer, problem = problem.message, "failed to audit a service's login");
     }
 }
 

@@ -93,8 +93,8 @@ pub fn check_new(admin: &Admin, name: &str) -> Result<(), Problem> {
             .map(|group| group.tenant.clone()),
     );
     if tenants.iter().any(|tenant| admin.control.tenant(tenant).is_some()) {
-        let what = "the backlog of an earlier service of this name is still being dropped";
-        return Err(Problem::new(409, "ending", what, "repeat the request in a few seconds"));
+        let message = "the backlog of an earlier service of this name is still being dropped";
+        return Err(Problem::new(409, "ending", message, "repeat the request in a few seconds"));
     }
     Ok(())
 }
@@ -118,18 +118,18 @@ pub(crate) async fn apply_configured(admin: &Arc<Admin>) -> Vec<String> {
     let config = admin.control.config();
     for (name, service) in &config.services {
         let object = ServiceObject::new(name, service.clone(), None);
-        let mut outcome = Err(Problem::overtaken());
+        let mut outcome = Err(Problem::write_conflict());
         for _ in 0..MAX_ATTEMPTS {
-            if outcome.as_ref().is_err_and(Problem::is_overtaken) {
+            if outcome.as_ref().is_err_and(Problem::is_write_conflict) {
                 let object = object.clone();
                 outcome = admin.change(move |admin| store_configured(admin, object)).await;
             }
         }
         warnings.extend(
-            outcome.err().map(|problem| format!("the service {name} was not applied: {}", problem.what)),
+            outcome.err().map(|problem| format!("the service {name} was not applied: {}", problem.message)),
         );
     }
-    warnings.extend(groups::settle(admin, None).await.err().map(|problem| problem.what));
+    warnings.extend(groups::settle(admin, None).await.err().map(|problem| problem.message));
     for warning in &warnings {
         mast_base::error!("{warning}");
     }

@@ -116,7 +116,7 @@ pub async fn stop(admin: &Admin) {
     };
     if let Err(problem) = timeout(limit, last_save).await.unwrap_or_else(|_| Err(Problem::slow())) {
         mast_base::warn!(
-            problem = problem.what,
+            problem = problem.message,
             "failed to store usage; the usage since the last save is lost"
         );
     }
@@ -172,7 +172,7 @@ async fn save_unless_busy(admin: Arc<Admin>) {
         && let Err(problem) = usage.save(&admin).await
     {
         usage.save_failures.fetch_add(1, Ordering::Relaxed);
-        mast_base::warn!(problem = problem.what, "failed to store usage; will retry");
+        mast_base::warn!(problem = problem.message, "failed to store usage; will retry");
     }
 }
 
@@ -184,7 +184,7 @@ async fn sweep_periodically(handle: Weak<Admin>) {
         match sweep(&admin, oldest).await {
             Ok(hour) => oldest = hour,
             Err(problem) => {
-                mast_base::warn!(problem = problem.what, "failed to delete old usage; will retry")
+                mast_base::warn!(problem = problem.message, "failed to delete old usage; will retry")
             }
         }
     }

@@ -150,9 +150,9 @@ async fn prepare(admin: &Admin, name: &ConnectorName) -> Result<Preparation, Pro
         Some(Step::Remove) => match discard_session(admin, tenant, &name.name).await {
             Ok(()) => Ok(Preparation::SessionsDeleted(revision)),
             Err(error) => {
-                let what =
+                let message =
                     format!("the backlog of {}/{} is not deleted yet: {error}", name.tenant, name.name);
-                Err(Problem::new(503, "backlog_left", what, "the broker keeps trying"))
+                Err(Problem::new(503, "backlog_left", message, "the broker keeps trying"))
             }
         },
         Some(Step::Store(_)) | None => Ok(Preparation::None),
@@ -315,11 +315,11 @@ fn stalled(admin: &Admin, name: Option<&ConnectorName>) -> Problem {
         Start::Failed { error, .. } => format!(": {error}"),
         Start::Standby | Start::Pending | Start::Subscribed => String::new(),
     };
-    let what = format!(
+    let message = format!(
         "the connector {} has not updated its subscriptions in the tenant {}{cause}",
         name.name, name.tenant
     );
-    Problem::new(503, "slow", what, "check its state before you rely on it")
+    Problem::new(503, "slow", message, "check its state before you rely on it")
 }
 
 /// Like [`settle`], after the connector was stored with `revision`. It also waits until the tenants that were members already
@@ -339,8 +339,8 @@ pub async fn activate(admin: &Arc<Admin>, connector: &str, revision: u64) -> Res
             }));
         }
         if Instant::now() >= deadline {
-            let what = "the connector is stored, but has not subscribed in all its tenants yet";
-            return Err(Problem::new(503, "slow", what, "check its state before you rely on it"));
+            let message = "the connector is stored, but has not subscribed in all its tenants yet";
+            return Err(Problem::new(503, "slow", message, "check its state before you rely on it"));
         }
         tokio::time::sleep(POLL_INTERVAL).await;
     }
