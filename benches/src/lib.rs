@@ -6,7 +6,7 @@ use mast_core::codec::{
     put_publish_head,
 };
 use mast_core::config::{ShardConfig, ShardIdentity};
-use mast_core::conn::handshake::{AuthAnswer, Handshake, HandshakeConfig, Identity, Progress};
+use mast_core::conn::handshake::{AuthOutcome, Handshake, HandshakeConfig, Identity, Progress};
 use mast_core::ids::{ConnId, ShardIx, TenantId};
 use mast_core::message::QoS;
 use mast_core::rng::Rng;
@@ -96,12 +96,12 @@ impl Bench {
         let mut machine = Handshake::new(Arc::clone(&self.handshake), NOW.mono);
         let mut out = Vec::new();
         let mut rng = Rng::new(1);
-        let Progress::Ask(_) = machine.receive(&bytes, &mut rng, &mut out) else {
+        let Progress::Authenticate(_) = machine.receive(&bytes, &mut rng, &mut out) else {
             panic!("expected an authentication request")
         };
         let identity = Identity::new(TenantId(0), None);
         let Progress::Admit(admission) =
-            machine.authenticated(AuthAnswer::Accept { identity, data: None }, &mut out)
+            machine.authenticated(AuthOutcome::Accept { identity, data: None }, &mut out)
         else {
             panic!("expected admission")
         };

@@ -1,13 +1,13 @@
 //! The actions that a shard asks its driver to perform.
 
-use crate::ask::Answer;
-use crate::conn::handshake::AuthQuestion;
+use crate::admin_request::AdminResponse;
+use crate::conn::handshake::CredentialCheck;
 use crate::conn::owner::OwnerCheck;
 use crate::conn::service::ServiceRequest;
 use crate::ids::{ConnId, NodeId, OpId, ShardIx, TenantId};
 use crate::peer::PeerMsg;
-use crate::peer::cast::Cast;
-use crate::peer::sequenced::Letter;
+use crate::peer::broadcast::Broadcast;
+use crate::peer::sequenced::SequencedMessage;
 use crate::store::port::{Durability, Write};
 use crate::store::position::Position;
 use crate::store::read::Read;
@@ -42,15 +42,15 @@ pub enum Effect {
         msg: PeerMsg,
     },
     /// Broadcast to every shard of every other node, at most once.
-    Cast(Cast),
+    Broadcast(Broadcast),
     /// Send a sequenced message to a shard of another node, at most once.
-    Letter {
+    Sequenced {
         /// The receiving node.
         to: NodeId,
         /// The receiving shard's index on that node.
         shard: ShardIx,
         /// The message with its link header.
-        letter: Letter,
+        sequenced: SequencedMessage,
     },
     /// Commit to the store.
     Commit {
@@ -75,7 +75,7 @@ pub enum Effect {
         /// The connection that is re-authenticating.
         conn: ConnId,
         /// The authentication step to check.
-        question: AuthQuestion,
+        credential_check: CredentialCheck,
     },
     /// Ask the authorization service of the connection's tenant.
     Authorize {
@@ -96,12 +96,12 @@ pub enum Effect {
         /// This shard needs none of the tenant's messages at or below this position.
         floor: Position,
     },
-    /// The response to an [`Input::Ask`](crate::shard::input::Input::Ask).
-    Answer {
+    /// The response to an [`Input::AdminRequest`](crate::shard::input::Input::AdminRequest).
+    AdminResponse {
         /// The request's token.
         token: u64,
         /// The result of the request.
-        answer: Answer,
+        response: AdminResponse,
     },
     /// Log an event for the operator.
     Log(LogEvent),

@@ -13,7 +13,7 @@ extern crate alloc;
 extern crate std;
 
 pub mod activity;
-pub mod ask;
+pub mod admin_request;
 pub mod authz;
 pub mod cluster;
 pub mod codec;

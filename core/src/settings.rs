@@ -97,7 +97,7 @@ pub struct Settings {
     /// milliseconds.
     pub stall_ms: u64,
     /// Timeout for a store operation, in milliseconds. After it, the outcome counts as unknown.
-    pub gate_deadline_ms: u64,
+    pub store_deadline_ms: u64,
     /// Interval at which moved cursors are written, in milliseconds.
     pub cursor_flush_ms: u64,
     /// The durability that a commit must reach before it is acknowledged.
@@ -191,7 +191,7 @@ impl Default for Settings {
             queue_messages: 1000,
             queue_bytes: 1024 * 1024,
             stall_ms: 30_000,
-            gate_deadline_ms: 15_000,
+            store_deadline_ms: 15_000,
             cursor_flush_ms: 1000,
             durability: Durability::Synced,
             offline: OfflineLimits {

@@ -1,7 +1,7 @@
 //! Admin requests to a shard: listing and removing sessions and retained messages, usage counters, and tenant deletion.
 
 use crate::shard_support::{Client, Node};
-use mast_core::ask::{Answer, Ask, SessionFilter};
+use mast_core::admin_request::{AdminRequest, AdminResponse, SessionFilter};
 use mast_core::codec::{Reason, Version};
 use mast_core::ids::TenantId;
 use mast_core::settings::Settings;
@@ -26,8 +26,10 @@ fn connect_as(node: &mut Node, tenant: TenantId, id: &str, expiry: u32) -> Clien
 fn clients(node: &mut Node, tenant: TenantId, filter: &SessionFilter, max: u32) -> Vec<String> {
     let (mut from, mut names) = (0, Vec::new());
     loop {
-        let ask = Ask::Sessions { tenant, from, max, filter: filter.clone() };
-        let Answer::Sessions { sessions, next } = node.ask(0, ask) else { panic!("no sessions") };
+        let request = AdminRequest::Sessions { tenant, from, max, filter: filter.clone() };
+        let AdminResponse::Sessions { sessions, next } = node.request(0, request) else {
+            panic!("no sessions")
+        };
         assert!(sessions.len() <= max as usize);
         names.extend(sessions.iter().map(|s| s.client.to_string()));
         match next {
@@ -55,8 +57,8 @@ fn sessions_are_listed_in_pages_and_only_for_the_requested_tenant() {
     assert_eq!(clients(&mut node, A, &named, 3), ["a3"]);
     let foreign = SessionFilter { client_prefix: "b".into(), ..SessionFilter::default() };
     assert!(clients(&mut node, A, &foreign, 3).is_empty());
-    let missing = node.ask(0, Ask::Session { tenant: A, client: "b1".into() });
-    assert_matches!(missing, Answer::Missing);
+    let missing = node.request(0, AdminRequest::Session { tenant: A, client: "b1".into() });
+    assert_matches!(missing, AdminResponse::Missing);
 }
 
 #[test]
@@ -66,32 +68,44 @@ fn a_session_can_be_inspected_disconnected_and_deleted() {
     for filter in ["x/1", "x/2", "x/3"] {
         node.subscribe(client, filter, 1);
     }
-    let Answer::Session(info) = node.ask(0, Ask::Session { tenant: A, client: "c".into() }) else {
+    let AdminResponse::Session(info) =
+        node.request(0, AdminRequest::Session { tenant: A, client: "c".into() })
+    else {
         panic!("no session")
     };
     assert_eq!((info.subscriptions, info.expiry_secs, info.epoch), (3, 60, 1));
     assert!(info.connection.is_some_and(|c| c.version == Version::V5) && info.away_since.is_none());
     let mut page = |after: Option<&str>| {
-        let ask = Ask::Subscriptions { tenant: A, client: "c".into(), after: after.map(Into::into), max: 2 };
-        let Answer::Subscriptions { subscriptions, more } = node.ask(0, ask) else { panic!("none") };
+        let request = AdminRequest::Subscriptions {
+            tenant: A,
+            client: "c".into(),
+            after: after.map(Into::into),
+            max: 2,
+        };
+        let AdminResponse::Subscriptions { subscriptions, more } = node.request(0, request) else {
+            panic!("none")
+        };
         (subscriptions.iter().map(|s| s.filter.to_string()).collect::<Vec<_>>(), more)
     };
     assert_eq!(page(None), (vec!["x/1".into(), "x/2".into()], true));
     assert_eq!(page(Some("x/2")), (vec!["x/3".into()], false));
-    let disconnect = |client: &str| Ask::Disconnect {
+    let disconnect = |client: &str| AdminRequest::Disconnect {
         tenant: A,
         client: client.into(),
         reason: Reason::ADMINISTRATIVE_ACTION,
     };
-    let end = || Ask::EndSession { tenant: A, client: "c".into() };
-    assert_matches!(node.ask(0, end()), Answer::Busy, "only an offline session can be deleted");
+    let end = || AdminRequest::EndSession { tenant: A, client: "c".into() };
+    assert_matches!(node.request(0, end()), AdminResponse::Busy, "only an offline session can be deleted");
     node.take(client);
-    assert_matches!(node.ask(0, disconnect("c")), Answer::Done);
+    assert_matches!(node.request(0, disconnect("c")), AdminResponse::Done);
     assert_eq!(node.take(client), [vec![0xE0, 1, 0x98]]);
-    assert_matches!(node.ask(0, disconnect("c")), Answer::Missing);
+    assert_matches!(node.request(0, disconnect("c")), AdminResponse::Missing);
     assert!(node.key_count() > 0);
-    assert_matches!(node.ask(0, end()), Answer::Done);
-    assert_matches!(node.ask(0, Ask::Session { tenant: A, client: "c".into() }), Answer::Missing);
+    assert_matches!(node.request(0, end()), AdminResponse::Done);
+    assert_matches!(
+        node.request(0, AdminRequest::Session { tenant: A, client: "c".into() }),
+        AdminResponse::Missing
+    );
     assert_eq!(node.key_count(), 0);
 }
 
@@ -106,8 +120,8 @@ fn retained_messages_are_listed_by_filter_and_removed_by_topic() {
     let topics = |node: &mut Node| {
         let (mut cursor, mut topics) = (Box::new(RetainedCursor::new("r/+")), Vec::new());
         loop {
-            let Answer::Retained { messages, next } =
-                node.ask(0, Ask::Retained { tenant: A, cursor, max: 2 })
+            let AdminResponse::Retained { messages, next } =
+                node.request(0, AdminRequest::Retained { tenant: A, cursor, max: 2 })
             else {
                 panic!("none")
             };
@@ -119,10 +133,10 @@ fn retained_messages_are_listed_by_filter_and_removed_by_topic() {
         }
     };
     assert_eq!(topics(&mut node), ["r/1", "r/2", "r/3"]);
-    let remove = |topic: &str| Ask::RemoveRetained { tenant: A, topic: topic.into() };
-    assert_matches!(node.ask(0, remove("r/2")), Answer::Done);
-    assert_matches!(node.ask(0, remove("r/2")), Answer::Missing);
-    assert_matches!(node.ask(0, remove("r/foreign")), Answer::Missing);
+    let remove = |topic: &str| AdminRequest::RemoveRetained { tenant: A, topic: topic.into() };
+    assert_matches!(node.request(0, remove("r/2")), AdminResponse::Done);
+    assert_matches!(node.request(0, remove("r/2")), AdminResponse::Missing);
+    assert_matches!(node.request(0, remove("r/foreign")), AdminResponse::Missing);
     assert_eq!(topics(&mut node), ["r/1", "r/3"]);
 }
 
@@ -136,7 +150,9 @@ fn message_and_byte_counts_are_kept_per_tenant() {
         node.publish(sender, "t", payload.as_bytes(), 1);
     }
     for (tenant, received, bytes, sent) in [(A, 2, 7, 2), (B, 1, 5, 0)] {
-        let Answer::Usage(usage) = node.ask(0, Ask::Usage { tenant }) else { panic!("no usage") };
+        let AdminResponse::Usage(usage) = node.request(0, AdminRequest::Usage { tenant }) else {
+            panic!("no usage")
+        };
         assert_eq!((usage.publish_in, usage.publish_bytes_in, usage.publish_out), (received, bytes, sent));
     }
 }
@@ -162,17 +178,24 @@ fn deleting_a_tenant_removes_its_sessions_groups_and_retained_messages() {
         node.reconfigure(node.settings.clone());
         for shard in 0..shards {
             let mut rounds = 0;
-            while !matches!(node.ask(shard, Ask::EndTenant { tenant: B }), Answer::Left { count: 0 }) {
+            while !matches!(
+                node.request(shard, AdminRequest::EndTenant { tenant: B }),
+                AdminResponse::Left { count: 0 }
+            ) {
                 rounds += 1;
                 assert!(rounds < 20, "the deletion does not finish");
             }
         }
         for shard in 0..shards {
-            assert_matches!(node.ask(shard, Ask::ForgetTenant { tenant: B }), Answer::Done);
+            assert_matches!(
+                node.request(shard, AdminRequest::ForgetTenant { tenant: B }),
+                AdminResponse::Done
+            );
         }
         assert!(gone.iter().all(|client| !node.is_open(*client)));
         assert!(node.is_open(other) && node.key_count() == kept, "{} keys, {kept} before", node.key_count());
-        let Answer::Session(info) = node.ask(other.shard, Ask::Session { tenant: A, client: "c1".into() })
+        let AdminResponse::Session(info) =
+            node.request(other.shard, AdminRequest::Session { tenant: A, client: "c1".into() })
         else {
             panic!("the other tenant's session is gone")
         };
@@ -198,8 +221,10 @@ fn a_backlog_count_is_exact_while_messages_move_between_the_queue_and_the_log() 
         node.publish(publisher, "t", b"x", 1);
     }
     let mut count_around = |meanwhile: &dyn Fn(&mut Node)| {
-        let ask = Ask::SessionWithBacklog { tenant: A, client: "reader".into() };
-        let Answer::Session(info) = node.ask_around(0, ask, meanwhile) else { panic!("no session") };
+        let request = AdminRequest::SessionWithBacklog { tenant: A, client: "reader".into() };
+        let AdminResponse::Session(info) = node.request_around(0, request, meanwhile) else {
+            panic!("no session")
+        };
         info.inflight + info.queued
     };
     let while_leaving = count_around(&|node| node.drop_socket(reader));

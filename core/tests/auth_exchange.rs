@@ -4,7 +4,7 @@
 use crate::shard_support::{Client, Node};
 use mast_core::authz::{Action, Conditions, Effect, OrderedRule, QosSet, RuleList, Template};
 use mast_core::codec::{self, Auth, Connect, Packet, PacketType, Property, Props, PropsBuf, Reason, Version};
-use mast_core::conn::handshake::{AuthAnswer, AuthQuestion, Claims, Handshake, Identity, Progress};
+use mast_core::conn::handshake::{AuthOutcome, Claims, CredentialCheck, Handshake, Identity, Progress};
 use mast_core::ids::TenantId;
 use mast_core::rng::Rng;
 use mast_core::settings::Settings;
@@ -61,8 +61,8 @@ fn identity(name: &str) -> Identity {
     Identity::new(TenantId(0), Some(Box::from(name)))
 }
 
-fn accept(name: &str, data: &'static [u8]) -> AuthAnswer {
-    AuthAnswer::Accept { identity: identity(name), data: Some(data.into()) }
+fn accept(name: &str, data: &'static [u8]) -> AuthOutcome {
+    AuthOutcome::Accept { identity: identity(name), data: Some(data.into()) }
 }
 
 type AuthFields = (PacketType, u8, Option<String>, Option<Vec<u8>>);
@@ -95,14 +95,16 @@ fn a_challenge_is_sent_as_auth_0x18_with_the_same_method() {
     covers!["MQTT-4.12.0-2", "MQTT-4.12.0-3", "MQTT-4.12.0-5"];
     let (mut exchange, mut rng, mut out) = (handshake(), Rng::new(1), Vec::new());
     let asked = exchange.receive(&connect("STEPS"), &mut rng, &mut out);
-    let Progress::Ask(AuthQuestion::Step { method, data, .. }) = asked else { panic!("{asked:?}") };
+    let Progress::Authenticate(CredentialCheck::Step { method, data, .. }) = asked else {
+        panic!("{asked:?}")
+    };
     assert_eq!((&*method, data.as_deref()), ("STEPS", Some(&b"one"[..])));
-    let more = exchange.authenticated(AuthAnswer::Continue { data: b"two".as_slice().into() }, &mut out);
+    let more = exchange.authenticated(AuthOutcome::Continue { data: b"two".as_slice().into() }, &mut out);
     assert_matches!(more, Progress::More);
     assert_eq!(auth_fields(&out), [steps(PacketType::Auth, 0x18, b"two")]);
     let asked =
         exchange.receive(&auth(Reason::CONTINUE_AUTHENTICATION, "STEPS", b"three"), &mut rng, &mut out);
-    let Progress::Ask(AuthQuestion::Step { data, .. }) = asked else { panic!("{asked:?}") };
+    let Progress::Authenticate(CredentialCheck::Step { data, .. }) = asked else { panic!("{asked:?}") };
     assert_eq!(data.as_deref(), Some(&b"three"[..]));
     let admitted = exchange.authenticated(accept("u", b"four"), &mut out);
     let Progress::Admit(admission) = admitted else { panic!("{admitted:?}") };
@@ -119,7 +121,7 @@ fn an_unexpected_method_or_packet_during_authentication_closes_the_connection() 
     ] {
         let (mut exchange, mut rng, mut out) = (handshake(), Rng::new(1), Vec::new());
         exchange.receive(&connect("STEPS"), &mut rng, &mut out);
-        exchange.authenticated(AuthAnswer::Continue { data: b"two".as_slice().into() }, &mut out);
+        exchange.authenticated(AuthOutcome::Continue { data: b"two".as_slice().into() }, &mut out);
         out.clear();
         let end = exchange.receive(&bytes, &mut rng, &mut out);
         assert_matches!(end, Progress::Close(_));
@@ -127,7 +129,7 @@ fn an_unexpected_method_or_packet_during_authentication_closes_the_connection() 
     }
     let (mut exchange, mut rng, mut out) = (handshake(), Rng::new(1), Vec::new());
     exchange.receive(&connect("STEPS"), &mut rng, &mut out);
-    let end = exchange.authenticated(AuthAnswer::Refuse { reason: Reason::NOT_AUTHORIZED }, &mut out);
+    let end = exchange.authenticated(AuthOutcome::Refuse { reason: Reason::NOT_AUTHORIZED }, &mut out);
     assert_matches!(end, Progress::Close(_));
     assert_eq!(auth_fields(&out), [(PacketType::ConnAck, 0x87, None, None)]);
 }
@@ -150,7 +152,7 @@ fn a_client_may_authenticate_again_with_the_same_method() {
     covers!["MQTT-4.12.1-1", "MQTT-4.12.0-2", "MQTT-4.12.0-5"];
     let (mut node, client) = authenticated_client();
     node.send(client, &auth(Reason::REAUTHENTICATE, "STEPS", b"again"));
-    node.complete_auth(client, AuthAnswer::Continue { data: b"more".as_slice().into() });
+    node.complete_auth(client, AuthOutcome::Continue { data: b"more".as_slice().into() });
     assert_eq!(auth_fields(&node.take(client).concat()), [steps(PacketType::Auth, 0x18, b"more")]);
     node.send(client, &auth(Reason::CONTINUE_AUTHENTICATION, "STEPS", b"x"));
     node.complete_auth(client, accept("u", b"fine"));
@@ -197,7 +199,7 @@ fn re_authentication_applies_the_permissions_of_the_new_credential() {
         if let Some(claims) = claims {
             node.send(client, &auth(Reason::REAUTHENTICATE, "STEPS", b""));
             let identity = Identity { claims, ..identity("u") };
-            node.complete_auth(client, AuthAnswer::Accept { identity, data: None });
+            node.complete_auth(client, AuthOutcome::Accept { identity, data: None });
             node.take(client);
         }
         assert_eq!(node.publish(client, "t", b"", 1), [[0x40, 3, 0, 7, code]]);
@@ -208,17 +210,17 @@ fn re_authentication_applies_the_permissions_of_the_new_credential() {
 fn failed_re_authentication_ends_the_connection() {
     covers!["MQTT-4.12.1-1", "MQTT-4.12.1-2"];
     // The credential is refused, or belongs to a different user.
-    for (answer, code) in [
-        (AuthAnswer::Refuse { reason: Reason::NOT_AUTHORIZED }, 0x87),
-        (AuthAnswer::Refuse { reason: Reason::SERVER_BUSY }, 0x89),
+    for (response, code) in [
+        (AuthOutcome::Refuse { reason: Reason::NOT_AUTHORIZED }, 0x87),
+        (AuthOutcome::Refuse { reason: Reason::SERVER_BUSY }, 0x89),
         // These codes are valid only in CONNACK.
-        (AuthAnswer::Refuse { reason: Reason::BANNED }, 0x87),
-        (AuthAnswer::Refuse { reason: Reason::BAD_USER_NAME_OR_PASSWORD }, 0x87),
+        (AuthOutcome::Refuse { reason: Reason::BANNED }, 0x87),
+        (AuthOutcome::Refuse { reason: Reason::BAD_USER_NAME_OR_PASSWORD }, 0x87),
         (accept("somebody else", b""), 0x87),
     ] {
         let (mut node, client) = authenticated_client();
         node.send(client, &auth(Reason::REAUTHENTICATE, "STEPS", b"again"));
-        node.complete_auth(client, answer);
+        node.complete_auth(client, response);
         assert_eq!(auth_fields(&node.take(client).concat()), [(PacketType::Disconnect, code, None, None)]);
         assert!(!node.is_open(client));
     }

@@ -2,7 +2,7 @@
 //! before the rules changed.
 
 use crate::shard_support::{Client, Node, WillSpec, packet};
-use mast_core::ask::{Answer, Ask};
+use mast_core::admin_request::{AdminRequest, AdminResponse};
 use mast_core::authz::{Action, Conditions, Effect, OrderedRule, QosSet, RuleList, Template};
 use mast_core::codec::Version;
 use mast_core::conn::handshake::Claims;
@@ -68,9 +68,9 @@ fn subscribe(node: &mut Node, client: Client, filter: &str, qos: u8) -> Vec<u8> 
 
 /// The number and total size of a client's queued messages.
 fn queued(node: &mut Node, client: &str) -> (u32, u64) {
-    let ask = || Ask::Session { tenant: TenantId(0), client: client.into() };
-    let info = (0..2).find_map(|shard| match node.ask(shard, ask()) {
-        Answer::Session(info) => Some(info),
+    let request = || AdminRequest::Session { tenant: TenantId(0), client: client.into() };
+    let info = (0..2).find_map(|shard| match node.request(shard, request()) {
+        AdminResponse::Session(info) => Some(info),
         _ => None,
     });
     info.map(|info| (info.queued, info.queued_bytes)).expect("a session")

@@ -3,7 +3,7 @@
 use crate::shard_support::{Client, Node};
 use bytes::BytesMut;
 use mast_core::codec::Version;
-use mast_core::conn::handshake::{AuthAnswer, Progress};
+use mast_core::conn::handshake::{AuthOutcome, Progress};
 use mast_core::connector::{Bridge, BridgeOptions, Route, Session, SessionOptions};
 use mast_core::identity::Identity;
 use mast_core::message::QoS;
@@ -29,7 +29,7 @@ impl Wire {
     fn open(node: &mut Node, connect: &[u8]) -> Wire {
         let (mut handshake, mut out) = (node.handshake(), Vec::new());
         handshake.receive(connect, &mut Rng::new(1), &mut out);
-        let accept = AuthAnswer::Accept { identity: Identity::new(node.tenant, None), data: None };
+        let accept = AuthOutcome::Accept { identity: Identity::new(node.tenant, None), data: None };
         let Progress::Admit(admission) = handshake.authenticated(accept, &mut out) else { panic!("refused") };
         Wire {
             client: node.admit(admission.version, admission),

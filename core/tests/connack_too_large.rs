@@ -3,7 +3,7 @@
 
 use crate::shard_support::Node;
 use mast_core::codec::{Connect, Packet, Property, PropsBuf, Version, Will};
-use mast_core::conn::handshake::{AuthAnswer, Identity, Progress};
+use mast_core::conn::handshake::{AuthOutcome, Identity, Progress};
 use mast_core::ids::TenantId;
 use mast_core::message::QoS;
 use mast_core::rng::Rng;
@@ -51,8 +51,8 @@ fn a_client_whose_maximum_packet_size_excludes_the_connack_is_closed_without_a_s
         let mut node = Node::new(1, Settings::default());
         let (mut handshake, mut out) = (node.handshake(), Vec::new());
         let progress = handshake.receive(&connect(expiry), &mut Rng::new(1), &mut out);
-        assert_matches!(progress, Progress::Ask(_));
-        let accept = AuthAnswer::Accept { identity: Identity::new(TenantId(0), None), data: None };
+        assert_matches!(progress, Progress::Authenticate(_));
+        let accept = AuthOutcome::Accept { identity: Identity::new(TenantId(0), None), data: None };
         let Progress::Admit(admission) = handshake.authenticated(accept, &mut out) else { panic!("admits") };
         let client = node.admit(Version::V5, admission);
         assert!(!node.is_open(client) && node.take(client).is_empty());

@@ -2,7 +2,7 @@
 //! publisher.
 
 use crate::shard_support::Node;
-use mast_core::ask::{Answer, Ask};
+use mast_core::admin_request::{AdminRequest, AdminResponse};
 use mast_core::codec::Version;
 use mast_core::ids::TenantId;
 use mast_core::settings::{OfflineLimits, Settings, WhenFull};
@@ -13,7 +13,9 @@ use mast_core::tenant::registry::Registry;
 fn dropped(node: &mut Node, shards: u16, tenant: u32) -> Vec<Dropped> {
     let mut all = Vec::new();
     for shard in 0..shards {
-        let Answer::Drops(drops) = node.ask(shard, Ask::Drops { tenant: TenantId(tenant) }) else {
+        let AdminResponse::Drops(drops) =
+            node.request(shard, AdminRequest::Drops { tenant: TenantId(tenant) })
+        else {
             panic!("unexpected response")
         };
         all.extend(drops.iter().flat_map(|d| d.iter().cloned()));

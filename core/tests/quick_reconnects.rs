@@ -1,7 +1,7 @@
 //! A CONNECT waits up to two seconds for the QoS 0 publishes of its session's previous connection.
 
 use crate::shard_support::{Client, Node, WillSpec, packet, text};
-use mast_core::ask::Ask;
+use mast_core::admin_request::AdminRequest;
 use mast_core::codec::{Reason, Version};
 use mast_core::settings::Settings;
 use mast_core::sys::Drop;
@@ -118,7 +118,7 @@ fn a_waiting_connect_does_not_outlive_its_tenant() {
     let tenant = node.tenant;
     node.tenancy.registry = node.tenancy.registry.without(tenant);
     node.reconfigure(node.settings.clone());
-    node.ask(0, Ask::EndTenant { tenant });
+    node.request(0, AdminRequest::EndTenant { tenant });
     assert_eq!(connack(&mut node, second), Some(Reason::NOT_AUTHORIZED.0));
     assert!(!node.is_open(second));
 }

@@ -41,7 +41,7 @@ impl Reader {
         loop {
             for bytes in core::mem::take(&mut got) {
                 let frame = codec::cut(&bytes, u32::MAX).expect("well-formed").expect("whole");
-                let answer = match codec::decode(&frame, Version::V5).expect("well-formed") {
+                let response = match codec::decode(&frame, Version::V5).expect("well-formed") {
                     Packet::Publish(p) => {
                         let id = p.packet_id.to_be_bytes();
                         let second = bytes[0] & 4 != 0;
@@ -63,7 +63,7 @@ impl Reader {
                 };
                 if answers > 0 {
                     answers -= 1;
-                    node.send(client, &answer);
+                    node.send(client, &response);
                 }
             }
             got = node.take(client);

@@ -1,8 +1,8 @@
 //! A session's purge is confirmed only if a crash cannot bring its messages back.
 
 use crate::shard_support::Node;
-use mast_core::ask::inspect::{Inspected, Inspection};
-use mast_core::ask::{Answer, Ask};
+use mast_core::admin_request::inspect::{Inspected, Inspection};
+use mast_core::admin_request::{AdminRequest, AdminResponse};
 use mast_core::codec::Version;
 use mast_core::settings::Settings;
 use mast_core::store::key::Space;
@@ -26,8 +26,8 @@ fn node_with_backlog(is_online: bool) -> Node {
     node
 }
 
-fn purge(node: &mut Node) -> Answer {
-    node.ask(0, Ask::Inspect(Inspection::Purge { tenant: node.tenant, client: "reader".into() }))
+fn purge(node: &mut Node) -> AdminResponse {
+    node.request(0, AdminRequest::Inspect(Inspection::Purge { tenant: node.tenant, client: "reader".into() }))
 }
 
 #[test]
@@ -35,9 +35,9 @@ fn a_purge_fails_until_its_cursor_can_be_stored() {
     for (is_online, survivors) in [(true, &["a"][..]), (false, &[])] {
         let mut node = node_with_backlog(is_online);
         node.refused_space = Some(Space::Cursor);
-        assert_matches!(purge(&mut node), Answer::Failed(_), "online: {is_online}");
+        assert_matches!(purge(&mut node), AdminResponse::Failed(_), "online: {is_online}");
         node.refused_space = None;
-        assert_matches!(purge(&mut node), Answer::Inspected(Inspected::Count(0)));
+        assert_matches!(purge(&mut node), AdminResponse::Inspected(Inspected::Count(0)));
         node.crash();
         let reader = node.connect(Version::V5, "reader", 60);
         assert_eq!(node.messages(reader), survivors);

@@ -5,8 +5,8 @@
 #[allow(dead_code, unused_imports, reason = "the other test binary uses the rest")]
 mod shard_support;
 
-use mast_core::ask::inspect::{Inspected, Inspection};
-use mast_core::ask::{Answer, Ask};
+use mast_core::admin_request::inspect::{Inspected, Inspection};
+use mast_core::admin_request::{AdminRequest, AdminResponse};
 use mast_core::codec::Version;
 use mast_core::declared::StreamPolicy;
 use mast_core::ids::TenantId;
@@ -119,7 +119,7 @@ fn create_and_delete_tenant(node: &mut Node) {
     node.tenancy.registry = node.tenancy.registry.without(tenant);
     node.reconfigure(node.settings.clone());
     for shard in 0..node.shards.len() as u16 {
-        node.ask(shard, Ask::ForgetTenant { tenant });
+        node.request(shard, AdminRequest::ForgetTenant { tenant });
     }
 }
 
@@ -159,7 +159,7 @@ fn periodic_work_and_new_limits_allocate_nothing_for_deleted_tenants() {
         node.advance_ms(60_000);
         let before = ALLOCATED.get();
         node.advance_ms(60_000);
-        node.ask(0, Ask::Inspect(Inspection::Totals));
+        node.request(0, AdminRequest::Inspect(Inspection::Totals));
         node.tenancy.limits = Limits::default();
         node.reconfigure(node.settings.clone());
         ALLOCATED.get() - before
@@ -171,8 +171,8 @@ fn periodic_work_and_new_limits_allocate_nothing_for_deleted_tenants() {
 fn reading_the_meters_takes_no_steps_for_deleted_tenants() {
     let mut node = node_with_limits(1);
     (0..2100).for_each(|_| create_and_delete_tenant(&mut node));
-    let answer = node.ask(0, Ask::Inspect(Inspection::Meters { from: 0 }));
-    assert_matches!(answer, Answer::Inspected(Inspected::Meters(_, None)));
+    let response = node.request(0, AdminRequest::Inspect(Inspection::Meters { from: 0 }));
+    assert_matches!(response, AdminResponse::Inspected(Inspected::Meters(_, None)));
 }
 
 #[test]
@@ -183,7 +183,7 @@ fn a_shard_stops_reporting_the_low_water_mark_of_a_deleted_tenant() {
     node.reconfigure(Settings::default());
     node.tenancy.registry = node.tenancy.registry.without(tenant);
     node.reconfigure(Settings::default());
-    node.ask(0, Ask::ForgetTenant { tenant });
+    node.request(0, AdminRequest::ForgetTenant { tenant });
     node.floors.clear();
     node.advance_ms(60_000);
     assert!(node.floors.contains_key(&(0, TenantId(0))));

@@ -35,8 +35,8 @@ fn scan_all(index: &RetainedIndex<u32>, filter: &str, step: u32) -> Vec<(String,
     loop {
         assert!(!cursor.is_done());
         let mut budget = step;
-        let answer = index.scan(&mut cursor, &mut budget, &mut out);
-        if answer == ScanStep::Done {
+        let response = index.scan(&mut cursor, &mut budget, &mut out);
+        if response == ScanStep::Done {
             assert!(cursor.is_done());
             return out;
         }

@@ -22,12 +22,12 @@ fn a_publish_is_refused_if_its_user_properties_exceed_the_count_or_size_limit() 
         let all: Vec<u8> =
             properties.iter().flat_map(|(k, v)| [&[0x26][..], &text(k), &text(v)].concat()).collect();
         node.send(sender, &packet(0x32, &[&text("t"), &[0, 1], &[all.len() as u8], &all, b"x"]));
-        let answer = node.take(sender);
-        let refused = answer.iter().any(|p| p.contains(&0x97));
+        let response = node.take(sender);
+        let refused = response.iter().any(|p| p.contains(&0x97));
         assert_eq!(
             (refused, node.messages(receiver).len()),
             (!passes, usize::from(passes)),
-            "{properties:?}: {answer:02x?}"
+            "{properties:?}: {response:02x?}"
         );
     }
 }

@@ -2,14 +2,14 @@
 //! do, instead of those of [`crate::world`].
 //!
 //! A model client is an MQTT client without I/O: the caller moves its bytes and supplies the time. Whatever it sends or
-//! receives is recorded as a fact. Each fact updates the delivery tracker (`ledger`) and is then checked by the oracles
+//! receives is recorded as a fact. Each fact updates the delivery tracker (`tracker`) and is then checked by the oracles
 //! (`judges`). Callers name the harness `book`.
 
 use crate::client::{Client, Ctx};
 use crate::facts::{End, Fact, Uid};
-use crate::ledger::DeliveryTracker;
 use crate::oracles::{FinalState, Oracles};
 use crate::scenario::{ClientSpec, Role};
+use crate::tracker::DeliveryTracker;
 use mast_core::sys::DROPS;
 use std::collections::BTreeMap;
 
@@ -24,7 +24,7 @@ pub struct ClientHarness {
     /// All facts so far, with their times in µs.
     pub facts: Vec<(u64, Fact)>,
     /// The delivery tracker, which derives the expected broker state from the facts.
-    pub ledger: DeliveryTracker,
+    pub tracker: DeliveryTracker,
     /// The oracles, which check each fact as it is recorded.
     pub judges: Oracles,
     /// The first protocol violation by the broker that a client detected.
@@ -40,7 +40,7 @@ impl ClientHarness {
         ClientHarness {
             clients: specs.iter().enumerate().map(client).collect(),
             facts: Vec::new(),
-            ledger: DeliveryTracker::new(specs),
+            tracker: DeliveryTracker::new(specs),
             judges: Oracles::default(),
             wire_violation: None,
             next_link: 0,
@@ -61,11 +61,11 @@ impl ClientHarness {
         at: u64,
         f: impl FnOnce(&mut Client, &mut Ctx<'_>),
     ) -> (Vec<u8>, bool) {
-        self.ledger.now = at;
+        self.tracker.now = at;
         let mut ctx = Ctx {
             facts: &mut self.facts,
             judges: &mut self.judges,
-            ledger: &mut self.ledger,
+            tracker: &mut self.tracker,
             out: Vec::new(),
             broken: None,
             close: false,
@@ -80,9 +80,9 @@ impl ClientHarness {
 
     /// Records a fact that does not come from a client's code, such as a crash of a host.
     pub fn note(&mut self, at: u64, fact: Fact) {
-        self.ledger.now = at;
-        self.ledger.take(&fact);
-        self.judges.take(&fact, &self.ledger);
+        self.tracker.now = at;
+        self.tracker.take(&fact);
+        self.judges.take(&fact, &self.tracker);
         self.facts.push((at, fact));
     }
 
@@ -98,7 +98,7 @@ impl ClientHarness {
 
     /// Runs the final checks. Call it once faults have stopped, all clients are connected and there is no traffic.
     pub fn at_rest(&mut self, rest: &FinalState) {
-        self.judges.at_rest(&self.ledger, rest);
+        self.judges.at_rest(&self.tracker, rest);
     }
 
     /// Builds the broker's final state from what clients observed. The retained messages are those that observers
@@ -106,7 +106,7 @@ impl ClientHarness {
     /// reason.
     #[must_use]
     pub fn observed_final_state(&self, drops: &BTreeMap<String, u64>) -> FinalState {
-        let is_observer = |client: usize| self.ledger.clients[client].role == Role::Observer;
+        let is_observer = |client: usize| self.tracker.clients[client].role == Role::Observer;
         let subscribes_to_all = |fact: &Fact| {
             matches!(fact, Fact::SubscribeSent { client, filters, .. }
                 if is_observer(*client) && filters.iter().any(|f| f.filter == "#"))
@@ -115,7 +115,7 @@ impl ClientHarness {
         let retained: BTreeMap<(u8, String), Option<Uid>> = after_subscribe
             .filter_map(|(_, fact)| match fact {
                 Fact::Delivered(d) if d.retain && is_observer(d.client) => {
-                    Some(((self.ledger.clients[d.client].tenant, d.topic.clone()), d.uid))
+                    Some(((self.tracker.clients[d.client].tenant, d.topic.clone()), d.uid))
                 }
                 _ => None,
             })
@@ -124,10 +124,10 @@ impl ClientHarness {
         let drops = DROPS.map(|(_, reason)| drops.get(reason).copied().unwrap_or(0));
         // Metrics name no receiver, and a crash loses the count of expired messages.
         let count = |reason| match reason {
-            mast_core::sys::Drop::Expired if self.ledger.crashes > 0 => u32::MAX.into(),
+            mast_core::sys::Drop::Expired if self.tracker.crashes > 0 => u32::MAX.into(),
             _ => drops[reason as usize],
         };
-        let tenants = self.ledger.clients.iter().map(|client| client.tenant);
+        let tenants = self.tracker.clients.iter().map(|client| client.tenant);
         let gaps = tenants
             .flat_map(|tenant| DROPS.map(|(reason, _)| ((reason, tenant, String::new()), count(reason))))
             .collect();

@@ -110,7 +110,7 @@ pub fn judge(lines: &[Line]) -> Result<Tally, GuaranteeViolation> {
         return Err(breach(lines, 0, "history", "the first line is not a `run` entry"));
     };
     let mut book = ClientHarness::new(&setup.clients);
-    book.ledger.clustered = setup.clustered;
+    book.tracker.clustered = setup.clustered;
     let mut tally = Tally::default();
     let mut time = 0;
     for (number, (at, entry)) in lines.iter().enumerate().skip(1) {
@@ -121,10 +121,10 @@ pub fn judge(lines: &[Line]) -> Result<Tally, GuaranteeViolation> {
         match entry {
             Entry::Run(_) => return Err(breach(lines, number, "history", "unexpected second `run` entry")),
             Entry::Publication(publication) => {
-                if publication.uid as usize != book.ledger.publications.len() {
+                if publication.uid as usize != book.tracker.publications.len() {
                     return Err(breach(lines, number, "history", "publication uid is out of sequence"));
                 }
-                book.ledger.publications.push(publication.clone());
+                book.tracker.publications.push(publication.clone());
             }
             Entry::Fact(fact) => {
                 if let Err(how) = check_references(fact, &book) {
@@ -134,12 +134,12 @@ pub fn judge(lines: &[Line]) -> Result<Tally, GuaranteeViolation> {
             }
             Entry::Fault(_) => {}
             Entry::StoreTrouble(_) => {
-                book.ledger.now = *at;
-                book.ledger.harm();
+                book.tracker.now = *at;
+                book.tracker.harm();
             }
             Entry::Broken(promise, how) => return Err(breach(lines, number, promise, how)),
             Entry::AtRest(drops) => {
-                book.ledger.now = *at;
+                book.tracker.now = *at;
                 let rest = book.observed_final_state(drops);
                 book.at_rest(&rest);
                 tally.rests += 1;
@@ -155,17 +155,17 @@ pub fn judge(lines: &[Line]) -> Result<Tally, GuaranteeViolation> {
 
 impl Tally {
     fn count(&mut self, book: &ClientHarness) {
-        let ledger = &book.ledger;
-        self.acknowledged = ledger.publications.iter().filter(|p| p.acked_at.is_some()).count();
-        self.crashes = ledger.crashes;
-        let fully_known = |s: &&crate::ledger::SessionFacts| s.online && !s.subscriptions_unknown;
-        self.whole_sessions = ledger.sessions.iter().filter(fully_known).count();
+        let tracker = &book.tracker;
+        self.acknowledged = tracker.publications.iter().filter(|p| p.acked_at.is_some()).count();
+        self.crashes = tracker.crashes;
+        let fully_known = |s: &&crate::tracker::SessionFacts| s.online && !s.subscriptions_unknown;
+        self.whole_sessions = tracker.sessions.iter().filter(fully_known).count();
         for (_, fact) in &book.facts {
             match fact {
                 Fact::Delivered(d) => {
                     self.deliveries += 1;
                     self.wills +=
-                        usize::from(d.uid.is_some_and(|uid| ledger.publications[uid as usize].will));
+                        usize::from(d.uid.is_some_and(|uid| tracker.publications[uid as usize].will));
                 }
                 Fact::Connected { present: true, .. } => self.resumed += 1,
                 _ => {}
@@ -182,7 +182,7 @@ fn check_references(fact: &Fact, book: &ClientHarness) -> Result<(), &'static st
     }
     // A delivery of an unknown publication is a broker bug, which an oracle reports.
     let delivered = matches!(fact, Fact::Delivered(_));
-    if !delivered && subject.uid.is_some_and(|uid| uid as usize >= book.ledger.publications.len()) {
+    if !delivered && subject.uid.is_some_and(|uid| uid as usize >= book.tracker.publications.len()) {
         return Err("unknown publication");
     }
     Ok(())

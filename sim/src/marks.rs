@@ -181,7 +181,7 @@ impl Marks {
                 self.hit("a group delivery was in doubt")
             }
             PeerMsg::GroupRecall { .. } => self.hit("a group member was recalled"),
-            PeerMsg::GroupAsk { .. } => self.hit("a group member was asked whether it is still there"),
+            PeerMsg::GroupRequest { .. } => self.hit("a group member was asked whether it is still there"),
             PeerMsg::Full { full: true, .. } => self.hit("a session was full on another shard"),
             PeerMsg::Full { full: false, .. }
             | PeerMsg::Remains { .. }

@@ -17,13 +17,13 @@ pub fn shrink(scenario: &Scenario, oracle: &str, budget: u32) -> Scenario {
         run(candidate).failure.is_some_and(|f| f.oracle == oracle)
     };
     let size = |s: &Scenario| {
-        s.ops.len() + s.faults.len() + s.rights.len() + s.limits.len() + s.topology.clients.len()
+        s.ops.len() + s.faults.len() + s.permissions.len() + s.limits.len() + s.topology.clients.len()
     };
     loop {
         let before = size(&best);
         remove_chunks(&mut best, &mut runs_left, &mut still_fails, |s| &mut s.ops);
         remove_chunks(&mut best, &mut runs_left, &mut still_fails, |s| &mut s.faults);
-        remove_chunks(&mut best, &mut runs_left, &mut still_fails, |s| &mut s.rights);
+        remove_chunks(&mut best, &mut runs_left, &mut still_fails, |s| &mut s.permissions);
         remove_chunks(&mut best, &mut runs_left, &mut still_fails, |s| &mut s.limits);
         simplify(&mut best, &mut runs_left, &mut still_fails);
         if runs_left == 0 || size(&best) == before {

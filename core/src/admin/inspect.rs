@@ -2,8 +2,8 @@
 
 use crate::activity::contains;
 use crate::admin::{MAX_SESSIONS_VISITED, queue};
-use crate::ask::inspect::{GroupInfo, Inspected, Inspection, Totals};
-use crate::ask::{Answer, SubscriptionInfo};
+use crate::admin_request::inspect::{GroupInfo, Inspected, Inspection, Totals};
+use crate::admin_request::{AdminResponse, SubscriptionInfo};
 use crate::clients::Clients;
 use crate::context::Context;
 use crate::group::Groups;
@@ -106,8 +106,8 @@ pub(crate) fn run(
     persistence: &mut Persistence,
     token: u64,
     inspection: Inspection,
-) -> Option<Answer> {
-    Some(Answer::Inspected(match inspection {
+) -> Option<AdminResponse> {
+    Some(AdminResponse::Inspected(match inspection {
         Inspection::Totals => totals(cx),
         Inspection::CollectTraffic { from } => super::meters::collect_traffic(cx, from),
         Inspection::Meters { from } => super::meters::read(cx, from),
@@ -134,7 +134,7 @@ pub(crate) fn run(
                 .of_tenant(tenant)
                 .find(|group| group.name == name && group.filter == filter && group.feed.is_behind())
             else {
-                return Some(Answer::Inspected(Inspected::Count(0)));
+                return Some(AdminResponse::Inspected(Inspected::Count(0)));
             };
             let read = group.measurement(&cx.clients, Measurement::Count);
             cx.read(Op::Inspect { token, purpose: AdminRead::Count }, read);
@@ -170,13 +170,13 @@ pub(crate) fn run(
             return cx
                 .tenants
                 .client(tenant, &client)
-                .map_or(Some(Answer::Missing), |id| queue::peek(cx, token, id));
+                .map_or(Some(AdminResponse::Missing), |id| queue::peek(cx, token, id));
         }
         Inspection::Purge { tenant, client } => {
             return cx
                 .tenants
                 .client(tenant, &client)
-                .map_or(Some(Answer::Missing), |id| queue::purge(cx, persistence, token, id));
+                .map_or(Some(AdminResponse::Missing), |id| queue::purge(cx, persistence, token, id));
         }
     }))
 }

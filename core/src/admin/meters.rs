@@ -1,6 +1,6 @@
 //! Reads the tenants' billable usage, in steps of bounded size.
 
-use crate::ask::inspect::{Inspected, Meters};
+use crate::admin_request::inspect::{Inspected, Meters};
 use crate::context::Context;
 use alloc::vec::Vec;
 

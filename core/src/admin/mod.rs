@@ -1,5 +1,5 @@
 //! Admin queries that read a shard's state, and the purge of a session's queue. The requests and responses are in
-//! [`crate::ask`].
+//! [`crate::request`].
 
 pub(crate) mod inspect;
 pub(crate) mod lockout;

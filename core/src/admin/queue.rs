@@ -1,8 +1,8 @@
 //! Shows and purges the messages that a session is owed.
 
 use crate::admin::stored_purge;
-use crate::ask::Answer;
-use crate::ask::inspect::{HistoryPage, Inspected};
+use crate::admin_request::AdminResponse;
+use crate::admin_request::inspect::{HistoryPage, Inspected};
 use crate::clients::{Clients, Followup};
 use crate::context::Context;
 use crate::delivery::{offline, pages};
@@ -25,7 +25,7 @@ const MAX_FURTHER_PAGES: u64 = 128;
 /// It reads no further page once it holds this much.
 const ENOUGH_BYTES: usize = 256 << 10;
 
-pub(super) fn peek(cx: &mut Context, token: u64, id: SessionId) -> Option<Answer> {
+pub(super) fn peek(cx: &mut Context, token: u64, id: SessionId) -> Option<AdminResponse> {
     // A connected session may have paused because its window does not fit into memory.
     if !cx.clients.is_attached(id)
         && let Some(read) = pages::missing_bodies_read(&mut cx.clients, id)
@@ -36,7 +36,7 @@ pub(super) fn peek(cx: &mut Context, token: u64, id: SessionId) -> Option<Answer
     peek_with(cx, token, id, Vec::new())
 }
 
-fn peek_with(cx: &mut Context, token: u64, id: SessionId, bodies: Vec<LogEntry>) -> Option<Answer> {
+fn peek_with(cx: &mut Context, token: u64, id: SessionId, bodies: Vec<LogEntry>) -> Option<AdminResponse> {
     if !cx.clients.session(id)?.feed().is_behind() {
         return shown(&mut cx.clients, id, &bodies, &[]);
     }
@@ -53,10 +53,10 @@ fn peek_page(
     id: SessionId,
     mut progress: PeekProgress,
     result: ReadResult,
-) -> Option<Answer> {
-    let Some(page) = result.into_page() else { return Some(Answer::ReadFailed) };
+) -> Option<AdminResponse> {
+    let Some(page) = result.into_page() else { return Some(AdminResponse::ReadFailed) };
     let is_last = page.upto.covers_all(&cx.clients.head);
-    let Some(session) = cx.clients.session(id) else { return Some(Answer::Missing) };
+    let Some(session) = cx.clients.session(id) else { return Some(AdminResponse::Missing) };
     let mut has_skipped = progress.further_pages > 0;
     for entry in page.entries {
         if session.receives_only_live(entry.message.stored_props()) {
@@ -72,7 +72,7 @@ fn peek_page(
     if is_done || !has_skipped || session.have_log_filters_changed() {
         if has_skipped && !is_last && progress.queued.is_empty() {
             // The rest of the log may hold queued messages, so an empty list could be wrong.
-            return Some(Answer::Busy);
+            return Some(AdminResponse::Busy);
         }
         return shown(&mut cx.clients, id, &progress.bodies, &progress.queued);
     }
@@ -82,7 +82,12 @@ fn peek_page(
     None
 }
 
-fn shown(clients: &mut Clients, id: SessionId, bodies: &[LogEntry], logged: &[LogEntry]) -> Option<Answer> {
+fn shown(
+    clients: &mut Clients,
+    id: SessionId,
+    bodies: &[LogEntry],
+    logged: &[LogEntry],
+) -> Option<AdminResponse> {
     let (now, session) = (clients.now.wall, clients.session(id)?);
     let unread =
         logged.iter().filter(|entry| !session.feed().read_pos().covers(entry.seq.partition(), entry.seq));
@@ -98,7 +103,7 @@ fn shown(clients: &mut Clients, id: SessionId, bodies: &[LogEntry], logged: &[Lo
     });
     let all = inflight
         .chain(unsent.filter(|message| !message.is_expired(now)).map(|message| (message.clone(), false)));
-    Some(Answer::Inspected(Inspected::Queue(all.take(MAX_SHOWN).collect())))
+    Some(AdminResponse::Inspected(Inspected::Queue(all.take(MAX_SHOWN).collect())))
 }
 
 /// Retained messages and those of shared groups stay, because their senders track them.
@@ -107,10 +112,10 @@ pub(super) fn purge(
     persistence: &mut Persistence,
     token: u64,
     id: SessionId,
-) -> Option<Answer> {
+) -> Option<AdminResponse> {
     let session = cx.clients.session(id)?;
     if session.is_reloading() {
-        return Some(Answer::Busy);
+        return Some(AdminResponse::Busy);
     }
     let count =
         session.feed_mut().retain(|queued| !matches!(queued.source, Source::Log | Source::Live)) as u64;
@@ -126,7 +131,7 @@ fn purge_log(
     id: SessionId,
     end: Position,
     count: u64,
-) -> Option<Answer> {
+) -> Option<AdminResponse> {
     let session = cx.clients.session(id)?;
     if session.feed().is_behind() && !session.feed().read_pos().covers_all(&end) {
         let read = pages::log_read(&mut cx.clients, id)?.page();
@@ -150,7 +155,7 @@ fn purge_log(
         stored_purge::begin(cx, token, id, count);
         return None;
     }
-    Some(Answer::Inspected(Inspected::Count(count)))
+    Some(AdminResponse::Inspected(Inspected::Count(count)))
 }
 
 /// Continues an admin request after its read. Returns `None` if another read follows.
@@ -161,14 +166,15 @@ pub(crate) fn finish(
     persistence: &mut Persistence,
     (op, token): (OpId, u64),
     result: ReadResult,
-) -> Option<Answer> {
-    let failed = Some(Answer::ReadFailed);
+) -> Option<AdminResponse> {
+    let failed = Some(AdminResponse::ReadFailed);
     match purpose {
-        AdminRead::Count => {
-            result.into_measured().map(|found| Answer::Inspected(Inspected::Count(found.kept))).or(failed)
-        }
+        AdminRead::Count => result
+            .into_measured()
+            .map(|found| AdminResponse::Inspected(Inspected::Count(found.kept)))
+            .or(failed),
         AdminRead::Peek(id) => peek_page(cx, token, id, PeekProgress::default(), result),
-        AdminRead::Bodies(id) if cx.clients.session(id).is_none() => Some(Answer::Missing),
+        AdminRead::Bodies(id) if cx.clients.session(id).is_none() => Some(AdminResponse::Missing),
         AdminRead::Bodies(id) => {
             result.into_page().map_or(failed, |page| peek_with(cx, token, id, page.entries))
         }
@@ -177,7 +183,7 @@ pub(crate) fn finish(
         }
         AdminRead::PeekFurther(id, progress) => peek_page(cx, token, id, *progress, result),
         AdminRead::Purge(id, end, count) if pages::take_read(&mut cx.clients, op, id) => {
-            let answer = result.into_page().map_or(failed, |page| {
+            let response = result.into_page().map_or(failed, |page| {
                 let mut dropped = 0;
                 if !pages::subscribed_since(&mut cx.clients, id) {
                     pages::take_page(cx, id, page, |_, _| dropped += 1);
@@ -186,12 +192,12 @@ pub(crate) fn finish(
                 purge_log(cx, persistence, token, id, end, count + dropped)
             });
             pages::read_next(cx, quotas, id);
-            answer
+            response
         }
         AdminRead::History(end) => result
             .into_page()
             .map(|page| {
-                Answer::Inspected(Inspected::History(HistoryPage {
+                AdminResponse::Inspected(Inspected::History(HistoryPage {
                     has_gap: page.trimmed > 0 || !page.lost.is_empty(),
                     is_last: page.upto.covers_all(&end),
                     messages: page.entries.into_iter().map(|entry| entry.message).collect(),
@@ -199,6 +205,6 @@ pub(crate) fn finish(
                 }))
             })
             .or(failed),
-        AdminRead::Purge(..) => Some(Answer::Busy),
+        AdminRead::Purge(..) => Some(AdminResponse::Busy),
     }
 }

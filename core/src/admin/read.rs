@@ -1,7 +1,7 @@
 //! Read-only admin queries.
 
 use crate::admin::{MAX_SESSIONS_VISITED, MAX_TOPICS_VISITED};
-use crate::ask::{Answer, ConnectionInfo, SessionFilter, SessionInfo, SubscriptionInfo};
+use crate::admin_request::{AdminResponse, ConnectionInfo, SessionFilter, SessionInfo, SubscriptionInfo};
 use crate::clients::Clients;
 use crate::context::Context;
 use crate::delivery::pages;
@@ -38,7 +38,7 @@ pub(crate) fn list_sessions(
     from: u32,
     max: u32,
     filter: &SessionFilter,
-) -> Answer {
+) -> AdminResponse {
     let mut found = Vec::new();
     let mut next = None;
     for (visited, (id, held)) in clients.sessions.iter_from(from).enumerate() {
@@ -51,7 +51,7 @@ pub(crate) fn list_sessions(
         }
     }
     let sessions = found.into_iter().filter_map(|id| session_info(clients, id)).collect();
-    Answer::Sessions { sessions, next }
+    AdminResponse::Sessions { sessions, next }
 }
 
 pub(crate) fn one_session(
@@ -59,9 +59,9 @@ pub(crate) fn one_session(
     tenants: &Tenants,
     tenant: TenantId,
     client: &str,
-) -> Answer {
+) -> AdminResponse {
     let info = tenants.client(tenant, client).and_then(|id| session_info(clients, id));
-    info.map_or(Answer::Missing, |info| Answer::Session(Box::new(info)))
+    info.map_or(AdminResponse::Missing, |info| AdminResponse::Session(Box::new(info)))
 }
 
 /// Returns `None` if the response has to wait for the store.
@@ -71,7 +71,7 @@ pub(crate) fn count_backlog(
     token: u64,
     tenant: TenantId,
     client: &str,
-) -> Option<Answer> {
+) -> Option<AdminResponse> {
     let behind = cx
         .tenants
         .client(tenant, client)
@@ -110,8 +110,8 @@ pub(crate) fn backlog_counted(
         info.queued = in_memory.queued.saturating_add(u32::try_from(*kept).unwrap_or(u32::MAX));
         info.queued_bytes = in_memory.queued_bytes.saturating_add(*kept_bytes);
     }
-    let answer = info.map_or(Answer::Missing, |info| Answer::Session(Box::new(info)));
-    effects.push(Effect::Answer { token, answer });
+    let response = info.map_or(AdminResponse::Missing, |info| AdminResponse::Session(Box::new(info)));
+    effects.push(Effect::AdminResponse { token, response });
 }
 
 fn session_info(clients: &mut Clients, id: SessionId) -> Option<SessionInfo> {
@@ -155,16 +155,16 @@ pub(crate) fn list_subscriptions(
     client: &str,
     after: Option<&str>,
     max: u32,
-) -> Answer {
-    let Some(id) = tenants.client(tenant, client) else { return Answer::Missing };
-    let Some(session) = clients.live_session(id) else { return Answer::Missing };
+) -> AdminResponse {
+    let Some(id) = tenants.client(tenant, client) else { return AdminResponse::Missing };
+    let Some(session) = clients.live_session(id) else { return AdminResponse::Missing };
     let from = after.map_or(Bound::Unbounded, Bound::Excluded);
     let mut rest = session.subscriptions().range::<str, _>((from, Bound::Unbounded));
     let page = rest.by_ref().take(max as usize);
     let subscriptions = page
         .map(|(filter, s)| SubscriptionInfo { filter: filter.clone(), options: s.options(), id: s.id() })
         .collect();
-    Answer::Subscriptions { subscriptions, more: rest.next().is_some() }
+    AdminResponse::Subscriptions { subscriptions, more: rest.next().is_some() }
 }
 
 /// Returns `None` if the answer is sent separately.
@@ -174,9 +174,9 @@ pub(crate) fn list_retained(
     tenant: TenantId,
     mut cursor: Box<RetainedCursor>,
     max: u32,
-) -> Option<Answer> {
+) -> Option<AdminResponse> {
     let now = cx.clients.now.wall;
-    let Some(state) = cx.tenants.state_mut(tenant) else { return Some(Answer::Missing) };
+    let Some(state) = cx.tenants.state_mut(tenant) else { return Some(AdminResponse::Missing) };
     let (mut budget, mut entries) = (MAX_TOPICS_VISITED, Entries::default());
     let step = state.retained.scan_with(&mut cursor, &mut budget, |topic, retained| {
         if retained.expires > now {

@@ -1,7 +1,7 @@
 //! Delays the response to a session's purge until its cursor is stored. A crash before that would bring the messages back.
 
-use crate::ask::Answer;
-use crate::ask::inspect::Inspected;
+use crate::admin_request::AdminResponse;
+use crate::admin_request::inspect::Inspected;
 use crate::context::Context;
 use crate::ids::SessionId;
 use crate::pending::ops::{AdminCommit, Op, PendingPurge};
@@ -34,7 +34,7 @@ pub(crate) fn committed(
     token: u64,
     purge: PendingPurge,
     result: &CommitResult,
-) -> Option<Answer> {
+) -> Option<AdminResponse> {
     let is_done = matches!(result, CommitResult::Done { .. });
     let is_clustered = cx.is_clustered();
     let session = cx.clients.session(purge.session);
@@ -45,12 +45,12 @@ pub(crate) fn committed(
             None => !is_clustered,
         };
     if is_done && is_stored {
-        return Some(Answer::Inspected(Inspected::Count(purge.count)));
+        return Some(AdminResponse::Inspected(Inspected::Count(purge.count)));
     }
     let may_succeed = is_done || matches!(result, CommitResult::Refused(Refusal::Conflict { .. }));
     if may_succeed && session.is_some() && purge.attempts < MAX_ATTEMPTS {
         commit(cx, token, purge);
         return None;
     }
-    Some(Answer::Failed(CommitResult::Unknown))
+    Some(AdminResponse::Failed(CommitResult::Unknown))
 }

@@ -3,14 +3,14 @@
 //!
 //! Each link has a local shard number above this node's own, so senders need not know where a shard is.
 //!
-//! Messages travel as `Letter`s, which are numbered from 1 within an epoch. Each also acknowledges the last
+//! Messages travel as `SequencedMessage`s, which are numbered from 1 within an epoch. Each also acknowledges the last
 //! message that its sender has received in order. The receiver discards any message that is not the next one,
 //! and the sender retransmits all that are unacknowledged.
 
 use crate::effect::Effect;
 use crate::ids::{NodeId, ShardIx, TenantId};
 use crate::peer::PeerMsg;
-use crate::peer::sequenced::Letter;
+use crate::peer::sequenced::SequencedMessage;
 use crate::time::Mono;
 use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -30,48 +30,48 @@ struct Link {
     shard: ShardIx,
     /// This side's epoch: the time at which the link was opened, in µs, followed by the low 8 bits of the
     /// link's index.
-    run: u64,
+    epoch: u64,
     /// Messages sent but not yet acknowledged.
-    out: VecDeque<Letter>,
+    out: VecDeque<SequencedMessage>,
     /// The last retransmitted sequence number if more messages were queued after it; otherwise 0.
     repeated: u64,
     /// The sequence number of the last message sent.
     sent: u64,
     /// The peer's epoch, and the sequence number of the last message received from it in order.
-    heard: (u64, u64),
+    acknowledged: (u64, u64),
     /// A message has arrived since this side last sent an acknowledgement.
     ack_due: bool,
     /// The peer is dead or was declared dead. Later traffic uses a new link.
     closed: bool,
 }
 
-crate::field::fields! { Link { node, shard, run, out, repeated, sent, heard, ack_due, closed } }
+crate::field::fields! { Link { node, shard, epoch, out, repeated, sent, acknowledged, ack_due, closed } }
 
 impl Link {
-    /// Whether `letter` starts a new epoch that does not continue from the acknowledged sequence. If so, the peer has
+    /// Whether `sequenced` starts a new epoch that does not continue from the acknowledged sequence. If so, the peer has
     /// declared this node dead and discarded its link state.
-    fn is_reset_by(&self, letter: &Letter) -> bool {
+    fn is_reset_by(&self, sequenced: &SequencedMessage) -> bool {
         let confirmed = self.sent - self.out.len() as u64;
-        let is_new = self.heard.0 > 0 && letter.run > self.heard.0;
-        is_new && (letter.heard.0 != self.run || letter.heard.1 < confirmed)
+        let is_new = self.acknowledged.0 > 0 && sequenced.epoch > self.acknowledged.0;
+        is_new && (sequenced.acknowledged.0 != self.epoch || sequenced.acknowledged.1 < confirmed)
     }
 
     /// Returns the oldest unacknowledged messages for retransmission.
-    fn retransmission(&mut self) -> Vec<Letter> {
-        let (heard, more) = (self.heard, self.out.len() > RESEND_MAX);
-        let letters = self.out.iter_mut().take(RESEND_MAX).map(|letter| {
-            letter.heard = heard;
-            letter.clone()
+    fn retransmission(&mut self) -> Vec<SequencedMessage> {
+        let (acknowledged, more) = (self.acknowledged, self.out.len() > RESEND_MAX);
+        let sequenced_messages = self.out.iter_mut().take(RESEND_MAX).map(|sequenced| {
+            sequenced.acknowledged = acknowledged;
+            sequenced.clone()
         });
-        let letters: Vec<Letter> = letters.collect();
-        self.repeated = letters.last().filter(|_| more).map_or(0, |last| last.number);
-        letters
+        let sequenced_messages: Vec<SequencedMessage> = sequenced_messages.collect();
+        self.repeated = sequenced_messages.last().filter(|_| more).map_or(0, |last| last.number);
+        sequenced_messages
     }
 
     /// Handles a cumulative acknowledgement. If `upto` is exactly the end of the last retransmission, a message was lost and
     /// the peer discarded all later ones. The next batch is then returned immediately, or a busy link would never catch up.
-    fn confirm(&mut self, upto: u64) -> Vec<Letter> {
-        while self.out.front().is_some_and(|letter| letter.number <= upto) {
+    fn confirm(&mut self, upto: u64) -> Vec<SequencedMessage> {
+        while self.out.front().is_some_and(|sequenced| sequenced.number <= upto) {
             self.out.pop_front();
         }
         if self.repeated > 0 && self.repeated == upto { self.retransmission() } else { Vec::new() }
@@ -79,7 +79,7 @@ impl Link {
 
     /// When the link was opened.
     fn begun(&self) -> Mono {
-        Mono(self.run >> 8)
+        Mono(self.epoch >> 8)
     }
 
     fn close(&mut self) {
@@ -91,15 +91,15 @@ impl Link {
     /// Voids the messages of a deleted tenant, which could no longer be decoded. Their sequence numbers remain, or the
     /// receiver would stall at the gap.
     pub fn forget_tenant(&mut self, tenant: TenantId) {
-        for letter in &mut self.out {
-            let is_void = match letter.msg.as_deref() {
+        for sequenced in &mut self.out {
+            let is_void = match sequenced.msg.as_deref() {
                 Some(PeerMsg::GroupJoin(join)) => join.tenant == tenant,
                 Some(PeerMsg::GroupDeliver { message, .. }) => message.tenant == tenant,
                 Some(_) | None => false,
             };
             if is_void {
-                letter.msg = None;
-                letter.places = Vec::new();
+                sequenced.msg = None;
+                sequenced.places = Vec::new();
             }
         }
     }
@@ -114,7 +114,7 @@ fn each_shard(msg: &mut PeerMsg, mut f: impl FnMut(&mut ShardIx)) {
         | PeerMsg::GroupPresence { group, member, .. }
         | PeerMsg::GroupDeliver { group, member, .. }
         | PeerMsg::GroupRecall { group, member }
-        | PeerMsg::GroupAsk { group, member }
+        | PeerMsg::GroupRequest { group, member }
         | PeerMsg::GroupSettled { group, member, .. } => {
             f(&mut group.leader);
             f(&mut member.shard);
@@ -193,11 +193,21 @@ impl Links {
     fn open(&mut self, node: NodeId, shard: ShardIx, now: Mono) -> u16 {
         let full = self.links.len() > usize::from(u16::MAX - FIRST_REMOTE);
         if full && self.closed.is_empty() {
-            self.close(self.links.iter().min_by_key(|link| link.run).map(|link| link.node));
+            self.close(self.links.iter().min_by_key(|link| link.epoch).map(|link| link.node));
         }
         let at = self.closed.pop_front_if(|_| full).unwrap_or(self.links.len() as u16);
-        let (run, out, heard) = (now.0 << 8 | u64::from(at & 0xFF), VecDeque::new(), (0, 0));
-        let link = Link { node, shard, run, out, repeated: 0, sent: 0, heard, ack_due: false, closed: false };
+        let (epoch, out, acknowledged) = (now.0 << 8 | u64::from(at & 0xFF), VecDeque::new(), (0, 0));
+        let link = Link {
+            node,
+            shard,
+            epoch,
+            out,
+            repeated: 0,
+            sent: 0,
+            acknowledged,
+            ack_due: false,
+            closed: false,
+        };
         match self.links.get_mut(usize::from(at)) {
             Some(reused) => *reused = link,
             None => self.links.push(link),
@@ -245,9 +255,15 @@ impl Links {
         let Some(link) = self.get_mut(to).filter(|l| !l.closed) else { return false };
         link.sent += 1;
         link.ack_due = false;
-        let letter = Letter { run: link.run, number: link.sent, heard: link.heard, places, msg };
-        link.out.push_back(letter.clone());
-        effects.push(Effect::Letter { to: link.node, shard: link.shard, letter });
+        let sequenced = SequencedMessage {
+            epoch: link.epoch,
+            number: link.sent,
+            acknowledged: link.acknowledged,
+            places,
+            msg,
+        };
+        link.out.push_back(sequenced.clone());
+        effects.push(Effect::Sequenced { to: link.node, shard: link.shard, sequenced });
         link.out.len() == 1
     }
 
@@ -256,10 +272,10 @@ impl Links {
         for at in self.open.values() {
             let link = &mut self.links[usize::from(*at)];
             let (to, shard) = (link.node, link.shard);
-            effects.extend(link.retransmission().into_iter().map(|letter| Effect::Letter {
+            effects.extend(link.retransmission().into_iter().map(|sequenced| Effect::Sequenced {
                 to,
                 shard,
-                letter,
+                sequenced,
             }));
         }
         self.open.values().any(|at| !self.links[usize::from(*at)].out.is_empty())
@@ -273,18 +289,28 @@ impl Links {
             if !core::mem::take(&mut link.ack_due) {
                 continue;
             }
-            let letter =
-                Letter { run: link.run, number: 0, heard: link.heard, places: Vec::new(), msg: None };
-            effects.push(Effect::Letter { to: link.node, shard: link.shard, letter });
+            let sequenced = SequencedMessage {
+                epoch: link.epoch,
+                number: 0,
+                acknowledged: link.acknowledged,
+                places: Vec::new(),
+                msg: None,
+            };
+            effects.push(Effect::Sequenced { to: link.node, shard: link.shard, sequenced });
         }
     }
 
-    /// Replaces the link if `letter` shows that the peer has restarted it.
-    pub fn check_epoch(&mut self, (from, shard): (NodeId, ShardIx), letter: &Letter, now: Mono) -> Epoch {
+    /// Replaces the link if `sequenced` shows that the peer has restarted it.
+    pub fn check_epoch(
+        &mut self,
+        (from, shard): (NodeId, ShardIx),
+        sequenced: &SequencedMessage,
+        now: Mono,
+    ) -> Epoch {
         // If both sides have just restarted, the lower node ID yields first.
         let hold_ms = if self.node < Some(from) { RESEND_MS } else { 10 * RESEND_MS };
         let former = self.number_of(from, shard, now);
-        let Some(link) = self.get_mut(former).filter(|link| link.is_reset_by(letter)) else {
+        let Some(link) = self.get_mut(former).filter(|link| link.is_reset_by(sequenced)) else {
             return Epoch::Current;
         };
         if now.micros_since(link.begun()) < hold_ms * 1000 {
@@ -295,7 +321,7 @@ impl Links {
         let number = self.number_of(from, shard, now);
         if let Some(link) = self.get_mut(number) {
             // Without this the peer would restart again.
-            link.heard = (letter.run, 0);
+            link.acknowledged = (sequenced.epoch, 0);
         }
         Epoch::Replaced(former)
     }
@@ -304,33 +330,35 @@ impl Links {
     pub fn receive(
         &mut self,
         (to, shard): (NodeId, ShardIx),
-        letter: Letter,
+        sequenced: SequencedMessage,
         now: Mono,
         effects: &mut Vec<Effect>,
     ) -> Option<(ShardIx, PeerMsg)> {
         let number = self.number_of(to, shard, now);
         let link = self.get_mut(number)?;
-        if letter.run > link.heard.0 {
-            link.heard = (letter.run, 0);
+        if sequenced.epoch > link.acknowledged.0 {
+            link.acknowledged = (sequenced.epoch, 0);
         }
-        if letter.heard.0 == link.run {
-            effects.extend(link.confirm(letter.heard.1).into_iter().map(|letter| Effect::Letter {
-                to,
-                shard,
-                letter,
-            }));
+        if sequenced.acknowledged.0 == link.epoch {
+            effects.extend(
+                link.confirm(sequenced.acknowledged.1).into_iter().map(|sequenced| Effect::Sequenced {
+                    to,
+                    shard,
+                    sequenced,
+                }),
+            );
         }
-        if letter.number == 0 || letter.run < link.heard.0 {
+        if sequenced.number == 0 || sequenced.epoch < link.acknowledged.0 {
             return None;
         }
         link.ack_due = true;
-        if letter.number != link.heard.1 + 1 {
+        if sequenced.number != link.acknowledged.1 + 1 {
             return None;
         }
-        link.heard.1 += 1;
-        let mut msg = letter.msg?;
+        link.acknowledged.1 += 1;
+        let mut msg = sequenced.msg?;
         let places: Vec<ShardIx> =
-            letter.places.into_iter().map(|(node, shard)| self.number_of(node, shard, now)).collect();
+            sequenced.places.into_iter().map(|(node, shard)| self.number_of(node, shard, now)).collect();
         each_shard(&mut msg, |shard| *shard = places.get(usize::from(shard.0)).copied().unwrap_or(*shard));
         Some((number, *msg))
     }
@@ -369,17 +397,23 @@ mod tests {
         assert_eq!(links.node_at(lasting), Some(NodeId(1)));
     }
 
-    fn link(letters: u64) -> Link {
-        let letter = |number| Letter { run: 1, number, heard: (0, 0), places: Vec::new(), msg: None };
-        let (node, shard, out) = (NodeId(2), ShardIx(0), (1..=letters).map(letter).collect());
+    fn link(sequenced_messages: u64) -> Link {
+        let sequenced = |number| SequencedMessage {
+            epoch: 1,
+            number,
+            acknowledged: (0, 0),
+            places: Vec::new(),
+            msg: None,
+        };
+        let (node, shard, out) = (NodeId(2), ShardIx(0), (1..=sequenced_messages).map(sequenced).collect());
         Link {
             node,
             shard,
-            run: 1,
+            epoch: 1,
             out,
             repeated: 0,
-            sent: letters,
-            heard: (0, 0),
+            sent: sequenced_messages,
+            acknowledged: (0, 0),
             ack_due: false,
             closed: false,
         }

@@ -3,9 +3,9 @@
 
 use crate::ids::{NodeId, SessionId, SessionUid, ShardIx, TenantId};
 use crate::message::{Message, MessageParts, QoS};
-use crate::peer::cast::Cast;
+use crate::peer::broadcast::Broadcast;
 use crate::peer::quota::Used;
-use crate::peer::sequenced::Letter;
+use crate::peer::sequenced::SequencedMessage;
 use crate::peer::{GroupJoin, GroupRef, MemberRef, PeerMsg, Settled};
 use crate::raw::{In, Out};
 use crate::store::position::{Partition, Seq};
@@ -21,33 +21,37 @@ const HEADER_CAPACITY: usize = 128;
 
 /// An inter-node message.
 #[derive(Clone, Debug)]
-pub enum Mail {
+pub enum NodeMessage {
     /// A broadcast to all other nodes.
-    Cast(Cast),
+    Broadcast(Broadcast),
     /// A sequenced message to one shard of one node.
-    Letter {
+    Sequenced {
         /// The sending shard.
         from: ShardIx,
         /// The receiving shard.
         to: ShardIx,
         /// The message with its link header.
-        letter: Letter,
+        sequenced: SequencedMessage,
     },
 }
 
 /// Encodes a message from `node`. `None` if its tenant has been removed.
 #[must_use]
-pub fn encode(node: NodeId, mail: &Mail, registry: &Registry) -> Option<Vec<u8>> {
-    let content = if let Mail::Cast(Cast::Route(message)) = mail { message.stored_size() } else { 0 };
+pub fn encode(node: NodeId, node_message: &NodeMessage, registry: &Registry) -> Option<Vec<u8>> {
+    let content = if let NodeMessage::Broadcast(Broadcast::Route(message)) = node_message {
+        message.stored_size()
+    } else {
+        0
+    };
     let mut out = Out(Vec::with_capacity(HEADER_CAPACITY + content));
     out.u8(FORMAT);
     out.u64(node.0);
-    match mail {
-        Mail::Cast(Cast::Route(message)) => {
+    match node_message {
+        NodeMessage::Broadcast(Broadcast::Route(message)) => {
             out.u8(0);
             put_message(&mut out, message, registry)?;
         }
-        Mail::Cast(Cast::Claim { tenant, client, principal, at }) => {
+        NodeMessage::Broadcast(Broadcast::Claim { tenant, client, principal, at }) => {
             out.u8(1);
             out.bytes(registry.name(*tenant)?.as_bytes());
             out.bytes(client.as_bytes());
@@ -55,7 +59,7 @@ pub fn encode(node: NodeId, mail: &Mail, registry: &Registry) -> Option<Vec<u8>>
             out.bytes(principal.as_deref().unwrap_or_default().as_bytes());
             out.u64(at.0);
         }
-        Mail::Cast(Cast::Used(usage)) => {
+        NodeMessage::Broadcast(Broadcast::Used(usage)) => {
             out.u8(3);
             for (tenant, used) in usage {
                 // The tenant may have been deleted meanwhile.
@@ -64,19 +68,21 @@ pub fn encode(node: NodeId, mail: &Mail, registry: &Registry) -> Option<Vec<u8>>
                 used.counted.iter().chain(&used.rates).for_each(|n| out.u64(*n));
             }
         }
-        Mail::Letter { from, to, letter } => {
+        NodeMessage::Sequenced { from, to, sequenced } => {
             out.u8(2);
             out.u16(from.0);
             out.u16(to.0);
-            for number in [letter.run, letter.number, letter.heard.0, letter.heard.1] {
+            for number in
+                [sequenced.epoch, sequenced.number, sequenced.acknowledged.0, sequenced.acknowledged.1]
+            {
                 out.u64(number);
             }
-            out.u16(letter.places.len() as u16);
-            for (node, shard) in &letter.places {
+            out.u16(sequenced.places.len() as u16);
+            for (node, shard) in &sequenced.places {
                 out.u64(node.0);
                 out.u16(shard.0);
             }
-            if let Some(msg) = &letter.msg {
+            if let Some(msg) = &sequenced.msg {
                 put_msg(&mut out, msg, registry)?;
             }
         }
@@ -87,30 +93,34 @@ pub fn encode(node: NodeId, mail: &Mail, registry: &Registry) -> Option<Vec<u8>>
 /// Decodes a message and its sender. `None` if it is malformed, has an unknown format or refers to a tenant
 /// that this node does not serve.
 #[must_use]
-pub fn decode(raw: &[u8], registry: &Registry) -> Option<(NodeId, Mail)> {
+pub fn decode(raw: &[u8], registry: &Registry) -> Option<(NodeId, NodeMessage)> {
     let mut input = In(raw);
     input.u8().filter(|f| *f == FORMAT)?;
     let node = NodeId(input.u64()?);
-    let mail = match input.u8()? {
-        0 => Mail::Cast(Cast::Route(message(&mut input, registry)?)),
+    let node_message = match input.u8()? {
+        0 => NodeMessage::Broadcast(Broadcast::Route(message(&mut input, registry)?)),
         1 => {
             let tenant = registry.id(input.str()?)?;
             let client = Box::from(input.str()?);
             let (known, name) = (input.u8()? != 0, input.str()?);
             let principal = known.then(|| Box::from(name));
-            Mail::Cast(Cast::Claim { tenant, client, principal, at: Seq(input.u64()?) })
+            NodeMessage::Broadcast(Broadcast::Claim { tenant, client, principal, at: Seq(input.u64()?) })
         }
         2 => {
             let (from, to) = (ShardIx(input.u16()?), ShardIx(input.u16()?));
-            let (run, number) = (input.u64()?, input.u64()?);
-            let heard = (input.u64()?, input.u64()?);
+            let (epoch, number) = (input.u64()?, input.u64()?);
+            let acknowledged = (input.u64()?, input.u64()?);
             let count = input.u16()?;
             let mut places = Vec::new();
             for _ in 0..count {
                 places.push((NodeId(input.u64()?), ShardIx(input.u16()?)));
             }
             let msg = if input.0.is_empty() { None } else { Some(Box::new(msg(&mut input, registry)?)) };
-            Mail::Letter { from, to, letter: Letter { run, number, heard, places, msg } }
+            NodeMessage::Sequenced {
+                from,
+                to,
+                sequenced: SequencedMessage { epoch, number, acknowledged, places, msg },
+            }
         }
         3 => {
             let mut usage = Vec::new();
@@ -123,11 +133,11 @@ pub fn decode(raw: &[u8], registry: &Registry) -> Option<(NodeId, Mail)> {
                 // This node may not know a new tenant yet.
                 usage.extend(registry.id(name).map(|tenant| (tenant, used)));
             }
-            Mail::Cast(Cast::Used(usage))
+            NodeMessage::Broadcast(Broadcast::Used(usage))
         }
         _ => return None,
     };
-    input.end((node, mail))
+    input.end((node, node_message))
 }
 
 fn put_message(out: &mut Out, message: &Message, registry: &Registry) -> Option<()> {
@@ -253,7 +263,7 @@ fn put_msg(out: &mut Out, msg: &PeerMsg, registry: &Registry) -> Option<()> {
                 Settled::Unsure => 2,
             });
         }
-        PeerMsg::GroupAsk { group, member } => {
+        PeerMsg::GroupRequest { group, member } => {
             out.u8(7);
             put_group(out, group);
             put_member(out, member);
@@ -316,7 +326,7 @@ fn msg(input: &mut In<'_>, registry: &Registry) -> Option<PeerMsg> {
             };
             PeerMsg::GroupSettled { group, delivery, member, outcome }
         }
-        7 => PeerMsg::GroupAsk { group: group(input)?, member: member(input)? },
+        7 => PeerMsg::GroupRequest { group: group(input)?, member: member(input)? },
         _ => return None,
     })
 }
@@ -332,7 +342,7 @@ mod tests {
         Registry::placed(&[("acme", true), ("zeta", true)]).unwrap_or_default()
     }
 
-    fn mails() -> Vec<Mail> {
+    fn mails() -> Vec<NodeMessage> {
         let group = GroupRef { leader: ShardIx(1), idx: 7, generation: 3 };
         let session = SessionId { idx: 9, generation: 1 };
         let member = MemberRef { shard: ShardIx(0), session, uid: SessionUid(77) };
@@ -375,25 +385,25 @@ mod tests {
             PeerMsg::GroupPresence { group, member, window: 2 },
             deliver,
             PeerMsg::GroupRecall { group, member },
-            PeerMsg::GroupAsk { group, member },
+            PeerMsg::GroupRequest { group, member },
             PeerMsg::GroupSettled { group, delivery: 5, member, outcome: Settled::Returned },
             PeerMsg::GroupSettled { group, delivery: 6, member, outcome: Settled::Unsure },
         ];
-        let letter = |msg| Mail::Letter {
+        let sequenced = |msg| NodeMessage::Sequenced {
             from: ShardIx(2),
             to: ShardIx(3),
-            letter: Letter {
-                run: 1,
+            sequenced: SequencedMessage {
+                epoch: 1,
                 number: 2,
-                heard: (3, 4),
+                acknowledged: (3, 4),
                 places: [(NodeId(5), ShardIx(6))].into(),
                 msg,
             },
         };
-        let mut all: Vec<Mail> = msgs.into_iter().map(|msg| letter(Some(Box::new(msg)))).collect();
-        all.push(letter(None));
-        all.push(Mail::Cast(Cast::Route(message)));
-        all.push(Mail::Cast(Cast::Claim {
+        let mut all: Vec<NodeMessage> = msgs.into_iter().map(|msg| sequenced(Some(Box::new(msg)))).collect();
+        all.push(sequenced(None));
+        all.push(NodeMessage::Broadcast(Broadcast::Route(message)));
+        all.push(NodeMessage::Broadcast(Broadcast::Claim {
             tenant: TenantId(0),
             client: "c".into(),
             principal: Some("u".into()),
@@ -405,14 +415,17 @@ mod tests {
     #[test]
     fn messages_round_trip_and_truncated_ones_yield_no_payload() {
         let registry = registry();
-        for mail in mails() {
-            let raw = encode(NodeId(8), &mail, &registry).expect("known tenants");
+        for node_message in mails() {
+            let raw = encode(NodeId(8), &node_message, &registry).expect("known tenants");
             let (node, back) = decode(&raw, &registry).expect("a valid message");
-            assert_eq!((node, format!("{back:?}")), (NodeId(8), format!("{mail:?}")));
+            assert_eq!((node, format!("{back:?}")), (NodeId(8), format!("{node_message:?}")));
             for end in 0..raw.len() {
                 if let Some((_, part)) = decode(&raw[..end], &registry) {
                     // Without its payload, it is a valid bare acknowledgement.
-                    assert_matches!(part, Mail::Letter { letter: Letter { msg: None, .. }, .. });
+                    assert_matches!(
+                        part,
+                        NodeMessage::Sequenced { sequenced: SequencedMessage { msg: None, .. }, .. }
+                    );
                 }
             }
         }
@@ -420,7 +433,9 @@ mod tests {
 
     #[test]
     fn a_message_for_an_unknown_tenant_is_not_decoded() {
-        let route = mails().into_iter().find(|mail| matches!(mail, Mail::Cast(Cast::Route(_))));
+        let route = mails()
+            .into_iter()
+            .find(|node_message| matches!(node_message, NodeMessage::Broadcast(Broadcast::Route(_))));
         let raw = encode(NodeId(8), &route.expect("a routed message"), &registry()).expect("known tenants");
         assert!(decode(&raw, &Registry::default()).is_none());
     }

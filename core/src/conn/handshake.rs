@@ -32,7 +32,7 @@ pub struct HandshakeConfig {
 
 /// A request to the authenticator.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum AuthQuestion {
+pub enum CredentialCheck {
     /// User name and password (either may be absent).
     Password {
         /// The client ID as sent; may be empty.
@@ -59,7 +59,7 @@ pub enum AuthQuestion {
 
 /// The authenticator's response.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum AuthAnswer {
+pub enum AuthOutcome {
     /// The client is authenticated. `data` is sent in the CONNACK or AUTH.
     Accept {
         /// The client's tenant, user and claims.
@@ -149,7 +149,7 @@ pub enum Progress {
     More,
     /// Run the authenticator, then call [`Handshake::authenticated`]. Bytes that arrive meanwhile can be
     /// passed in as usual.
-    Ask(AuthQuestion),
+    Authenticate(CredentialCheck),
     /// Hand the connection to its shard.
     Admit(Box<Admission>),
     /// Write what is in `out`, then close. The violation is for the log.
@@ -262,7 +262,7 @@ impl Handshake {
         }
         self.assigned = connect.client_id.is_empty();
         self.client_id = if self.assigned { assign_client_id(rng) } else { Box::from(connect.client_id) };
-        let question = match connect.props.auth_method() {
+        let credential_check = match connect.props.auth_method() {
             Some(method) => {
                 if !self.config.auth_methods.iter().any(|m| &**m == method) {
                     let violation = Violation {
@@ -274,13 +274,13 @@ impl Handshake {
                     return self.fail(violation);
                 }
                 self.auth_method = Some(Box::from(method));
-                AuthQuestion::Step {
+                CredentialCheck::Step {
                     client_id: Box::from(connect.client_id),
                     method: Box::from(method),
                     data: connect.props.auth_data().map(Bytes::copy_from_slice),
                 }
             }
-            None => AuthQuestion::Password {
+            None => CredentialCheck::Password {
                 client_id: Box::from(connect.client_id),
                 username: connect.username.map(Box::from),
                 password: connect.password.map(Bytes::copy_from_slice),
@@ -290,7 +290,7 @@ impl Handshake {
         };
         self.connect = body;
         self.state = State::Authenticating;
-        Progress::Ask(question)
+        Progress::Authenticate(credential_check)
     }
 
     /// Runs the checks that need only the CONNECT and the node's settings.
@@ -365,7 +365,7 @@ impl Handshake {
         Ok(())
     }
 
-    /// Refuses the client in response to the last [`Progress::Ask`]. An MQTT 5 client gets `text` as the Reason String, if
+    /// Refuses the client in response to the last [`Progress::Authenticate`]. An MQTT 5 client gets `text` as the Reason String, if
     /// that fits its Maximum Packet Size.
     pub fn refuse_because(&mut self, reason: Reason, text: &'static str, out: &mut Vec<u8>) -> Progress {
         if !matches!(self.state, State::Authenticating) {
@@ -378,17 +378,17 @@ impl Handshake {
         self.fail(Violation { reason, why: text, statement: "MQTT-3.1.4-2" })
     }
 
-    /// Continues with the authenticator's response to the last [`Progress::Ask`].
-    pub fn authenticated(&mut self, answer: AuthAnswer, out: &mut Vec<u8>) -> Progress {
+    /// Continues with the authenticator's response to the last [`Progress::Authenticate`].
+    pub fn authenticated(&mut self, response: AuthOutcome, out: &mut Vec<u8>) -> Progress {
         if !matches!(self.state, State::Authenticating) {
             return Progress::More;
         }
-        match answer {
-            AuthAnswer::Refuse { reason } => {
+        match response {
+            AuthOutcome::Refuse { reason } => {
                 self.refuse(reason, out);
                 self.fail(Violation { reason, why: "authentication refused", statement: "MQTT-3.1.4-2" })
             }
-            AuthAnswer::Continue { data } => {
+            AuthOutcome::Continue { data } => {
                 self.state = State::Auth;
                 let mut props = PropsBuf::new();
                 let method = self.auth_method.as_deref().unwrap_or_default();
@@ -405,7 +405,7 @@ impl Handshake {
                 }
                 self.try_auth(out)
             }
-            AuthAnswer::Accept { identity, data } => {
+            AuthOutcome::Accept { identity, data } => {
                 self.state = State::Done;
                 Progress::Admit(Box::new(Admission {
                     identity,
@@ -464,7 +464,7 @@ impl Handshake {
             Ok(data) => {
                 self.state = State::Authenticating;
                 let connect_id = decode_connect(&self.connect).map(|c| Box::from(c.client_id));
-                Progress::Ask(AuthQuestion::Step {
+                Progress::Authenticate(CredentialCheck::Step {
                     client_id: connect_id.unwrap_or_default(),
                     method: self.auth_method.clone().unwrap_or_default(),
                     data,

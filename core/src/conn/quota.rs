@@ -141,7 +141,7 @@ impl ConnQuota {
             slot: take(&mut self.slot),
             session_slot: take(&mut self.session_slot),
             filters: self.take_filters(),
-            retain: self.take_retain_answer(),
+            retain: self.take_retain_decision(),
         }
     }
 
@@ -154,12 +154,12 @@ impl ConnQuota {
         self.wait = Some(Wait::Home);
     }
 
-    pub const fn connect_answered(&mut self) {
+    pub const fn connect_decided(&mut self) {
         self.wait = None;
     }
 
     /// `granted` is `None` if the response is outdated, so that the SUBSCRIBE has to repeat its request.
-    pub fn filters_answered(&mut self, granted: Option<u32>) {
+    pub fn filters_decided(&mut self, granted: Option<u32>) {
         self.wait = None;
         self.grants.filters = granted;
     }
@@ -179,17 +179,17 @@ impl ConnQuota {
         self.grants.if_allocated().and_then(|grants| grants.filters.take()).unwrap_or(0)
     }
 
-    pub fn retain_answered(&mut self, answer: RetainDecision) {
+    pub fn retain_decided(&mut self, response: RetainDecision) {
         self.wait = None;
-        self.grants.retain = Some(Box::new(answer));
+        self.grants.retain = Some(Box::new(response));
     }
 
     /// Whether the home shard has responded for a retained publish of this topic and size.
-    pub fn has_retain_answer(&self, topic: &str, size: u64) -> bool {
-        self.grants.retain.as_ref().is_some_and(|answer| *answer.topic == *topic && answer.size == size)
+    pub fn has_retain_decision(&self, topic: &str, size: u64) -> bool {
+        self.grants.retain.as_ref().is_some_and(|response| *response.topic == *topic && response.size == size)
     }
 
-    pub fn take_retain_answer(&mut self) -> Option<Box<RetainDecision>> {
+    pub fn take_retain_decision(&mut self) -> Option<Box<RetainDecision>> {
         self.grants.if_allocated()?.retain.take()
     }
 

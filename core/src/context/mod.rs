@@ -243,7 +243,7 @@ impl Context {
     }
 
     pub(crate) fn begin(&mut self, op: Op) -> crate::ids::OpId {
-        let deadline = self.clients.now.mono.after_millis(self.clients.settings.gate_deadline_ms);
+        let deadline = self.clients.now.mono.after_millis(self.clients.settings.store_deadline_ms);
         self.arm_op_timeouts();
         self.ops.begin(deadline, op)
     }
@@ -299,7 +299,7 @@ impl Context {
 
     /// Whether this node has lost contact with the store, which may still serve other nodes.
     pub(crate) fn is_cut_off(&self) -> bool {
-        let (now, timeout_ms) = (self.clients.now.mono, self.clients.settings.gate_deadline_ms);
+        let (now, timeout_ms) = (self.clients.now.mono, self.clients.settings.store_deadline_ms);
         self.membership.as_ref().is_some_and(|membership| membership.is_cut_off(now, timeout_ms))
     }
 

@@ -13,7 +13,7 @@ use alloc::vec::Vec;
 
 impl Context {
     /// Applies the tenants with their rules and limits, and creates the state of new tenants. Clients of
-    /// removed tenants are refused from now on; [`crate::ask::Ask::EndTenant`] deletes their state.
+    /// removed tenants are refused from now on; [`crate::admin_request::AdminRequest::EndTenant`] deletes their state.
     pub(crate) fn set_tenancy(&mut self, tenancy: Tenancy) {
         let seeds = (self.hash_seed, self.interest_seed);
         for number in self.tenants.len() as u32..tenancy.registry.numbers() {

@@ -3,7 +3,7 @@
 use super::confirmations::Change;
 use super::order::Keys;
 use super::reservation::is_history_only;
-use crate::ask::Answer;
+use crate::admin_request::AdminResponse;
 use crate::store::position::Position;
 use alloc::vec::Vec;
 
@@ -305,12 +305,12 @@ impl Groups {
         purpose: GroupRead,
         result: ReadResult,
     ) {
-        let failed = Answer::ReadFailed;
+        let failed = AdminResponse::ReadFailed;
         let Some(group) = self.get(id) else {
             let count = result.into_measured().map_or(0, |measured| measured.dropped + measured.kept);
             match purpose {
                 GroupRead::Purge(token) | GroupRead::Peek(token) | GroupRead::Rewind(token, _) => {
-                    cx.effects.push(Effect::Answer { token, answer: Answer::Missing });
+                    cx.effects.push(Effect::AdminResponse { token, response: AdminResponse::Missing });
                 }
                 GroupRead::Discarded(tenant, name) => note_discarded(cx, tenant, &name, count),
                 GroupRead::Unsubscribed(tenant, name) => {
@@ -341,22 +341,22 @@ impl Groups {
                     group.look_up_keys(cx, id);
                     self.confirm(cx, id, token, Change::Purge { dropped: purged });
                 }
-                _ => cx.effects.push(Effect::Answer { token, answer: failed }),
+                _ => cx.effects.push(Effect::AdminResponse { token, response: failed }),
             },
             GroupRead::Rewind(token, since) => match result.into_seek() {
                 Some(found) => {
                     group.rewind(cx, &found.position, since);
                     self.confirm(cx, id, token, Change::Rewind);
                 }
-                None => cx.effects.push(Effect::Answer { token, answer: failed }),
+                None => cx.effects.push(Effect::AdminResponse { token, response: failed }),
             },
             GroupRead::Discarded(..) | GroupRead::Unsubscribed(..) => {
                 debug_assert!(false, "the group has ended")
             }
             GroupRead::Keys(positions) => group.keys_read(&positions, result),
             GroupRead::Peek(token) => {
-                let answer = result.into_page().map_or(failed, |page| group.oldest(cx, &page.entries));
-                cx.effects.push(Effect::Answer { token, answer });
+                let response = result.into_page().map_or(failed, |page| group.oldest(cx, &page.entries));
+                cx.effects.push(Effect::AdminResponse { token, response });
             }
         }
         self.assign(cx, id);

@@ -1,8 +1,8 @@
 //! Delays the response to a rewind or purge until the group's cursor is stored, so that no crash or backup undoes it.
 //! An ordered group also delays its deliveries after a drop. The dropped message could otherwise return, and follow a later one.
 
-use crate::ask::Answer;
-use crate::ask::inspect::Inspected;
+use crate::admin_request::AdminResponse;
+use crate::admin_request::inspect::Inspected;
 use crate::effect::Effect;
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
@@ -94,9 +94,9 @@ impl Confirmations {
 }
 
 pub(super) fn response(token: u64, change: Change) -> Effect {
-    let answer = match change {
-        Change::Rewind => Answer::Done,
-        Change::Purge { dropped } => Answer::Inspected(Inspected::Count(dropped)),
+    let response = match change {
+        Change::Rewind => AdminResponse::Done,
+        Change::Purge { dropped } => AdminResponse::Inspected(Inspected::Count(dropped)),
     };
-    Effect::Answer { token, answer }
+    Effect::AdminResponse { token, response }
 }

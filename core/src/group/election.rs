@@ -235,7 +235,7 @@ impl Groups {
         self.discard_joins(id);
         self.end(cx, quotas, id, false);
         for member in members {
-            cx.send(member.at.shard, PeerMsg::GroupAsk { group: at, member: member.at });
+            cx.send(member.at.shard, PeerMsg::GroupRequest { group: at, member: member.at });
         }
     }
 
@@ -265,7 +265,7 @@ impl Groups {
         let Some(membership) = &cx.membership else { return };
         let (now, grace) = (cx.clients.now.mono, membership.config().grace_ms);
         // After an outage, give members time to resume from the record first.
-        let settled = membership.is_stable(now, cx.clients.settings.gate_deadline_ms);
+        let settled = membership.is_stable(now, cx.clients.settings.store_deadline_ms);
         let last = membership.first_grace_end().is_none();
 
         let is_gone = |node| membership.is_gone(node) && !cx.loaders.contains(&node);

@@ -1,7 +1,7 @@
 //! Responds to admin requests about one group.
 
-use crate::ask::Answer;
-use crate::ask::inspect::{GroupAction, GroupState, Inspected, MemberState};
+use crate::admin_request::AdminResponse;
+use crate::admin_request::inspect::{GroupAction, GroupState, Inspected, MemberState};
 use crate::context::Context;
 use crate::group::{Group, Groups};
 use crate::ids::SessionUid;
@@ -52,7 +52,7 @@ impl Group {
     }
 
     /// The first messages of the backlog, given the next page of the log.
-    pub(super) fn oldest(&self, cx: &Context, logged: &[LogEntry]) -> Answer {
+    pub(super) fn oldest(&self, cx: &Context, logged: &[LogEntry]) -> AdminResponse {
         // This collects what the page itself rereads.
         let mut rewinds = self.rewinds.without_reread();
         let is_unread = |entry: &&LogEntry| {
@@ -64,7 +64,7 @@ impl Group {
         let waiting = self.parked().chain(self.feed.pending()).map(|queued| &queued.message);
         let waiting = waiting.chain(logged.iter().filter(is_unread).map(|entry| &entry.message));
         let all = sent.chain(waiting.map(|message| (message, false))).take(MAX_SHOWN);
-        Answer::Inspected(Inspected::Queue(
+        AdminResponse::Inspected(Inspected::Queue(
             all.map(|(message, is_sent)| (Arc::clone(message), is_sent)).collect(),
         ))
     }
@@ -78,11 +78,11 @@ impl Groups {
         token: u64,
         name: &GroupName,
         action: GroupAction,
-    ) -> Option<Answer> {
-        let Some(id) = self.leadership.id_of(name) else { return Some(Answer::Missing) };
-        let Some(group) = self.live(id) else { return Some(Answer::Missing) };
+    ) -> Option<AdminResponse> {
+        let Some(id) = self.leadership.id_of(name) else { return Some(AdminResponse::Missing) };
+        let Some(group) = self.live(id) else { return Some(AdminResponse::Missing) };
         let (purpose, read) = match action {
-            GroupAction::Show => return Some(Answer::Inspected(Inspected::Group(group.state()))),
+            GroupAction::Show => return Some(AdminResponse::Inspected(Inspected::Group(group.state()))),
             GroupAction::Peek if !group.feed.is_behind() => return Some(group.oldest(cx, &[])),
             GroupAction::Peek => (GroupRead::Peek(token), group.next_page(cx)),
             GroupAction::Purge => {

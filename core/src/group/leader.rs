@@ -453,7 +453,7 @@ impl Groups {
         {
             // The member was replaced while it was offline, or its join was confirmed after the group had already moved to
             // another leader.
-            cx.send(member.shard, PeerMsg::GroupAsk { group: at, member });
+            cx.send(member.shard, PeerMsg::GroupRequest { group: at, member });
             return;
         }
         // Ignore a report from the session's previous node, which may not know yet that it has moved.

@@ -79,7 +79,10 @@ impl Group {
         for member in
             self.members.iter().filter(|member| member.window > 0 && keys.has_inherited_from(member))
         {
-            cx.send(member.at.shard, PeerMsg::GroupAsk { group: group_ref(cx.me, id), member: member.at });
+            cx.send(
+                member.at.shard,
+                PeerMsg::GroupRequest { group: group_ref(cx.me, id), member: member.at },
+            );
         }
     }
 

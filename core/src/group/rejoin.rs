@@ -101,7 +101,7 @@ impl Groups {
                     lost.push(((idx, generation), member.at.uid));
                 } else {
                     let group = GroupRef { leader: cx.me, idx, generation };
-                    probes.push((node, shard, PeerMsg::GroupAsk { group, member: member.at }));
+                    probes.push((node, shard, PeerMsg::GroupRequest { group, member: member.at }));
                 }
             }
         }

@@ -6,7 +6,7 @@
 //! a shared subscription, and its *leader* is the shard that assigns its messages to the member sessions.
 
 pub(crate) mod batch;
-pub mod cast;
+pub mod broadcast;
 pub(crate) mod delivery;
 pub(crate) mod quota;
 pub mod sequenced;
@@ -257,7 +257,7 @@ pub enum PeerMsg {
     },
     /// Asks a member to join again if it is still subscribed. Sent if the group ended on the sender, if it
     /// does not know the member, or if the link to the member's shard restarted and may have lost messages.
-    GroupAsk {
+    GroupRequest {
         /// The group.
         group: GroupRef,
         /// The member that should rejoin.

@@ -36,7 +36,7 @@ impl Wants {
 
 /// A quota request to a home shard.
 #[derive(Clone, Debug)]
-pub struct Ask {
+pub struct QuotaRequest {
     /// The tenant that owns the quota.
     pub tenant: TenantId,
     /// Matches the response to this request.
@@ -52,9 +52,9 @@ pub struct Ask {
     pub moved: bool,
 }
 
-/// The response to an [`Ask`].
+/// The response to an [`QuotaRequest`].
 #[derive(Clone, Debug)]
-pub struct Answer {
+pub struct QuotaResponse {
     /// The tenant that owns the quota.
     pub tenant: TenantId,
     /// The request's token.
@@ -63,7 +63,7 @@ pub struct Answer {
     pub era: u64,
     /// The `wants` of the request.
     pub wants: Wants,
-    /// The number of subscriptions granted, out of [`Ask::partial`].
+    /// The number of subscriptions granted, out of [`QuotaRequest::partial`].
     pub granted: u32,
     /// The limit that refused the request, if any.
     pub refused: Option<Row>,
@@ -73,9 +73,9 @@ pub struct Answer {
 #[derive(Clone, Debug)]
 pub enum QuotaMsg {
     /// Requests quota for a client.
-    Ask(Ask),
+    Request(QuotaRequest),
     /// Grants or refuses a request.
-    Answer(Answer),
+    Response(QuotaResponse),
     /// Releases quota that a client held.
     Give {
         /// The tenant that owns the quota.
@@ -102,7 +102,7 @@ pub enum QuotaMsg {
         used: [u64; 4],
     },
     /// Requests rate tokens.
-    LeaseAsk {
+    LeaseRequest {
         /// The tenant that owns the quota.
         tenant: TenantId,
         /// Which rate: 0 for publishes, 1 for publish bytes, 2 for deliveries and 3 for delivery bytes.
@@ -122,7 +122,7 @@ pub enum QuotaMsg {
         over: u64,
     },
     /// Requests quota for a retained message.
-    RetainAsk {
+    RetainRequest {
         /// The tenant that owns the quota.
         tenant: TenantId,
         /// Matches the response to this request.
@@ -133,7 +133,7 @@ pub enum QuotaMsg {
         size: u64,
     },
     /// Grants or refuses quota for a retained message.
-    RetainAnswer {
+    RetainResponse {
         /// The request's token.
         token: u64,
         /// Quota was reserved and must be released.

@@ -8,7 +8,7 @@ use crate::conn::quota::RetainDecision;
 use crate::context::Context;
 use crate::ids::{ShardIx, TenantId};
 use crate::peer::PeerMsg;
-use crate::peer::quota::{Answer, Ask, QuotaMsg, Wants};
+use crate::peer::quota::{QuotaMsg, QuotaRequest, QuotaResponse, Wants};
 use crate::quota::{PendingRequest, Quotas, Unblocked, connect};
 use crate::rate::Rate;
 use crate::tenant::limits::Row;
@@ -95,21 +95,21 @@ impl Quotas {
     /// continue, if any.
     pub(crate) fn receive(&mut self, cx: &mut Context, from: ShardIx, msg: QuotaMsg) -> Option<Unblocked> {
         match msg {
-            QuotaMsg::Ask(_) | QuotaMsg::RetainAsk { .. }
+            QuotaMsg::Request(_) | QuotaMsg::RetainRequest { .. }
                 if !cx.restoring_shards.is_empty() || cx.restoring =>
             {
                 let tenant = match &msg {
-                    QuotaMsg::Ask(ask) => ask.tenant,
-                    QuotaMsg::RetainAsk { tenant, .. } => *tenant,
+                    QuotaMsg::Request(request) => request.tenant,
+                    QuotaMsg::RetainRequest { tenant, .. } => *tenant,
                     _ => return None,
                 };
                 match self.quota(tenant) {
                     Some(quota) => quota.accounting.early.push((from, msg)),
-                    None => self.answer(cx, from, msg),
+                    None => self.respond(cx, from, msg),
                 }
             }
-            QuotaMsg::Ask(_) | QuotaMsg::RetainAsk { .. } => self.answer(cx, from, msg),
-            QuotaMsg::Answer(answer) => return self.answered(cx, &answer),
+            QuotaMsg::Request(_) | QuotaMsg::RetainRequest { .. } => self.respond(cx, from, msg),
+            QuotaMsg::Response(response) => return self.answered(cx, &response),
             QuotaMsg::Give { tenant, row, n } => {
                 if let (Some(index), Some(quota)) = (counted(row), self.quota(tenant)) {
                     let held = quota.accounting.held.entry(from).or_default();
@@ -129,11 +129,15 @@ impl Quotas {
                 quota.accounting.held.insert(from, used);
                 self.expire_early_requests(cx, from, tenant);
             }
-            QuotaMsg::LeaseAsk { tenant, rate, want } => self.lease_requested(cx, from, tenant, rate, want),
+            QuotaMsg::LeaseRequest { tenant, rate, want } => {
+                self.lease_requested(cx, from, tenant, rate, want)
+            }
             QuotaMsg::Lease { tenant, rate, tokens, over } => {
                 return self.leased(cx, tenant, rate, tokens, over);
             }
-            QuotaMsg::RetainAnswer { token, held, refused } => self.retain_answered(cx, token, held, refused),
+            QuotaMsg::RetainResponse { token, held, refused } => {
+                self.retain_decided(cx, token, held, refused)
+            }
             QuotaMsg::RetainGive { tenant, topic } => {
                 self.end_retain_reservation(&mut cx.tenants, tenant, &topic)
             }
@@ -142,14 +146,14 @@ impl Quotas {
     }
 
     /// Responds to deferred requests once all shards have reported their restored state.
-    pub(crate) fn answer_early_requests(&mut self, cx: &mut Context) {
+    pub(crate) fn respond_to_early_requests(&mut self, cx: &mut Context) {
         if cx.restoring || !cx.restoring_shards.is_empty() {
             return;
         }
         let mut early = Vec::new();
         self.tenants.update_all(|_, quota| early.append(&mut quota.accounting.early));
         for (from, msg) in early {
-            self.answer(cx, from, msg);
+            self.respond(cx, from, msg);
         }
     }
 
@@ -157,35 +161,36 @@ impl Quotas {
     /// request on receiving a response from the old era, so these responses must not charge any quota.
     fn expire_early_requests(&mut self, cx: &mut Context, from: ShardIx, tenant: TenantId) {
         let Some(early) = self.quota(tenant).map(|q| &mut q.accounting.early) else { return };
-        let of_shard =
-            |(asker, msg): &mut (ShardIx, QuotaMsg)| *asker == from && matches!(msg, QuotaMsg::Ask(_));
+        let of_shard = |(requester, msg): &mut (ShardIx, QuotaMsg)| {
+            *requester == from && matches!(msg, QuotaMsg::Request(_))
+        };
         let outdated: Vec<(ShardIx, QuotaMsg)> = early.extract_if(.., of_shard).collect();
         for (_, msg) in outdated {
-            let QuotaMsg::Ask(Ask { token, era, wants, .. }) = msg else { continue };
-            let answer = Answer { tenant, token, era, wants, granted: 0, refused: None };
-            cx.send(from, PeerMsg::Quota(Box::new(QuotaMsg::Answer(answer))));
+            let QuotaMsg::Request(QuotaRequest { token, era, wants, .. }) = msg else { continue };
+            let response = QuotaResponse { tenant, token, era, wants, granted: 0, refused: None };
+            cx.send(from, PeerMsg::Quota(Box::new(QuotaMsg::Response(response))));
         }
     }
 
     /// On the home shard: decides a request and sends the response.
-    fn answer(&mut self, cx: &mut Context, from: ShardIx, msg: QuotaMsg) {
-        let answer = match msg {
-            QuotaMsg::Ask(ask) => QuotaMsg::Answer(self.decide(cx.clients.now.mono, from, ask)),
-            QuotaMsg::RetainAsk { tenant, token, topic, size } => {
+    fn respond(&mut self, cx: &mut Context, from: ShardIx, msg: QuotaMsg) {
+        let response = match msg {
+            QuotaMsg::Request(request) => QuotaMsg::Response(self.decide(cx.clients.now.mono, from, request)),
+            QuotaMsg::RetainRequest { tenant, token, topic, size } => {
                 let (held, refused) = self.hold_retained(&mut cx.tenants, tenant, &topic, size);
-                QuotaMsg::RetainAnswer { token, held, refused }
+                QuotaMsg::RetainResponse { token, held, refused }
             }
             _ => return,
         };
-        cx.send(from, PeerMsg::Quota(Box::new(answer)));
+        cx.send(from, PeerMsg::Quota(Box::new(response)));
     }
 
     /// On the home shard: grants all of a request's `wants` or none, and as many of its `partial`
     /// subscriptions as fit. What is granted is added to the usage of the shard `from`.
-    fn decide(&mut self, now: Mono, from: ShardIx, ask: Ask) -> Answer {
-        let Ask { tenant, token, era, wants, partial, moved } = ask;
-        let mut answer = Answer { tenant, token, era, wants, granted: partial, refused: None };
-        let rows: SmallVec<Row, 3> = answer.wants.rows().collect();
+    fn decide(&mut self, now: Mono, from: ShardIx, request: QuotaRequest) -> QuotaResponse {
+        let QuotaRequest { tenant, token, era, wants, partial, moved } = request;
+        let mut response = QuotaResponse { tenant, token, era, wants, granted: partial, refused: None };
+        let rows: SmallVec<Row, 3> = response.wants.rows().collect();
         for row in &rows {
             let allowed = match (counted(*row), self.quota(tenant)) {
                 (Some(index), Some(quota)) => {
@@ -198,66 +203,72 @@ impl Quotas {
                 (None, _) => self.take_connect(now, tenant),
             };
             if !allowed {
-                answer.refused = Some(*row);
-                return answer;
+                response.refused = Some(*row);
+                return response;
             }
         }
-        let Some(quota) = self.quota(tenant) else { return answer };
+        let Some(quota) = self.quota(tenant) else { return response };
         if partial > 0 {
             let index = counted(Row::Subscriptions).unwrap_or_default();
             let held = quota.accounting.held(index) + quota.used_on_other_nodes(Row::Subscriptions);
             for n in 1..=partial {
                 if quota.over(Row::Subscriptions, held + u64::from(n)) {
-                    answer.granted = n - 1;
+                    response.granted = n - 1;
                     break;
                 }
             }
             // Count a hit for each remaining refused filter too.
-            for _ in answer.granted + 1..partial {
+            for _ in response.granted + 1..partial {
                 quota.over(Row::Subscriptions, u64::MAX);
             }
-            quota.accounting.held.entry(from).or_default()[index] += u64::from(answer.granted);
+            quota.accounting.held.entry(from).or_default()[index] += u64::from(response.granted);
         }
         for index in rows.into_iter().filter_map(counted) {
             quota.accounting.held.entry(from).or_default()[index] += 1;
         }
-        answer
+        response
     }
 
     /// Continues the CONNECT, SUBSCRIBE or group join that waited for this response. Quota granted to a
     /// connection that has closed meanwhile is released.
-    fn answered(&mut self, cx: &mut Context, answer: &Answer) -> Option<Unblocked> {
-        let request = self.pending.remove(&answer.token)?;
+    fn answered(&mut self, cx: &mut Context, response: &QuotaResponse) -> Option<Unblocked> {
+        let request = self.pending.remove(&response.token)?;
         // Grants from an earlier era are no longer accounted for.
-        let current = self.quota(answer.tenant).is_some_and(|quota| answer.era >= quota.first_era);
-        let granted = answer.refused.is_none() && current;
+        let current = self.quota(response.tenant).is_some_and(|quota| response.era >= quota.first_era);
+        let granted = response.refused.is_none() && current;
         match request {
             PendingRequest::Connect { conn, admission } => {
                 let waits = cx.clients.conn(conn).is_some_and(|c| !c.is_closing());
                 if !waits {
                     if granted {
-                        answer.wants.rows().for_each(|row| self.release(cx, answer.tenant, row, 1));
+                        response.wants.rows().for_each(|row| self.release(cx, response.tenant, row, 1));
                     }
-                } else if let (Some(row), true) = (answer.refused, current) {
+                } else if let (Some(row), true) = (response.refused, current) {
                     cx.activity.note_limit(row);
                     return Some(Unblocked::Refuse(conn, super::connect::refusal_of(row)));
                 } else {
                     if let Some(c) = cx.clients.conn(conn) {
-                        c.quota_mut().connect_answered();
+                        c.quota_mut().connect_decided();
                     }
                     if granted {
-                        connect::occupy(&mut cx.clients, &mut cx.tenants, conn, answer.tenant, &answer.wants);
+                        connect::occupy(
+                            &mut cx.clients,
+                            &mut cx.tenants,
+                            conn,
+                            response.tenant,
+                            &response.wants,
+                        );
                     }
                     cx.readmit.push((conn, admission));
                 }
             }
             PendingRequest::Filters { conn } => match cx.clients.conn(conn) {
                 Some(c) if !c.is_closing() => {
-                    c.quota_mut().filters_answered(current.then_some(answer.granted));
+                    c.quota_mut().filters_decided(current.then_some(response.granted));
                     cx.resumable.push(conn);
                 }
                 Some(_) | None if current => {
-                    self.release(cx, answer.tenant, Row::Subscriptions, u64::from(answer.granted));
+                    self.release(cx, response.tenant, Row::Subscriptions, u64::from(response.granted));
                 }
                 Some(_) | None => {}
             },
@@ -280,7 +291,7 @@ impl Quotas {
         super::send_home(
             cx,
             tenant,
-            QuotaMsg::Ask(Ask { tenant, token, era, wants, partial: 0, moved: false }),
+            QuotaMsg::Request(QuotaRequest { tenant, token, era, wants, partial: 0, moved: false }),
         );
     }
 
@@ -377,7 +388,7 @@ impl Quotas {
             };
             rate.lease_requested = true;
             let want = rate.want;
-            super::send_home(cx, tenant, QuotaMsg::LeaseAsk { tenant, rate: number, want });
+            super::send_home(cx, tenant, QuotaMsg::LeaseRequest { tenant, rate: number, want });
         }
     }
 
@@ -387,14 +398,14 @@ impl Quotas {
     }
 
     /// Handles the home shard's response for a retained publish.
-    fn retain_answered(&mut self, cx: &mut Context, token: u64, held: bool, refused: bool) {
+    fn retain_decided(&mut self, cx: &mut Context, token: u64, held: bool, refused: bool) {
         let Some(PendingRequest::Retain { conn, tenant, topic, size }) = self.pending.remove(&token) else {
             return;
         };
         let answered = RetainDecision { topic, size, held, refused };
         match cx.clients.conn(conn) {
             Some(c) if !c.is_closing() => {
-                c.quota_mut().retain_answered(answered);
+                c.quota_mut().retain_decided(answered);
                 cx.resumable.push(conn);
             }
             Some(_) | None => self.release_retained(cx, tenant, &answered),

@@ -11,7 +11,7 @@ use crate::conn::quota::Released;
 use crate::context::Context;
 use crate::identity::is_exempt_session;
 use crate::ids::{ConnId, TenantId};
-use crate::peer::quota::{Ask, QuotaMsg, Wants};
+use crate::peer::quota::{QuotaMsg, QuotaRequest, Wants};
 use crate::quota::caps::{asked_expiry, keep_alive_over};
 use crate::quota::{PendingRequest, Quotas};
 use crate::settings::Settings;
@@ -88,7 +88,11 @@ impl Quotas {
             self.pending
                 .insert(token, PendingRequest::Connect { conn: id, admission: Box::new(admission.clone()) });
             let era = cx.rules_version;
-            super::send_home(cx, tenant, QuotaMsg::Ask(Ask { tenant, token, era, wants, partial: 0, moved }));
+            super::send_home(
+                cx,
+                tenant,
+                QuotaMsg::Request(QuotaRequest { tenant, token, era, wants, partial: 0, moved }),
+            );
             return QuotaCheck::Pending;
         }
         for row in wants.rows() {

@@ -15,7 +15,7 @@ use crate::context::Context;
 use crate::effect::Effect;
 use crate::ids::{NodeId, TenantId};
 use crate::invariant::DebugExpect;
-use crate::peer::cast::Cast;
+use crate::peer::broadcast::Broadcast;
 use crate::pending::timer::Timer;
 use crate::quota::accounting::{COUNTED, LEASED};
 use crate::quota::{Quota, Quotas};
@@ -93,7 +93,7 @@ impl Quotas {
         }
         if nodes > 1 {
             for part in reported.chunks(TENANTS_PER_REPORT) {
-                cx.effects.push(Effect::Cast(Cast::Used(part.to_vec())));
+                cx.effects.push(Effect::Broadcast(Broadcast::Used(part.to_vec())));
             }
         }
         schedule_report(cx);

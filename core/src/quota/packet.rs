@@ -10,7 +10,7 @@ use crate::context::Context;
 use crate::identity::{is_counted_filter, is_retry_topic};
 use crate::ids::{ConnId, SessionId, TenantId};
 use crate::message::QoS;
-use crate::peer::quota::{Ask, QuotaMsg, Wants};
+use crate::peer::quota::{QuotaMsg, QuotaRequest, Wants};
 use crate::quota::{PendingRequest, Quota, Quotas};
 use crate::rate::Rate;
 use crate::sparkplug;
@@ -230,7 +230,11 @@ impl Quotas {
         }
         self.pending.insert(token, PendingRequest::Filters { conn: id });
         let (wants, partial) = (Wants::default(), new.len() as u32);
-        super::send_home(cx, tenant, QuotaMsg::Ask(Ask { tenant, token, era, wants, partial, moved: false }));
+        super::send_home(
+            cx,
+            tenant,
+            QuotaMsg::Request(QuotaRequest { tenant, token, era, wants, partial, moved: false }),
+        );
         true
     }
 

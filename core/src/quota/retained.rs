@@ -139,10 +139,10 @@ impl Quotas {
             return false;
         }
         let Some(conn) = cx.clients.conn(id).filter(|c| c.is_online()) else { return false };
-        if conn.quota().has_retain_answer(topic, size) {
+        if conn.quota().has_retain_decision(topic, size) {
             return false;
         }
-        if let Some(unused) = conn.quota_mut().take_retain_answer() {
+        if let Some(unused) = conn.quota_mut().take_retain_decision() {
             self.release_retained(cx, tenant, &unused);
         }
         let token = cx.new_token();
@@ -151,7 +151,11 @@ impl Quotas {
         }
         self.pending
             .insert(token, PendingRequest::Retain { conn: id, tenant, topic: Box::from(topic), size });
-        super::send_home(cx, tenant, QuotaMsg::RetainAsk { tenant, token, topic: Box::from(topic), size });
+        super::send_home(
+            cx,
+            tenant,
+            QuotaMsg::RetainRequest { tenant, token, topic: Box::from(topic), size },
+        );
         true
     }
 
@@ -170,7 +174,7 @@ impl Quotas {
         } else if cx.home(tenant) == cx.me {
             self.hold_retained(&mut cx.tenants, tenant, topic, size)
         } else {
-            let answered = cx.clients.conn(id).and_then(|c| c.quota_mut().take_retain_answer());
+            let answered = cx.clients.conn(id).and_then(|c| c.quota_mut().take_retain_decision());
             answered.map_or((false, false), |a| (a.held, a.refused))
         };
         if refused { Err(()) } else { Ok(held) }

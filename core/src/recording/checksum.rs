@@ -1,8 +1,8 @@
 //! A checksum of a shard's output. A replay must have the same checksum as the recorded run after each step.
 //! It covers the lengths of payloads but not their content, which a recording may omit.
 
-use crate::ask::Answer;
-use crate::conn::handshake::AuthQuestion;
+use crate::admin_request::AdminResponse;
+use crate::conn::handshake::CredentialCheck;
 use crate::conn::outbuf::OutBuf;
 use crate::effect::Effect;
 use crate::field::{Field, Sink};
@@ -131,15 +131,15 @@ fn put_effect(effect: &Effect, out: &mut Sink) {
             to.put(out);
             msg.put(out);
         }
-        Effect::Cast(cast) => {
+        Effect::Broadcast(broadcast_message) => {
             out.u8(4);
-            cast.put(out);
+            broadcast_message.put(out);
         }
-        Effect::Letter { to, shard, letter } => {
+        Effect::Sequenced { to, shard, sequenced } => {
             out.u8(5);
             to.put(out);
             shard.put(out);
-            letter.put(out);
+            sequenced.put(out);
         }
         Effect::Commit { op, writes, class } => {
             out.u8(6);
@@ -152,11 +152,11 @@ fn put_effect(effect: &Effect, out: &mut Sink) {
             op.put(out);
             read.put(out);
         }
-        Effect::Auth { op, conn, question } => {
+        Effect::Auth { op, conn, credential_check } => {
             out.u8(8);
             op.put(out);
             conn.put(out);
-            if let AuthQuestion::Step { client_id, method, data } = question {
+            if let CredentialCheck::Step { client_id, method, data } = credential_check {
                 client_id.put(out);
                 method.put(out);
                 out.secret(data.as_deref().unwrap_or_default());
@@ -167,10 +167,10 @@ fn put_effect(effect: &Effect, out: &mut Sink) {
             tenant.put(out);
             floor.put(out);
         }
-        Effect::Answer { token, answer } => {
+        Effect::AdminResponse { token, response } => {
             out.u8(10);
             token.put(out);
-            put_answer(answer, out);
+            put_response(response, out);
         }
         Effect::Authorize { op, conn, request } => {
             out.u8(11);
@@ -212,23 +212,25 @@ fn put_write(write: &Write, out: &mut Sink) {
     }
 }
 
-fn put_answer(answer: &Answer, out: &mut Sink) {
-    match answer {
-        Answer::Retained { messages, next } => {
+fn put_response(response: &AdminResponse, out: &mut Sink) {
+    match response {
+        AdminResponse::Retained { messages, next } => {
             messages.put(out);
             next.put(out);
         }
         // Payloads are not recorded.
-        Answer::Inspected(crate::ask::inspect::Inspected::Queue(messages)) => {
+        AdminResponse::Inspected(crate::admin_request::inspect::Inspected::Queue(messages)) => {
             out.number(messages.len() as u64)
         }
-        Answer::Inspected(crate::ask::inspect::Inspected::History(page)) => {
+        AdminResponse::Inspected(crate::admin_request::inspect::Inspected::History(page)) => {
             out.number(page.messages.len() as u64)
         }
         // Snapshots omit the connection meters.
-        Answer::Inspected(crate::ask::inspect::Inspected::Meters(_, next)) => next.put(out),
+        AdminResponse::Inspected(crate::admin_request::inspect::Inspected::Meters(_, next)) => next.put(out),
         // Only the totals: the details include a hash map, whose order depends on the machine.
-        Answer::Drops(drops) => drops.iter().flat_map(|d| d.totals().0).flatten().for_each(|n| out.number(n)),
+        AdminResponse::Drops(drops) => {
+            drops.iter().flat_map(|d| d.totals().0).flatten().for_each(|n| out.number(n))
+        }
         other => out.raw(format!("{other:?}").as_bytes()),
     }
 }

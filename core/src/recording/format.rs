@@ -208,11 +208,11 @@ pub(super) fn skip(step: u8, from: &mut Source<'_>) -> Option<u8> {
         kind::READ_DONE => &[HANDLE, READ_RESULT],
         kind::AUTH_DONE => &[HANDLE, Choice(&[&[IDENTITY, Optional(&Payload)], &[Payload], &[N]])],
         kind::RESTORE => &[Choice(&[&[Raw, Payload, N], &[N, N, MESSAGE], &[POSITION]])],
-        kind::CAST => &[N, BROADCAST],
-        kind::LETTER => &[N, N, N, N, N, N, PAIRS, Optional(&PEER_MESSAGE)],
-        kind::TICK | kind::RELIEVE => &[],
+        kind::BROADCAST => &[N, BROADCAST],
+        kind::SEQUENCED => &[N, N, N, N, N, N, PAIRS, Optional(&PEER_MESSAGE)],
+        kind::TICK | kind::SHED_LOAD => &[],
         kind::RECONFIGURE => &[NAMED_FIELDS, TENANCY],
-        kind::ASK => &[N, ADMIN_REQUEST],
+        kind::ADMIN_REQUEST => &[N, ADMIN_REQUEST],
         kind::MOVE => &[Optional(&Struct(&[N, TEXTS]))],
         kind::DRAIN => &[N],
         LOCKOUT_STEP => &[N, N, Raw, Choice(&[&[], &[], &[HANDLE]])],
@@ -221,7 +221,7 @@ pub(super) fn skip(step: u8, from: &mut Source<'_>) -> Option<u8> {
     skip_all(fields, from)?;
     Some(match step {
         OPTIONS_STEP => kind::RECONFIGURE,
-        LOCKOUT_STEP => kind::ASK,
+        LOCKOUT_STEP => kind::ADMIN_REQUEST,
         _ => step,
     })
 }

@@ -121,7 +121,7 @@ variants! {
     }
     Work {
         0 Committed { batch, next }, 1 Offer { message }, 2 Job { message, pos, passed, targets, next }, 3 Resume { conn },
-        4 Admin { token, ask }, 5 Notices(notices), 6 Join(join)
+        4 Admin { token, request }, 5 Notices(notices), 6 Join(join)
     }
     AdminCommit { 0 Once, 1 Tenant(tenant), 2 Purge(purge) }
     PendingRequest { 0 Connect { conn, admission }, 1 Filters { conn }, 2 Group { from, join }, 3 Retain { conn, tenant, topic, size } }

@@ -1,7 +1,7 @@
 //! The encoding of a shard's steps: one byte for the kind, with its top bit set if the clocks changed; then
 //! the clock deltas, if so; then the fields of that kind.
 
-use crate::conn::handshake::{Admission, AuthAnswer};
+use crate::conn::handshake::{Admission, AuthOutcome};
 use crate::field::{BLANK, Field, Sink, Source};
 use crate::ids::ConnId;
 use crate::redaction::parser::Stream;
@@ -38,12 +38,12 @@ pub(super) mod kind {
     pub const READ_DONE: u8 = 23;
     pub const AUTH_DONE: u8 = 24;
     pub const RESTORE: u8 = 25;
-    pub const CAST: u8 = 26;
-    pub const LETTER: u8 = 27;
+    pub const BROADCAST: u8 = 26;
+    pub const SEQUENCED: u8 = 27;
     pub const TICK: u8 = 28;
     pub const RECONFIGURE: u8 = 29;
-    pub const ASK: u8 = 30;
-    pub const RELIEVE: u8 = 31;
+    pub const ADMIN_REQUEST: u8 = 30;
+    pub const SHED_LOAD: u8 = 31;
     pub const MOVE: u8 = 32;
     pub const DRAIN: u8 = 33;
     pub const NOTICES: u8 = 35;
@@ -85,8 +85,8 @@ pub(super) const fn kind_of(input: &Input<'_>) -> u8 {
         Input::ReadDone { .. } => kind::READ_DONE,
         Input::AuthDone { .. } => kind::AUTH_DONE,
         Input::Restore(_) => kind::RESTORE,
-        Input::Cast { .. } => kind::CAST,
-        Input::Letter { .. } => kind::LETTER,
+        Input::Broadcast { .. } => kind::BROADCAST,
+        Input::Sequenced { .. } => kind::SEQUENCED,
         Input::Tick => kind::TICK,
         Input::Reconfigure(_) => kind::RECONFIGURE,
         Input::ListedUser(_) => kind::LISTED_USER,
@@ -96,8 +96,8 @@ pub(super) const fn kind_of(input: &Input<'_>) -> u8 {
         Input::OwnerChecked { .. } => kind::OWNER_CHECKED,
         Input::Timeline(_) => kind::TIMELINE,
         Input::Restrict(_) => kind::RESTRICT,
-        Input::Ask { .. } => kind::ASK,
-        Input::Relieve => kind::RELIEVE,
+        Input::AdminRequest { .. } => kind::ADMIN_REQUEST,
+        Input::ShedLoad => kind::SHED_LOAD,
         Input::Move(_) => kind::MOVE,
         Input::Drain { .. } => kind::DRAIN,
     }
@@ -125,13 +125,13 @@ pub(super) const fn name_of(kind: u8) -> &'static str {
         kind::DECIDED => "authorizations",
         kind::LISTED_USER | kind::OWNER_CHECKED => "user lookups",
         kind::RESTORE => "restored",
-        kind::CAST | kind::LETTER => "from nodes",
+        kind::BROADCAST | kind::SEQUENCED => "from nodes",
         kind::TICK => "ticks",
         kind::TIMELINE => "timelines",
         kind::RECONFIGURE => "configurations",
         kind::RESTRICT => "restrictions",
-        kind::ASK => "admin requests",
-        kind::RELIEVE => "short of memory",
+        kind::ADMIN_REQUEST => "admin requests",
+        kind::SHED_LOAD => "short of memory",
         kind::MOVE => "moves",
         kind::DRAIN => "drains",
         _ => "other",
@@ -163,21 +163,21 @@ pub(super) fn put_input(input: &Input<'_>, stream: Option<&mut Stream>, out: &mu
             op.put(out);
             result.put(out);
         }
-        Input::AuthDone { op, answer } => {
+        Input::AuthDone { op, response } => {
             op.put(out);
-            answer.put(out);
+            response.put(out);
         }
         Input::Restore(record) => record.put(out),
-        Input::Cast { from, cast } => {
+        Input::Broadcast { from, broadcast_message } => {
             from.put(out);
-            cast.put(out);
+            broadcast_message.put(out);
         }
-        Input::Letter { from, shard, letter } => {
+        Input::Sequenced { from, shard, sequenced } => {
             from.put(out);
             shard.put(out);
-            letter.put(out);
+            sequenced.put(out);
         }
-        Input::Tick | Input::Relieve => {}
+        Input::Tick | Input::ShedLoad => {}
         Input::Reconfigure(config) => config.put(out),
         Input::Unread { conn, unread } => (*conn, *unread).put(out),
         Input::Notices(notices) => notices.put(out),
@@ -185,9 +185,9 @@ pub(super) fn put_input(input: &Input<'_>, stream: Option<&mut Stream>, out: &mu
         Input::OwnerChecked { conn, status } => (*conn, *status).put(out),
         Input::Timeline(timeline) => timeline.put(out),
         Input::Restrict(restrictions) => restrictions.put(out),
-        Input::Ask { token, ask } => {
+        Input::AdminRequest { token, request } => {
             token.put(out);
-            ask.put(out);
+            request.put(out);
         }
         Input::Move(order) => order.put(out),
         Input::Drain { reason } => reason.put(out),
@@ -211,12 +211,14 @@ pub(super) fn take_input<'b>(kind: u8, from: &mut Source<'_>, block: &'b mut Vec
         kind::COMMITTED => Input::Committed(Field::take(from)?),
         kind::COMMIT_DONE => Input::CommitDone { op: Field::take(from)?, result: Field::take(from)? },
         kind::READ_DONE => Input::ReadDone { op: Field::take(from)?, result: Field::take(from)? },
-        kind::AUTH_DONE => Input::AuthDone { op: Field::take(from)?, answer: Field::take(from)? },
+        kind::AUTH_DONE => Input::AuthDone { op: Field::take(from)?, response: Field::take(from)? },
         kind::RESTORE => Input::Restore(Field::take(from)?),
-        kind::CAST => Input::Cast { from: Field::take(from)?, cast: Field::take(from)? },
-        kind::LETTER => {
+        kind::BROADCAST => {
+            Input::Broadcast { from: Field::take(from)?, broadcast_message: Field::take(from)? }
+        }
+        kind::SEQUENCED => {
             let (node, shard) = Field::take(from)?;
-            Input::Letter { from: node, shard, letter: Field::take(from)? }
+            Input::Sequenced { from: node, shard, sequenced: Field::take(from)? }
         }
         kind::TICK => Input::Tick,
         kind::RECONFIGURE => Input::Reconfigure(Field::take(from)?),
@@ -227,8 +229,8 @@ pub(super) fn take_input<'b>(kind: u8, from: &mut Source<'_>, block: &'b mut Vec
         kind::OWNER_CHECKED => Input::OwnerChecked { conn: take_conn(from)?, status: Field::take(from)? },
         kind::TIMELINE => Input::Timeline(Field::take(from)?),
         kind::RESTRICT => Input::Restrict(Field::take(from)?),
-        kind::ASK => Input::Ask { token: Field::take(from)?, ask: Field::take(from)? },
-        kind::RELIEVE => Input::Relieve,
+        kind::ADMIN_REQUEST => Input::AdminRequest { token: Field::take(from)?, request: Field::take(from)? },
+        kind::SHED_LOAD => Input::ShedLoad,
         kind::MOVE => Input::Move(Field::take(from)?),
         kind::DRAIN => Input::Drain { reason: Field::take(from)? },
         _ => return None,
@@ -294,29 +296,29 @@ fn take_data(from: &mut Source<'_>) -> Option<Option<Bytes>> {
     Some(if from.u8()? != 0 { Some(Bytes::from(from.payload()?)) } else { None })
 }
 
-impl Field for AuthAnswer {
+impl Field for AuthOutcome {
     fn put(&self, out: &mut Sink) {
         match self {
-            AuthAnswer::Accept { identity, data } => {
+            AuthOutcome::Accept { identity, data } => {
                 out.u8(0);
                 identity.put(out);
                 put_data(data.as_ref(), out);
             }
-            AuthAnswer::Continue { data } => {
+            AuthOutcome::Continue { data } => {
                 out.u8(1);
                 out.secret(data);
             }
-            AuthAnswer::Refuse { reason } => {
+            AuthOutcome::Refuse { reason } => {
                 out.u8(2);
                 reason.put(out);
             }
         }
     }
-    fn take(from: &mut Source<'_>) -> Option<AuthAnswer> {
+    fn take(from: &mut Source<'_>) -> Option<AuthOutcome> {
         Some(match from.u8()? {
-            0 => AuthAnswer::Accept { identity: Field::take(from)?, data: take_data(from)? },
-            1 => AuthAnswer::Continue { data: Bytes::from(from.payload()?) },
-            2 => AuthAnswer::Refuse { reason: Field::take(from)? },
+            0 => AuthOutcome::Accept { identity: Field::take(from)?, data: take_data(from)? },
+            1 => AuthOutcome::Continue { data: Bytes::from(from.payload()?) },
+            2 => AuthOutcome::Refuse { reason: Field::take(from)? },
             _ => return None,
         })
     }

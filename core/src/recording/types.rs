@@ -2,7 +2,7 @@
 //!
 //! Any change here, other than a new variant with a new number, needs a new [`super::FORMAT`].
 
-use crate::ask::{Ask, SessionFilter};
+use crate::admin_request::{AdminRequest, SessionFilter};
 use crate::authz::{
     Acl, Action, Conditions, Effect as RuleEffect, Grant, Network, OrderedRule, QosSet, Rule, RuleList,
     Subject, Template,
@@ -14,9 +14,9 @@ use crate::field::{Field, Sink, Source, fields, named_fields, newtypes, variants
 use crate::identity::{Claims, Identity};
 use crate::ids::{ConnId, NodeId, OpId, SessionId, SessionUid, ShardIx, TenantId};
 use crate::message::QoS;
-use crate::peer::cast::Cast;
-use crate::peer::quota::{Answer as QuotaAnswer, Ask as QuotaAsk, QuotaMsg, Used, Wants};
-use crate::peer::sequenced::Letter;
+use crate::peer::broadcast::Broadcast;
+use crate::peer::quota::{QuotaMsg, QuotaRequest, QuotaResponse, Used, Wants};
+use crate::peer::sequenced::SequencedMessage;
 use crate::peer::{GroupJoin, GroupRef, InterestChange, InterestKind, MemberRef, PeerMsg, Settled};
 use crate::session::record::SessionRecord;
 use crate::settings::{OfflineLimits, Settings, WhenFull};
@@ -53,10 +53,10 @@ fields! {
     GroupRef { leader, idx, generation }
     MemberRef { shard, session, uid }
     GroupJoin { tenant, group, filter, member, qos, persistent, window, start, since, holds, token }
-    QuotaAsk { tenant, token, era, wants, partial, moved }
-    QuotaAnswer { tenant, token, era, wants, granted, refused }
+    QuotaRequest { tenant, token, era, wants, partial, moved }
+    QuotaResponse { tenant, token, era, wants, granted, refused }
     Used { counted, rates }
-    Letter { run, number, heard, places, msg }
+    SequencedMessage { epoch, number, acknowledged, places, msg }
     MoveOrder { within_ms, references }
     SessionFilter { client_prefix, user, connected }
     Append { message, partition, log, retain, spill }
@@ -83,7 +83,7 @@ named_fields! {
         topic_alias_out_max, keep_alive_max, session_expiry_max, v3_session_expiry, message_expiry_max,
         topic_limits, max_filters_per_subscribe, max_filters_per_session, max_match_nodes,
         max_user_properties, max_user_property_bytes, out_high_water, queue_messages, queue_bytes, stall_ms,
-        gate_deadline_ms, cursor_flush_ms, durability, offline, keep_qos0, application_max_bytes,
+        store_deadline_ms, cursor_flush_ms, durability, offline, keep_qos0, application_max_bytes,
         application_clients, max_will_size, will_delay_max,
         packet_timeout_ms, payload_format_check, share_absence_ms, max_group_members,
         step_budget, sys_interval_ms, explain_denials, denials_kept, keep_alive_strict, queued_qos0,
@@ -126,7 +126,7 @@ variants! {
         11 LowWater { request, floors },
         12 FilterBarrier { tenant, filters }
     }
-    Cast { 0 Route(message), 1 Claim { tenant, client, principal, at }, 2 Used(usage) }
+    Broadcast { 0 Route(message), 1 Claim { tenant, client, principal, at }, 2 Used(usage) }
     PeerMsg {
         0 Remains { node, any },
         1 Interest { token, changes },
@@ -148,22 +148,22 @@ variants! {
         17 GroupSettled { group, delivery, member, outcome },
         18 Quota(msg),
         19 SysReport { tenant, counters },
-        20 GroupAsk { group, member },
+        20 GroupRequest { group, member },
         21 RetainedLoad { tenant, filters, conn }
     }
     QuotaMsg {
-        0 Ask(ask),
-        1 Answer(answer),
+        0 Request(request),
+        1 Response(response),
         2 Give { tenant, row, n },
         3 Took { tenant, row, n },
         4 Use { tenant, used },
-        5 LeaseAsk { tenant, rate, want },
+        5 LeaseRequest { tenant, rate, want },
         6 Lease { tenant, rate, tokens, over },
-        7 RetainAsk { tenant, token, topic, size },
-        8 RetainAnswer { token, held, refused },
+        7 RetainRequest { tenant, token, topic, size },
+        8 RetainResponse { token, held, refused },
         9 RetainGive { tenant, topic }
     }
-    Ask {
+    AdminRequest {
         0 Fence,
         1 Connections,
         2 Nodes,

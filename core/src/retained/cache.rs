@@ -36,10 +36,10 @@ fn lacks_memory(cx: &Context, tenant: TenantId) -> bool {
 #[derive(Debug)]
 pub(crate) enum Waiter {
     Peer(ShardIx, PeerMsg),
-    Admin(u64, crate::ask::Ask),
+    Admin(u64, crate::admin_request::AdminRequest),
 }
 
-crate::field::variants! { Waiter { 0 Peer(from, msg), 1 Admin(token, ask) } }
+crate::field::variants! { Waiter { 0 Peer(from, msg), 1 Admin(token, request) } }
 
 impl Waiter {
     fn takes_early_pages(&self) -> bool {

@@ -1,6 +1,6 @@
 //! Completes a page of retained messages with those that only the store has, and sends it.
 
-use crate::ask::Answer;
+use crate::admin_request::AdminResponse;
 use crate::context::Context;
 use crate::effect::Effect;
 use crate::ids::TenantId;
@@ -34,7 +34,7 @@ pub(super) fn read_done(cx: &mut Context, page: Page, result: ReadResult) -> Opt
     if let ReadResult::Retained { entries, .. } = result {
         finish(cx, page, entries.into_iter().map(|entry| (entry.seq, entry.message)).collect());
     } else if let Receiver::Admin { token, .. } = page.receiver {
-        cx.effects.push(Effect::Answer { token, answer: Answer::ReadFailed });
+        cx.effects.push(Effect::AdminResponse { token, response: AdminResponse::ReadFailed });
     } else if cx.serves(page.tenant) {
         cx.arm_retry();
         return Some(page);
@@ -63,8 +63,9 @@ fn finish(cx: &mut Context, page: Page, read: Vec<(Seq, Arc<Message>)>) {
             cx.send(shard, PeerMsg::RetainedGot { session, entries: entries.collect() });
         }
         Receiver::Admin { token, next } => {
-            let answer = Answer::Retained { messages: entries.map(|(_, message)| message).collect(), next };
-            cx.effects.push(Effect::Answer { token, answer });
+            let response =
+                AdminResponse::Retained { messages: entries.map(|(_, message)| message).collect(), next };
+            cx.effects.push(Effect::AdminResponse { token, response });
         }
     }
 }

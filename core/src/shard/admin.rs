@@ -1,8 +1,8 @@
 //! Executes admin requests: dispatches the queries, and runs the commands that change sessions or retained messages.
 
 use crate::admin::{inspect, lockout, read};
-use crate::ask::lockout::{Lockout, LockoutAction};
-use crate::ask::{Answer, Ask};
+use crate::admin_request::lockout::{Lockout, LockoutAction};
+use crate::admin_request::{AdminRequest, AdminResponse};
 use crate::codec::Reason;
 use crate::effect::Effect;
 use crate::ids::{OpId, TenantId};
@@ -18,14 +18,18 @@ use alloc::vec::Vec;
 
 impl Shard {
     /// A request for retained messages waits for the announced commits, which another shard may have acknowledged.
-    pub(super) fn admit_admin(&mut self, token: u64, ask: Ask) {
-        match ask {
-            Ask::Retained { tenant, .. } | Ask::RemoveRetained { tenant, .. }
+    pub(super) fn admit_admin(&mut self, token: u64, request: AdminRequest) {
+        match request {
+            AdminRequest::Retained { tenant, .. } | AdminRequest::RemoveRetained { tenant, .. }
                 if self.commits.delivered < self.commits.announced =>
             {
-                self.work.push(tenant, super::fanout::Work::Admin { token, ask: Box::new(ask) }, false);
+                self.work.push(
+                    tenant,
+                    super::fanout::Work::Admin { token, request: Box::new(request) },
+                    false,
+                );
             }
-            ask => self.handle_admin(token, ask),
+            request => self.handle_admin(token, request),
         }
     }
 
@@ -42,49 +46,56 @@ impl Shard {
         }
     }
 
-    pub(crate) fn handle_admin(&mut self, token: u64, ask: Ask) {
-        let loading = match &ask {
+    pub(crate) fn handle_admin(&mut self, token: u64, request: AdminRequest) {
+        let loading = match &request {
             // A wide filter in the shard's interest would also attract all its other traffic.
-            Ask::Retained { tenant, cursor, .. } if cursor.filter() == "#" => {
+            AdminRequest::Retained { tenant, cursor, .. } if cursor.filter() == "#" => {
                 self.scans.cache().waiters(&mut self.cx, *tenant, ALL_TOPICS)
             }
-            Ask::Retained { tenant, cursor, .. } => {
+            AdminRequest::Retained { tenant, cursor, .. } => {
                 self.scans.cache().waiters(&mut self.cx, *tenant, cursor.filter())
             }
-            Ask::RemoveRetained { tenant, topic } => self.scans.cache().waiters(&mut self.cx, *tenant, topic),
+            AdminRequest::RemoveRetained { tenant, topic } => {
+                self.scans.cache().waiters(&mut self.cx, *tenant, topic)
+            }
             _ => None,
         };
         if let Some(waiters) = loading {
-            return waiters.push(Waiter::Admin(token, ask));
+            return waiters.push(Waiter::Admin(token, request));
         }
 
-        let answer = match ask {
-            Ask::Fence => Some(Answer::Done),
-            Ask::Lockout(request) => return self.lock_out(token, &request),
-            Ask::Inspect(inspection) => {
+        let response = match request {
+            AdminRequest::Fence => Some(AdminResponse::Done),
+            AdminRequest::Lockout(request) => return self.lock_out(token, &request),
+            AdminRequest::Inspect(inspection) => {
                 inspect::run(&mut self.cx, &mut self.groups, &mut self.persistence, token, inspection)
             }
-            Ask::Connections => {
+            AdminRequest::Connections => {
                 let open =
                     self.cx.clients.conns.iter().flatten().filter(|c| !c.is_closing() && c.is_counted());
-                Some(Answer::Connections(open.count() as u64))
+                Some(AdminResponse::Connections(open.count() as u64))
             }
-            Ask::Nodes => Some(self.cx.membership.as_ref().map_or(Answer::Missing, |membership| {
-                Answer::Nodes { own: membership.config().node, there: membership.nodes().collect() }
-            })),
-            Ask::Sessions { tenant, from, max, filter } => {
+            AdminRequest::Nodes => {
+                Some(self.cx.membership.as_ref().map_or(AdminResponse::Missing, |membership| {
+                    AdminResponse::Nodes {
+                        own: membership.config().node,
+                        there: membership.nodes().collect(),
+                    }
+                }))
+            }
+            AdminRequest::Sessions { tenant, from, max, filter } => {
                 Some(read::list_sessions(&mut self.cx.clients, tenant, from, max, &filter))
             }
-            Ask::SessionWithBacklog { tenant, client } => {
+            AdminRequest::SessionWithBacklog { tenant, client } => {
                 read::count_backlog(&mut self.cx, &self.quotas, token, tenant, &client)
             }
-            Ask::Orphans => {
-                Some(Answer::Left { count: (self.orphans() + self.scans.cache().loading_tenants()) as u64 })
-            }
-            Ask::Session { tenant, client } => {
+            AdminRequest::Orphans => Some(AdminResponse::Left {
+                count: (self.orphans() + self.scans.cache().loading_tenants()) as u64,
+            }),
+            AdminRequest::Session { tenant, client } => {
                 Some(read::one_session(&mut self.cx.clients, &self.cx.tenants, tenant, &client))
             }
-            Ask::Subscriptions { tenant, client, after, max } => Some(read::list_subscriptions(
+            AdminRequest::Subscriptions { tenant, client, after, max } => Some(read::list_subscriptions(
                 &mut self.cx.clients,
                 &self.cx.tenants,
                 tenant,
@@ -92,45 +103,45 @@ impl Shard {
                 after.as_deref(),
                 max,
             )),
-            Ask::Disconnect { tenant, client, reason } => {
+            AdminRequest::Disconnect { tenant, client, reason } => {
                 Some(self.disconnect_client(tenant, &client, reason))
             }
-            Ask::EndSession { tenant, client } => self.end_offline_session(token, tenant, &client),
-            Ask::Retained { tenant, cursor, max } => {
+            AdminRequest::EndSession { tenant, client } => self.end_offline_session(token, tenant, &client),
+            AdminRequest::Retained { tenant, cursor, max } => {
                 read::list_retained(&mut self.cx, token, tenant, cursor, max)
             }
-            Ask::RemoveRetained { tenant, topic } => self.remove_retained(token, tenant, &topic),
-            Ask::Limits { tenant } => Some(
+            AdminRequest::RemoveRetained { tenant, topic } => self.remove_retained(token, tenant, &topic),
+            AdminRequest::Limits { tenant } => Some(
                 self.quotas
                     .usage_of(&self.cx.clients, &self.cx.tenants, tenant)
-                    .map_or(Answer::Missing, |usage| Answer::Limits(Box::new(usage))),
+                    .map_or(AdminResponse::Missing, |usage| AdminResponse::Limits(Box::new(usage))),
             ),
-            Ask::Usage { tenant } => Some(match self.cx.tenants.state_mut(tenant) {
-                Some(tenant) => Answer::Usage(Box::new(tenant.counters.clone())),
-                None => Answer::Missing,
+            AdminRequest::Usage { tenant } => Some(match self.cx.tenants.state_mut(tenant) {
+                Some(tenant) => AdminResponse::Usage(Box::new(tenant.counters.clone())),
+                None => AdminResponse::Missing,
             }),
-            Ask::Denials { tenant } => Some(match self.cx.tenants.state_mut(tenant) {
+            AdminRequest::Denials { tenant } => Some(match self.cx.tenants.state_mut(tenant) {
                 Some(tenant) => {
                     let denials = tenant.denials.iter().flat_map(|denials| denials.iter());
-                    Answer::Denials(denials.cloned().collect())
+                    AdminResponse::Denials(denials.cloned().collect())
                 }
-                None => Answer::Missing,
+                None => AdminResponse::Missing,
             }),
-            Ask::Drops { tenant } => {
-                Some(Answer::Drops(self.cx.clients.drops.of(tenant).cloned().map(Box::new)))
+            AdminRequest::Drops { tenant } => {
+                Some(AdminResponse::Drops(self.cx.clients.drops.of(tenant).cloned().map(Box::new)))
             }
-            Ask::DropSums => Some(Answer::DropSums(self.cx.clients.drops.sums().collect())),
-            Ask::EndTenant { tenant } => {
+            AdminRequest::DropSums => Some(AdminResponse::DropSums(self.cx.clients.drops.sums().collect())),
+            AdminRequest::EndTenant { tenant } => {
                 self.end_tenant(token, tenant);
                 None
             }
-            Ask::ForgetTenant { tenant } => {
+            AdminRequest::ForgetTenant { tenant } => {
                 self.forget_tenant(tenant);
-                Some(Answer::Done)
+                Some(AdminResponse::Done)
             }
         };
-        if let Some(answer) = answer {
-            self.cx.effects.push(Effect::Answer { token, answer });
+        if let Some(response) = response {
+            self.cx.effects.push(Effect::AdminResponse { token, response });
         }
     }
 
@@ -141,55 +152,56 @@ impl Shard {
 
     /// Responds to an admin request whose commit has completed.
     pub(crate) fn admin_commit_done(&mut self, token: u64, purpose: AdminCommit, result: &CommitResult) {
-        let answer = match (result, purpose) {
-            (CommitResult::Done { .. }, AdminCommit::Once) => Answer::Done,
+        let response = match (result, purpose) {
+            (CommitResult::Done { .. }, AdminCommit::Once) => AdminResponse::Done,
             (CommitResult::Done { .. }, AdminCommit::Tenant(tenant)) => {
-                Answer::Left { count: self.remaining_of_tenant(tenant) }
+                AdminResponse::Left { count: self.remaining_of_tenant(tenant) }
             }
             (_, AdminCommit::Purge(purge)) => {
-                let Some(answer) = crate::admin::stored_purge::committed(&mut self.cx, token, purge, result)
+                let Some(response) =
+                    crate::admin::stored_purge::committed(&mut self.cx, token, purge, result)
                 else {
                     return;
                 };
-                answer
+                response
             }
-            (CommitResult::Refused(_) | CommitResult::Unknown, _) => Answer::Failed(result.clone()),
+            (CommitResult::Refused(_) | CommitResult::Unknown, _) => AdminResponse::Failed(result.clone()),
         };
-        self.cx.effects.push(Effect::Answer { token, answer });
+        self.cx.effects.push(Effect::AdminResponse { token, response });
     }
 
-    fn disconnect_client(&mut self, tenant: TenantId, client: &str, reason: Reason) -> Answer {
-        let Some(id) = self.cx.tenants.client(tenant, client) else { return Answer::Missing };
+    fn disconnect_client(&mut self, tenant: TenantId, client: &str, reason: Reason) -> AdminResponse {
+        let Some(id) = self.cx.tenants.client(tenant, client) else { return AdminResponse::Missing };
         match self.cx.clients.session(id).and_then(|s| s.conn()) {
             Some(conn) => {
                 self.disconnect(conn, reason);
-                Answer::Done
+                AdminResponse::Done
             }
-            None => Answer::Missing,
+            None => AdminResponse::Missing,
         }
     }
 
-    fn end_offline_session(&mut self, token: u64, tenant: TenantId, client: &str) -> Option<Answer> {
-        let Some(id) = self.cx.tenants.client(tenant, client) else { return Some(Answer::Missing) };
-        let Some(session) = self.cx.clients.live_session(id) else { return Some(Answer::Missing) };
+    fn end_offline_session(&mut self, token: u64, tenant: TenantId, client: &str) -> Option<AdminResponse> {
+        let Some(id) = self.cx.tenants.client(tenant, client) else { return Some(AdminResponse::Missing) };
+        let Some(session) = self.cx.clients.live_session(id) else { return Some(AdminResponse::Missing) };
         if session.conn().is_some() || session.is_busy() {
-            return Some(Answer::Busy);
+            return Some(AdminResponse::Busy);
         }
         let backlog = self.discards.of_offline(&self.cx, id, Cause::SessionDeleted);
         let writes = self.end_session_writes(id);
         if writes.is_empty() {
             self.discards.count_after(&mut self.cx, None, backlog);
-            return Some(Answer::Done);
+            return Some(AdminResponse::Done);
         }
         let commit = self.commit_admin(token, AdminCommit::Once, writes);
         self.discards.count_after(&mut self.cx, Some(commit), backlog);
         None
     }
 
-    fn remove_retained(&mut self, token: u64, tenant: TenantId, topic: &str) -> Option<Answer> {
+    fn remove_retained(&mut self, token: u64, tenant: TenantId, topic: &str) -> Option<AdminResponse> {
         let exists = self.cx.tenants.state_mut(tenant).is_some_and(|t| t.retained.get(topic).is_some());
         if !exists {
-            return Some(Answer::Missing);
+            return Some(AdminResponse::Missing);
         }
         let mut write = delete_tenant::retained_delete(Mount::new(tenant).mount(topic));
         if let Some(active) = self.cx.policies.of(tenant).erasures() {

@@ -4,7 +4,7 @@
 use crate::admin::{queue, read};
 use crate::clients::Followup;
 use crate::codec::Reason;
-use crate::conn::handshake::AuthAnswer;
+use crate::conn::handshake::AuthOutcome;
 use crate::conn::service::Decision;
 use crate::delivery::{offline, pages, previews, receipts, sharing};
 use crate::effect::{Effect, LogEvent};
@@ -235,7 +235,7 @@ impl Shard {
                 self.expiry.backlog_front_read(&mut self.cx, &mut self.persistence, session, epoch, result)
             }
             Op::Inspect { token, purpose } => {
-                let answer = queue::finish(
+                let response = queue::finish(
                     purpose,
                     &mut self.cx,
                     &self.quotas,
@@ -243,7 +243,7 @@ impl Shard {
                     (id, token),
                     result,
                 );
-                self.cx.effects.extend(answer.map(|answer| Effect::Answer { token, answer }));
+                self.cx.effects.extend(response.map(|response| Effect::AdminResponse { token, response }));
             }
             Op::Count { session, token, in_memory } => read::backlog_counted(
                 &mut self.cx.clients,
@@ -348,7 +348,7 @@ impl Shard {
                 service_checks::will_decided(self, conn, admission, Decision::Failed)
             }
             Op::Auth { conn } => {
-                self.reauthenticated(conn, AuthAnswer::Refuse { reason: Reason::SERVER_BUSY });
+                self.reauthenticated(conn, AuthOutcome::Refuse { reason: Reason::SERVER_BUSY });
             }
             // This can be a read or a commit. Either way, the load is retried.
             Op::Takeover { client } => self.takeover_read(client, ReadResult::Failed(Refusal::Unavailable)),
@@ -364,14 +364,14 @@ impl Shard {
         for waiter in self.scans.cache().take_ready() {
             match waiter {
                 Waiter::Peer(from, msg) => self.handle_peer(from, msg),
-                Waiter::Admin(token, ask) => self.handle_admin(token, ask),
+                Waiter::Admin(token, request) => self.handle_admin(token, request),
             }
         }
     }
 
-    pub(crate) fn auth_done(&mut self, id: OpId, answer: AuthAnswer) {
+    pub(crate) fn auth_done(&mut self, id: OpId, response: AuthOutcome) {
         if let Some(Op::Auth { conn }) = self.cx.ops.end(id) {
-            self.reauthenticated(conn, answer);
+            self.reauthenticated(conn, response);
         }
     }
 
@@ -457,7 +457,9 @@ impl Shard {
                     self.persistence.store_if_changed_offline(&mut self.cx, member.session);
                 }
             },
-            PeerMsg::GroupAsk { group, member } => self.groups.join_if_member(&mut self.cx, group, member),
+            PeerMsg::GroupRequest { group, member } => {
+                self.groups.join_if_member(&mut self.cx, group, member)
+            }
             PeerMsg::Quota(msg) => match self.quotas.receive(&mut self.cx, from, *msg) {
                 Some(Unblocked::Refuse(conn, reason)) => self.refuse_admission(conn, reason),
                 Some(Unblocked::Join { from, join, granted, current }) => {
@@ -483,7 +485,7 @@ impl Shard {
         if changes.is_empty() {
             self.cx.restoring_shards.remove(&from);
             self.groups.read_claimed(&mut self.cx);
-            self.quotas.answer_early_requests(&mut self.cx);
+            self.quotas.respond_to_early_requests(&mut self.cx);
         }
         // A restart announces every filter. The sort is stable, so the changes of one key stay in order.
         changes.sort_by_key(|change| change.key.part());

@@ -12,7 +12,7 @@ use crate::ids::{ConnId, SessionId, SessionUid, ShardIx};
 use crate::invariant::DebugExpect;
 use crate::message::{Message, QoS};
 use crate::peer::batch::RouteBatch;
-use crate::peer::cast::Cast;
+use crate::peer::broadcast::Broadcast;
 use crate::planted::{Planted, is_planted};
 use crate::route_cache::{Peers, is_same};
 use crate::session::outgoing::{Grant, Outgoing};
@@ -47,7 +47,7 @@ pub(crate) enum Work {
     /// A connection whose next packet waits for the fan-outs queued before this entry.
     Resume { conn: ConnId },
     /// An admin request that must see the commits queued before this entry.
-    Admin { token: u64, ask: Box<crate::ask::Ask> },
+    Admin { token: u64, request: Box<crate::admin_request::AdminRequest> },
     /// The join that creates a group, which must not receive the messages queued before this entry.
     Join(Box<crate::peer::GroupJoin>),
     /// A fan-out in progress.
@@ -104,7 +104,7 @@ impl Shard {
     pub(crate) fn route(&mut self, item: &mut Outgoing<'_>) -> bool {
         let clustered = self.cx.has_other_nodes();
         if clustered {
-            self.cx.effects.push(Effect::Cast(Cast::Route(item.message())));
+            self.cx.effects.push(Effect::Broadcast(Broadcast::Route(item.message())));
         }
         self.route_on_node(item) || clustered
     }
@@ -429,7 +429,7 @@ impl Shard {
                 self.announcement_delivered();
             }
             Work::Resume { conn } => self.fanned_out(conn),
-            Work::Admin { token, ask } => self.handle_admin(token, *ask),
+            Work::Admin { token, request } => self.handle_admin(token, *request),
             Work::Join(join) => {
                 *budget = budget.saturating_sub(1);
                 self.groups.join(&mut self.cx, &mut self.quotas, *join);

@@ -1,16 +1,16 @@
 //! A shard's inputs and outputs: the API used by the shell, the simulator, the fuzzers and the tests.
 
-use crate::ask::Ask;
+use crate::admin_request::AdminRequest;
 use crate::cluster::moving::MoveOrder;
 use crate::config::ShardConfig;
-use crate::conn::handshake::{Admission, AuthAnswer};
+use crate::conn::handshake::{Admission, AuthOutcome};
 use crate::conn::owner::OwnerStatus;
 use crate::conn::service::Decision;
 use crate::effect::Effect;
 use crate::ids::{ConnId, NodeId, OpId, ShardIx, TenantId};
 use crate::peer::PeerMsg;
-use crate::peer::cast::Cast;
-use crate::peer::sequenced::Letter;
+use crate::peer::broadcast::Broadcast;
+use crate::peer::sequenced::SequencedMessage;
 use crate::store::notice::StoreNotice;
 use crate::store::port::{CommitResult, Committed, Restored};
 use crate::store::read::ReadResult;
@@ -89,7 +89,7 @@ pub enum Input<'a> {
         /// The ID from the effect.
         op: OpId,
         /// The authenticator's response.
-        answer: AuthAnswer,
+        response: AuthOutcome,
     },
     /// An [`Effect::Authorize`] completed.
     Decided {
@@ -110,20 +110,20 @@ pub enum Input<'a> {
     /// all of them before any gets the end.
     Restore(Restored),
     /// A broadcast from another node of the cluster.
-    Cast {
+    Broadcast {
         /// The sending node.
         from: NodeId,
         /// The broadcast message.
-        cast: Cast,
+        broadcast_message: Broadcast,
     },
     /// A sequenced message from a shard of another node.
-    Letter {
+    Sequenced {
         /// The sending node.
         from: NodeId,
         /// The sending shard's index on that node.
         shard: ShardIx,
         /// The message with its link header.
-        letter: Letter,
+        sequenced: SequencedMessage,
     },
     /// Advances time and runs the timers that are due.
     Tick,
@@ -134,16 +134,16 @@ pub enum Input<'a> {
     Reconfigure(Box<ShardConfig>),
     /// Replaces the measures against a shortage of memory.
     Restrict(Restrictions),
-    /// An admin request. The response is an [`Effect::Answer`] with the same token.
-    Ask {
+    /// An admin request. The response is an [`Effect::AdminResponse`] with the same token.
+    AdminRequest {
         /// Matches the response to this request.
         token: u64,
         /// The query or command.
-        ask: Ask,
+        request: AdminRequest,
     },
     /// Sheds load under memory pressure: disconnects clients that have a lot of pending output and no
     /// delivery guarantee.
-    Relieve,
+    ShedLoad,
     /// Redirects this node's current and new clients to other nodes; `None` cancels that. Ignored outside a
     /// cluster.
     Move(Option<MoveOrder>),

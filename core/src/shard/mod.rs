@@ -211,10 +211,10 @@ impl Shard {
             }
             Input::CommitDone { op, result } => self.commit_done(op, result),
             Input::ReadDone { op, result } => self.read_done(op, result),
-            Input::AuthDone { op, answer } => self.auth_done(op, answer),
+            Input::AuthDone { op, response } => self.auth_done(op, response),
             Input::Restore(record) => self.restore(&record),
-            Input::Cast { from, cast } => self.handle_broadcast(from, cast),
-            Input::Letter { from, shard, letter } => self.link_message(from, shard, letter),
+            Input::Broadcast { from, broadcast_message } => self.handle_broadcast(from, broadcast_message),
+            Input::Sequenced { from, shard, sequenced } => self.link_message(from, shard, sequenced),
             Input::Notices(notices) => {
                 self.commits.announced += 1;
                 self.work.push_notices(notices);
@@ -239,8 +239,8 @@ impl Shard {
                 }
                 return;
             }
-            Input::Ask { token, ask } => self.admit_admin(token, ask),
-            Input::Relieve => self.shed_load(),
+            Input::AdminRequest { token, request } => self.admit_admin(token, request),
+            Input::ShedLoad => self.shed_load(),
             Input::Move(order) => self.move_clients(order),
             Input::Drain { reason } => self.drain(reason),
         }

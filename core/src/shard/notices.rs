@@ -38,7 +38,7 @@ pub(super) fn handle(shard: &mut Shard, notice: StoreNotice) {
             }
         }
         StoreNotice::Progress => {
-            cx.ops.extend_transfers(cx.clients.now.mono.after_millis(cx.clients.settings.gate_deadline_ms));
+            cx.ops.extend_transfers(cx.clients.now.mono.after_millis(cx.clients.settings.store_deadline_ms));
         }
     }
 }

@@ -97,7 +97,7 @@ impl Shard {
     pub(super) fn presence_hold_ms(&mut self, id: SessionId) -> u64 {
         let now = self.cx.clients.now;
         let redirect_secs = self.cx.will_hold_secs();
-        let connect_secs = (self.cx.clients.settings.gate_deadline_ms / 1000 + 1) as u32;
+        let connect_secs = (self.cx.clients.settings.store_deadline_ms / 1000 + 1) as u32;
         let Some(session) = self.cx.clients.session(id) else { return 0 };
         let secs = match session.last_disconnect() {
             _ if ClusterBug::TakeoverShownOffline.is_injected() => 0,

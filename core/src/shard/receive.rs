@@ -2,7 +2,7 @@
 
 use crate::codec::{self, Packet, PacketType, Property, PropsBuf, Reason, Version, Violation};
 use crate::conn::decisions::Decisions;
-use crate::conn::handshake::AuthQuestion;
+use crate::conn::handshake::CredentialCheck;
 use crate::conn::{Conn, protocol_error};
 use crate::context::meter::{FILTER_WORK, Meter};
 use crate::delivery::{flow_control, permissions, qos};
@@ -95,7 +95,7 @@ impl Shard {
     /// Pauses or resumes reading, depending on whether the connection is blocked.
     pub(crate) fn check_pause(&mut self, id: ConnId) {
         let reads_ahead =
-            self.cx.decisions.get(id).is_some_and(Decisions::is_waiting) && self.answer_waiting_pings(id);
+            self.cx.decisions.get(id).is_some_and(Decisions::is_waiting) && self.respond_to_waiting_pings(id);
         let Some(conn) = self.cx.clients.live_conn(id) else { return };
         if conn.update_pause(reads_ahead) {
             let paused = conn.is_paused();
@@ -116,7 +116,7 @@ impl Shard {
     /// Answers the pings behind a packet that waits for the authorization service, because the client would take the silence
     /// for a dead connection. Returns false if pings have to wait.
     #[cold]
-    fn answer_waiting_pings(&mut self, id: ConnId) -> bool {
+    fn respond_to_waiting_pings(&mut self, id: ConnId) -> bool {
         let Some(conn) = self.cx.clients.conn(id).filter(|conn| conn.is_online()) else { return false };
         let (pings, examined) = conn.take_pings();
         self.cx.meter.charge(examined);
@@ -376,22 +376,22 @@ impl Shard {
             .map_or_else(|| Box::from(""), |s| Box::<str>::from(s.client_id()));
         let data = auth.props.auth_data().map(Bytes::copy_from_slice);
         let op = self.cx.begin(Op::Auth { conn: id });
-        let question = AuthQuestion::Step { client_id, method, data };
-        self.cx.effects.push(Effect::Auth { op, conn: id, question });
+        let credential_check = CredentialCheck::Step { client_id, method, data };
+        self.cx.effects.push(Effect::Auth { op, conn: id, credential_check });
         Ok(())
     }
 
-    pub(crate) fn reauthenticated(&mut self, id: ConnId, answer: crate::conn::handshake::AuthAnswer) {
-        use crate::conn::handshake::AuthAnswer;
+    pub(crate) fn reauthenticated(&mut self, id: ConnId, response: crate::conn::handshake::AuthOutcome) {
+        use crate::conn::handshake::AuthOutcome;
         let Some(conn) = self.cx.clients.conn(id) else { return };
         if conn.end_auth() {
             self.cx.resume_input(id);
         }
         let Some(conn) = self.cx.clients.live_conn(id) else { return };
         let method = Box::<str>::from(conn.auth_method().unwrap_or_default());
-        let (reason, data) = match answer {
-            AuthAnswer::Continue { data } => (Reason::CONTINUE_AUTHENTICATION, Some(data)),
-            AuthAnswer::Accept { identity, data } => {
+        let (reason, data) = match response {
+            AuthOutcome::Continue { data } => (Reason::CONTINUE_AUTHENTICATION, Some(data)),
+            AuthOutcome::Accept { identity, data } => {
                 let same = self.cx.clients.conn(id).map(|c| (c.tenant(), c.username().map(Box::from)));
                 let expires = identity.expires;
                 let claims = identity.claims;
@@ -407,7 +407,7 @@ impl Shard {
                 self.renew_claims(id, claims);
                 (Reason::SUCCESS, data)
             }
-            AuthAnswer::Refuse { reason } => {
+            AuthOutcome::Refuse { reason } => {
                 // [MQTT-4.12.1-2] Some reason codes are valid only in a CONNACK [MQTT-3.14.2-1].
                 let reason = if reason.in_disconnect() { reason } else { Reason::NOT_AUTHORIZED };
                 self.disconnect(id, reason);

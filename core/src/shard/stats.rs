@@ -129,7 +129,7 @@ impl Shard {
     /// The totals over all shards of a tenant's connections, persistent sessions, subscriptions and groups,
     /// each `None` if it has no limit. Available only on the home shard of a spread tenant with limits.
     #[must_use]
-    pub fn ledger(&self, tenant: crate::ids::TenantId) -> Option<[Option<u64>; 4]> {
+    pub fn quota_usage(&self, tenant: crate::ids::TenantId) -> Option<[Option<u64>; 4]> {
         if !self.cx.is_spread(tenant) || self.cx.home(tenant) != self.cx.me {
             return None;
         }

@@ -38,7 +38,7 @@ pub(crate) fn idle_due(cx: &mut Context, id: ConnId) -> Option<Reason> {
     let Now { mono: now, wall } = cx.clients.system_now;
     let stall = cx.clients.settings.stall_ms * 1000;
     let partial = cx.clients.settings.packet_timeout_ms * 1000;
-    let deadline = cx.clients.settings.gate_deadline_ms * 1000;
+    let deadline = cx.clients.settings.store_deadline_ms * 1000;
     let overdue = cx.clients.conn(id).filter(|conn| conn.activity().silence_micros(now) > deadline);
     if overdue.is_some_and(|conn| conn.pipeline_mut().abandon_subscriptions()) {
         cx.resume_input(id);

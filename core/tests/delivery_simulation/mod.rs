@@ -81,12 +81,14 @@ fn check(published: &[Published], dead_letters: &[usize], target: &Target, rate:
     let mut copies = vec![0; published.len()];
     target.stored.iter().for_each(|number| copies[*number] += 1);
     for (number, copies) in copies.iter().enumerate() {
-        let letters = dead_letters.iter().filter(|letter| **letter == number).count();
+        let sequenced_messages = dead_letters.iter().filter(|sequenced| **sequenced == number).count();
         let is_bad = target.poison.contains_key(&number);
-        if letters != usize::from(is_bad) && !(letters == 1 && target.has_singled_out(number)) {
-            return Err(format!("message {number} has {letters} dead letters"));
+        if sequenced_messages != usize::from(is_bad)
+            && !(sequenced_messages == 1 && target.has_singled_out(number))
+        {
+            return Err(format!("message {number} has {sequenced_messages} dead letters"));
         }
-        if letters == 0 && *copies == 0 {
+        if sequenced_messages == 0 && *copies == 0 {
             return Err(format!("message {number} is lost"));
         }
         if *copies > target.max_copies() {

@@ -6,12 +6,12 @@ mod store;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use mast_core::ask::{Answer, Ask};
+use mast_core::admin_request::{AdminRequest, AdminResponse};
 use mast_core::cluster::ClusterConfig;
 use mast_core::codec::{self, Packet, Version};
 use mast_core::config::{ShardConfig, ShardIdentity};
 use mast_core::conn::handshake::{
-    Admission, AuthAnswer, Claims, Handshake, HandshakeConfig, Identity, Progress, shard_of,
+    Admission, AuthOutcome, Claims, Handshake, HandshakeConfig, Identity, Progress, shard_of,
 };
 use mast_core::conn::owner::OwnerStatus;
 use mast_core::conn::service::ServiceRequest;
@@ -61,7 +61,7 @@ pub struct Node {
     pub expires: Option<Wall>,
     /// The tenants of the node.
     pub tenancy: Tenancy,
-    answer: Option<Answer>,
+    response: Option<AdminResponse>,
     /// Tenant of clients that connect from now on.
     pub tenant: TenantId,
     /// User of clients that connect from now on.
@@ -174,7 +174,7 @@ impl Node {
                 registry: Registry::new(&["default"]).expect("a tenant"),
                 ..Tenancy::default()
             },
-            answer: None,
+            response: None,
             tenant: TenantId(0),
             user: None,
             claims: Claims::default(),
@@ -366,18 +366,23 @@ impl Node {
     }
 
     /// Sends an admin request to a shard and returns the response.
-    pub fn ask(&mut self, shard: u16, ask: Ask) -> Answer {
-        self.feed(shard, Input::Ask { token: 1, ask });
-        self.answer.take().expect("an answer")
+    pub fn request(&mut self, shard: u16, request: AdminRequest) -> AdminResponse {
+        self.feed(shard, Input::AdminRequest { token: 1, request });
+        self.response.take().expect("an answer")
     }
 
-    /// Like [`Node::ask`], but runs `meanwhile` before the result of the request's read reaches the shard.
-    pub fn ask_around(&mut self, shard: u16, ask: Ask, meanwhile: impl FnOnce(&mut Node)) -> Answer {
+    /// Like [`Node::request`], but runs `meanwhile` before the result of the request's read reaches the shard.
+    pub fn request_around(
+        &mut self,
+        shard: u16,
+        request: AdminRequest,
+        meanwhile: impl FnOnce(&mut Node),
+    ) -> AdminResponse {
         self.delayed_reads = Some(Vec::new());
-        self.feed(shard, Input::Ask { token: 1, ask });
-        assert!(self.answer.is_none(), "the request needed no read");
+        self.feed(shard, Input::AdminRequest { token: 1, request });
+        assert!(self.response.is_none(), "the request needed no read");
         self.resume_reads_around(meanwhile);
-        self.answer.take().expect("an answer")
+        self.response.take().expect("an answer")
     }
 
     /// Pauses a shard's mailbox. The shard still reads its sockets.
@@ -452,7 +457,7 @@ impl Node {
     /// Tells all shards that memory is low.
     pub fn shed_load(&mut self) {
         for shard in 0..self.shards.len() as u16 {
-            self.feed(shard, Input::Relieve);
+            self.feed(shard, Input::ShedLoad);
         }
     }
 
@@ -500,16 +505,16 @@ impl Node {
             Effect::Floor { tenant, floor } => {
                 self.floors.insert((shard, tenant), floor);
             }
-            Effect::Answer { answer, .. } => self.answer = Some(answer),
-            Effect::Cast(cast) => {
+            Effect::AdminResponse { response, .. } => self.response = Some(response),
+            Effect::Broadcast(broadcast_message) => {
                 assert!(self.cluster.is_some(), "inter-node message outside a cluster");
-                if let mast_core::peer::cast::Cast::Claim { client, .. } = cast {
+                if let mast_core::peer::broadcast::Broadcast::Claim { client, .. } = broadcast_message {
                     self.claimed.push(client);
                 }
             }
-            Effect::Letter { to, letter, .. } => {
+            Effect::Sequenced { to, sequenced, .. } => {
                 assert!(self.cluster.is_some(), "inter-node message outside a cluster");
-                self.sent_to_nodes.extend(letter.msg.map(|msg| (to, *msg)));
+                self.sent_to_nodes.extend(sequenced.msg.map(|msg| (to, *msg)));
             }
         }
     }
@@ -544,13 +549,13 @@ impl Node {
         let level = if v5 { 5 } else { 4 };
         let body: [&[u8]; 5] = [&text("MQTT"), &[level, flags, 0, 0], &props, &text(client_id), &will];
         let asked = machine.receive(&packet(0x10, &body), &mut rng, &mut out);
-        assert_matches!(asked, Progress::Ask(_));
+        assert_matches!(asked, Progress::Authenticate(_));
         let own_user = client_id.starts_with("$connector/").then(|| "$connector".into());
         let user = self.user.clone().or(own_user);
         let identity = Identity { expires: self.expires, ..Identity::new(self.tenant, user) };
         let identity = Identity { claims: self.claims.clone(), ..identity };
-        let answer = machine.authenticated(AuthAnswer::Accept { identity, data: None }, &mut out);
-        let Progress::Admit(admission) = answer else { panic!("{answer:?}") };
+        let response = machine.authenticated(AuthOutcome::Accept { identity, data: None }, &mut out);
+        let Progress::Admit(admission) = response else { panic!("{response:?}") };
         self.admit(version, admission)
     }
 
@@ -585,10 +590,10 @@ impl Node {
     }
 
     /// Completes the oldest pending re-authentication, which must be on the client's shard.
-    pub fn complete_auth(&mut self, client: Client, answer: AuthAnswer) {
+    pub fn complete_auth(&mut self, client: Client, response: AuthOutcome) {
         assert!(!self.pending_auths.is_empty(), "no re-authentication is pending");
         let op = self.pending_auths.remove(0);
-        self.feed(client.shard, Input::AuthDone { op, answer });
+        self.feed(client.shard, Input::AuthDone { op, response });
     }
 
     /// Lets a stalled client read again, and flushes its output.

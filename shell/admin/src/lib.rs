@@ -31,7 +31,7 @@ use self::jobs::{alarms, backup_schedule, erasures};
 use self::node::control::Control;
 use self::node::edge::Edge;
 use self::node::shard_rpc::ShardRpc;
-use self::node::{request_pools, shard_options, shard_rpc, traces};
+use self::node::{request_pools, shard_config, shard_rpc, traces};
 use self::resources::connectors;
 use self::resources::listeners::StoredListeners;
 use self::state::State;
@@ -41,7 +41,7 @@ use self::statistics::{activity, backlogs, history, usage};
 use mast_base::clock::Clock;
 use mast_base::model::problem::Problem;
 use mast_base::model::records::LimitObject;
-use mast_core::ask::Ask;
+use mast_core::admin_request::AdminRequest;
 use mast_core::ids::TenantId;
 use mast_obs::budget::Budget;
 use mast_recording::directory::RecordingDirectory;
@@ -73,7 +73,7 @@ pub struct Admin {
     backlogs: backlogs::Backlogs,
     pub connectors: connectors::Connectors,
     pub history: history::History,
-    pub shard_options: shard_options::Sources,
+    pub shard_config: shard_config::Sources,
     activity: activity::Collection,
     pub past_alarms: alarms::AlarmHistory,
     pub backups: backup_schedule::BackupSchedule,
@@ -144,7 +144,7 @@ impl Admin {
             deletions: Deletions::default(),
             backlogs: backlogs::Backlogs::default(),
             history: history::History::default(),
-            shard_options: shard_options::Sources::default(),
+            shard_config: shard_config::Sources::default(),
             activity: activity::Collection::default(),
             backups: backup_schedule::BackupSchedule::default(),
             erasures: erasures::Progress::default(),
@@ -204,7 +204,7 @@ impl Admin {
         &self,
         tenant: TenantId,
         client: &str,
-        ask: Ask,
+        ask: AdminRequest,
     ) -> Result<shard_rpc::ShardResponse, shard_rpc::TimedOut> {
         self.shard_rpc().request_for_client((tenant, self.control.is_spread(tenant)), client, ask).await
     }
@@ -212,7 +212,7 @@ impl Admin {
     /// Waits until every shard has processed all messages sent to it so far.
     pub async fn settle(&self) -> Result<(), Problem> {
         self.shard_rpc()
-            .request_all(&mast_core::ask::Ask::Fence)
+            .request_all(&mast_core::admin_request::AdminRequest::Fence)
             .await
             .map(|_| ())
             .map_err(|_| Problem::slow())

@@ -27,6 +27,6 @@ check_fields! {
     http_clients,
     services, restores,
     state, catalog, stored_size, writer, shard_rpc, control, listeners, drops, recordings, edge, deletions, backlogs,
-    connectors, history, shard_options, activity, past_alarms, backups, login_throttle, traces, usage, websockets,
+    connectors, history, shard_config, activity, past_alarms, backups, login_throttle, traces, usage, websockets,
     request_pools, process, clock, pending, next, progress, scheduler, this, erasures, ended_logins, plan_failure
 }

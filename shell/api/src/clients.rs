@@ -11,7 +11,7 @@ use mast_admin::statistics::{backlogs, drops};
 use mast_base::model::client_type::ClientType;
 use mast_base::model::problem::Problem;
 use mast_core::activity::contains;
-use mast_core::ask::{SessionFilter, SessionInfo};
+use mast_core::admin_request::{SessionFilter, SessionInfo};
 use mast_core::declared::is_anchor;
 use mast_core::identity::CONNECTOR_PREFIX;
 use serde::{Deserialize, Serialize};

@@ -16,8 +16,8 @@ use mast_admin::resources::connectors::{client_id, identity_prefix};
 use mast_base::model::problem::Problem;
 use mast_config::connector::{Address, Connector, ConnectorType};
 use mast_connector::{State, Target, chat, preview, side_queue};
-use mast_core::ask::inspect::{Inspected, Inspection};
-use mast_core::ask::{Answer, Ask};
+use mast_core::admin_request::inspect::{Inspected, Inspection};
+use mast_core::admin_request::{AdminRequest, AdminResponse};
 use mast_core::codec::{Place, Props, Publish};
 use mast_core::connector::DeadLetter;
 use mast_core::identity::{ALARM_TOPIC, ConnectorOwner};
@@ -126,9 +126,9 @@ pub(super) fn check_remote_identity(
 /// Whether any edge holds a persistent session with this client ID.
 async fn has_persistent_session(caller: &Caller, tenant_name: &str, client: &str) -> Result<bool, Problem> {
     let tenant = caller.tenant(tenant_name)?;
-    let ask = Ask::Session { tenant, client: client.into() };
+    let ask = AdminRequest::Session { tenant, client: client.into() };
     let (own, _) = caller.admin.request_for_client(tenant, client, ask).await.map_err(|_| Problem::slow())?;
-    if let Answer::Session(info) = own {
+    if let AdminResponse::Session(info) = own {
         return Ok(info.persistent);
     }
     let uri = format!("/api/v1/tenants/{}/sessions/{}", escape(tenant_name), escape(client));
@@ -207,8 +207,8 @@ pub(super) fn alarm_warnings(caller: &Caller, tenant: &str, name: &str) -> Vec<S
 async fn oldest_message(caller: &Caller, tenant: &str, name: &str) -> Result<Option<Arc<Message>>, Problem> {
     let tenant = caller.tenant(tenant)?;
     for client in [side_queue::client_id(name), client_id(name)] {
-        let ask = Ask::Inspect(Inspection::Queue { tenant, client: client.as_str().into() });
-        if let Ok((Answer::Inspected(Inspected::Queue(messages)), _)) =
+        let ask = AdminRequest::Inspect(Inspection::Queue { tenant, client: client.as_str().into() });
+        if let Ok((AdminResponse::Inspected(Inspected::Queue(messages)), _)) =
             caller.admin.request_for_client(tenant, &client, ask).await
             && let Ok(access) = MessageAccess::of(caller, tenant)
             && let Some((message, _)) = messages.iter().find(|(message, _)| access.may_read(message))

@@ -11,8 +11,8 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use mast_admin::resources::connectors::dead_letters::{self, Fate, collector_id};
 use mast_base::model::problem::Problem;
-use mast_core::ask::inspect::{Inspected, Inspection};
-use mast_core::ask::{Answer, Ask};
+use mast_core::admin_request::inspect::{Inspected, Inspection};
+use mast_core::admin_request::{AdminRequest, AdminResponse};
 use mast_core::connector::DeadLetter;
 use mast_core::ids::TenantId;
 use serde::{Deserialize, Serialize};
@@ -74,11 +74,13 @@ async fn local(
     name: &str,
 ) -> Result<Option<(Vec<DeadLetterView>, u64)>, Problem> {
     let client = collector_id(name);
-    let ask = Ask::Inspect(Inspection::Queue { tenant, client: client.as_str().into() });
+    let ask = AdminRequest::Inspect(Inspection::Queue { tenant, client: client.as_str().into() });
     let messages =
         match caller.admin.request_for_client(tenant, &client, ask).await.map_err(|_| Problem::slow())?.0 {
-            Answer::Inspected(Inspected::Queue(messages)) => messages,
-            Answer::Busy | Answer::Failed(_) | Answer::ReadFailed => return Err(Problem::slow()),
+            AdminResponse::Inspected(Inspected::Queue(messages)) => messages,
+            AdminResponse::Busy | AdminResponse::Failed(_) | AdminResponse::ReadFailed => {
+                return Err(Problem::slow());
+            }
             _ => return Ok(None),
         };
     let access = MessageAccess::of(caller, tenant)?;

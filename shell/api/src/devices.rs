@@ -16,7 +16,7 @@ use mast_admin::statistics::activity;
 use mast_admin::statistics::drops;
 use mast_base::model::problem::Problem;
 use mast_core::activity::{contains, short_name};
-use mast_core::ask::inspect::{Inspected, Inspection};
+use mast_core::admin_request::inspect::{Inspected, Inspection};
 use mast_core::declared::is_anchor;
 use mast_core::ids::TenantId;
 use mast_core::time::Wall;

@@ -16,8 +16,8 @@ use mast_admin::Admin;
 use mast_admin::resources::declared::discard_anchor;
 use mast_base::model::declared::GroupObject;
 use mast_base::model::problem::Problem;
-use mast_core::ask::inspect::{GroupAction, GroupState, Inspected, Inspection};
-use mast_core::ask::{Answer, Ask};
+use mast_core::admin_request::inspect::{GroupAction, GroupState, Inspected, Inspection};
+use mast_core::admin_request::{AdminRequest, AdminResponse};
 use mast_core::declared::is_anchor;
 use mast_core::ids::{ShardIx, TenantId};
 use serde::{Deserialize, Serialize};
@@ -131,9 +131,13 @@ impl Group {
     }
 
     /// The response of the shard that leads the group, with its number. `None` if it is not on this node.
-    async fn request(&self, admin: &Admin, action: GroupAction) -> Result<Option<(u16, Answer)>, Problem> {
+    async fn request(
+        &self,
+        admin: &Admin,
+        action: GroupAction,
+    ) -> Result<Option<(u16, AdminResponse)>, Problem> {
         let (tenant, name, filter) = (self.tenant, self.name.as_str().into(), self.filter.as_str().into());
-        let request = Ask::Inspect(Inspection::Group { tenant, name, filter, action });
+        let request = AdminRequest::Inspect(Inspection::Group { tenant, name, filter, action });
         for shard in 0..admin.shard_rpc().shards() {
             match admin
                 .shard_rpc()
@@ -142,7 +146,7 @@ impl Group {
                 .map_err(|_| Problem::slow())?
                 .0
             {
-                Answer::Missing => {}
+                AdminResponse::Missing => {}
                 found => return Ok(Some((shard, found))),
             }
         }
@@ -153,7 +157,7 @@ impl Group {
         queue::response(
             caller,
             self.tenant,
-            self.request(&caller.admin, action).await?.map_or(Answer::Missing, |(_, found)| found),
+            self.request(&caller.admin, action).await?.map_or(AdminResponse::Missing, |(_, found)| found),
             "group",
         )
     }
@@ -209,7 +213,7 @@ impl Group {
 
     async fn local_part(&self, admin: &Admin) -> Result<EdgePart, Problem> {
         let mut part = EdgePart::default();
-        if let Some((shard, Answer::Inspected(Inspected::Group(state)))) =
+        if let Some((shard, AdminResponse::Inspected(Inspected::Group(state)))) =
             self.request(admin, GroupAction::Show).await?
         {
             part.load = Some(self.load(admin, shard, state).await);

@@ -127,7 +127,7 @@ pub(super) fn no_stream(tenant: &str, filter: &str) -> Problem {
 
 /// The time from which a stream's history is complete.
 pub(super) fn oldest(admin: &Admin, stream: &StreamObject) -> Wall {
-    admin.history_start(&admin.shard_options.policy_of(stream))
+    admin.history_start(&admin.shard_config.policy_of(stream))
 }
 
 pub(super) fn invalid_start(field: &'static str, text: &str, error: StartError) -> Problem {

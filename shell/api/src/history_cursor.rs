@@ -9,8 +9,8 @@ use crate::history::invalid_start;
 use mast_admin::Admin;
 use mast_base::model::declared::StreamObject;
 use mast_base::model::problem::Problem;
-use mast_core::ask::inspect::{HistoryPage, Inspected, Inspection};
-use mast_core::ask::{Answer, Ask};
+use mast_core::admin_request::inspect::{HistoryPage, Inspected, Inspection};
+use mast_core::admin_request::{AdminRequest, AdminResponse};
 use mast_core::history::{Start, StartError, format_position};
 use mast_core::ids::TenantId;
 use mast_core::message::Message;
@@ -148,9 +148,14 @@ impl Cursor {
 }
 
 async fn fetch(admin: &Admin, tenant: TenantId, request: Inspection) -> Result<HistoryPage, Problem> {
-    match admin.shard_rpc().request_home(tenant, Ask::Inspect(request)).await.map_err(|_| Problem::slow())?.0
+    match admin
+        .shard_rpc()
+        .request_home(tenant, AdminRequest::Inspect(request))
+        .await
+        .map_err(|_| Problem::slow())?
+        .0
     {
-        Answer::Inspected(Inspected::History(page)) => Ok(page),
+        AdminResponse::Inspected(Inspected::History(page)) => Ok(page),
         _ => Err(unreadable_log()),
     }
 }

@@ -14,7 +14,7 @@ use mast_base::model::problem::Problem;
 use mast_base::model::records::LimitObject;
 use mast_config::limit_ceilings;
 use mast_config::tenant_limits::node_default;
-use mast_core::ask::{Answer, Ask};
+use mast_core::admin_request::{AdminRequest, AdminResponse};
 use mast_core::ids::TenantId;
 use mast_core::sys::TenantUsage;
 use mast_core::tenant::limits::{Limit, Row};
@@ -119,11 +119,14 @@ impl LimitChange {
 
 /// A tenant's usage and limit hits, summed over this node's shards.
 async fn shard_usage(admin: &Admin, id: TenantId) -> Result<TenantUsage, Problem> {
-    let responses =
-        admin.shard_rpc().request_all(&Ask::Limits { tenant: id }).await.map_err(|_| Problem::slow())?;
+    let responses = admin
+        .shard_rpc()
+        .request_all(&AdminRequest::Limits { tenant: id })
+        .await
+        .map_err(|_| Problem::slow())?;
     let mut sum = TenantUsage::default();
     for reply in responses {
-        let Answer::Limits(part) = reply else { return Err(Problem::missing("tenant")) };
+        let AdminResponse::Limits(part) = reply else { return Err(Problem::missing("tenant")) };
         sum.add(&part);
     }
     Ok(sum)

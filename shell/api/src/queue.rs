@@ -11,8 +11,8 @@ use axum::response::Response;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use mast_base::model::problem::Problem;
-use mast_core::ask::inspect::{Inspected, Inspection};
-use mast_core::ask::{Answer, Ask};
+use mast_core::admin_request::inspect::{Inspected, Inspection};
+use mast_core::admin_request::{AdminRequest, AdminResponse};
 use mast_core::ids::TenantId;
 use serde::{Deserialize, Serialize};
 use utoipa_axum::router::UtoipaMethodRouterExt;
@@ -61,7 +61,7 @@ async fn respond(
         tenant,
         caller
             .admin
-            .request_for_client(tenant, client, Ask::Inspect(inspection))
+            .request_for_client(tenant, client, AdminRequest::Inspect(inspection))
             .await
             .map_err(|_| Problem::slow())?
             .0,
@@ -73,15 +73,15 @@ async fn respond(
 pub(super) fn response(
     caller: &Caller,
     tenant: TenantId,
-    found: Answer,
+    found: AdminResponse,
     kind: &str,
 ) -> Result<Response, Problem> {
     let access = MessageAccess::of(caller, tenant)?;
     let clock = caller.admin.timeline().current();
     match found {
-        Answer::Done => Ok(done()),
-        Answer::Inspected(Inspected::Count(purged)) => Ok(json_response(200, &Purged { purged })),
-        Answer::Inspected(Inspected::Queue(messages)) => {
+        AdminResponse::Done => Ok(done()),
+        AdminResponse::Inspected(Inspected::Count(purged)) => Ok(json_response(200, &Purged { purged })),
+        AdminResponse::Inspected(Inspected::Queue(messages)) => {
             let found = messages.len();
             let items = messages.into_iter().filter(|(message, _)| access.may_read(message)).map(
                 |(message, inflight)| {
@@ -101,17 +101,17 @@ pub(super) fn response(
             let total = (items.len() < found).then_some(found);
             Ok(json_response(200, &Page { items, next: None, total }))
         }
-        Answer::Busy if kind == "session" => {
+        AdminResponse::Busy if kind == "session" => {
             Err(Problem::new(409, "busy", "this client is connecting or disconnecting", "try again"))
         }
-        Answer::Busy => Err(Problem::new(409, "busy", format!("this {kind} is busy"), "try again")),
-        Answer::Failed(mast_core::store::port::CommitResult::Unknown) => Err(Problem::new(
+        AdminResponse::Busy => Err(Problem::new(409, "busy", format!("this {kind} is busy"), "try again")),
+        AdminResponse::Failed(mast_core::store::port::CommitResult::Unknown) => Err(Problem::new(
             503,
             "store_unavailable",
             "the store has not confirmed the change, so a crash may undo it",
             "check /readyz, and repeat the request",
         )),
-        Answer::Failed(_) | Answer::ReadFailed => Err(unreadable_log()),
+        AdminResponse::Failed(_) | AdminResponse::ReadFailed => Err(unreadable_log()),
         _ => Err(Problem::missing(kind)),
     }
 }

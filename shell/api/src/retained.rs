@@ -9,7 +9,7 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use mast_admin::Admin;
 use mast_base::model::problem::Problem;
-use mast_core::ask::{Answer, Ask};
+use mast_core::admin_request::{AdminRequest, AdminResponse};
 use mast_core::ids::TenantId;
 use mast_core::message::Message;
 use mast_core::timeline::Period;
@@ -92,9 +92,10 @@ pub(super) async fn scan(
     cursor: Box<RetainedCursor>,
     max: u32,
 ) -> Result<(Vec<Arc<Message>>, Option<Box<RetainedCursor>>), Problem> {
-    let response = admin.shard_rpc().request_home(tenant, Ask::Retained { tenant, cursor, max }).await;
+    let response =
+        admin.shard_rpc().request_home(tenant, AdminRequest::Retained { tenant, cursor, max }).await;
     match response.map_err(|_| Problem::slow())?.0 {
-        Answer::Retained { messages, next } => Ok((messages, next)),
+        AdminResponse::Retained { messages, next } => Ok((messages, next)),
         _ => Err(Problem::missing("tenant")),
     }
 }
@@ -227,10 +228,10 @@ pub async fn delete(
             admin.commit(batch).await
         })
         .await?;
-    let ask = Ask::RemoveRetained { tenant: id, topic: topic.as_str().into() };
+    let ask = AdminRequest::RemoveRetained { tenant: id, topic: topic.as_str().into() };
     match caller.admin.shard_rpc().request_home(id, ask).await.map_err(|_| Problem::slow())?.0 {
-        Answer::Done => Ok(done()),
-        Answer::Failed(result) => Err(Problem::not_stored(&result)),
+        AdminResponse::Done => Ok(done()),
+        AdminResponse::Failed(result) => Err(Problem::not_stored(&result)),
         _ => Err(Problem::missing("retained message")),
     }
 }

@@ -8,7 +8,7 @@ use axum::response::Response;
 use mast_admin::Admin;
 use mast_admin::objects::rotations::RotationObject;
 use mast_base::model::problem::Problem;
-use mast_core::ask::{Answer, Ask, SessionFilter};
+use mast_core::admin_request::{AdminRequest, AdminResponse, SessionFilter};
 use mast_core::identity::publisher_of;
 use mast_core::ids::{ShardIx, TenantId};
 use mast_net::auth::rotations::listed_id;
@@ -176,8 +176,14 @@ async fn add_earlier_sessions(
         while let Some(from) = next_page
             && room > 0
         {
-            let ask = Ask::Sessions { tenant, from, max: MAX_ITEMS as u32, filter: SessionFilter::default() };
-            let Ok((Answer::Sessions { sessions, next }, _)) = admin.shard_rpc().request(shard, ask).await
+            let ask = AdminRequest::Sessions {
+                tenant,
+                from,
+                max: MAX_ITEMS as u32,
+                filter: SessionFilter::default(),
+            };
+            let Ok((AdminResponse::Sessions { sessions, next }, _)) =
+                admin.shard_rpc().request(shard, ask).await
             else {
                 return Err(Problem::slow());
             };

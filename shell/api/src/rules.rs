@@ -12,7 +12,7 @@ use mast_admin::node::client_binding;
 use mast_admin::objects::rules::{NODE, RuleSpec, RulesObject};
 use mast_admin::resources::rules::check_replacement;
 use mast_base::model::problem::Problem;
-use mast_core::ask::{Answer, Ask};
+use mast_core::admin_request::{AdminRequest, AdminResponse};
 use mast_core::authz::{Access, Denied};
 use serde::{Deserialize, Serialize};
 use utoipa_axum::router::UtoipaMethodRouterExt;
@@ -217,10 +217,10 @@ pub async fn denied(
     Params(part): Params<Part>,
 ) -> Result<Response, Problem> {
     let id = caller.tenant(&tenant)?;
-    let responses = caller.admin.shard_rpc().request_all(&Ask::Denials { tenant: id }).await;
+    let responses = caller.admin.shard_rpc().request_all(&AdminRequest::Denials { tenant: id }).await;
     let mut all = Vec::new();
     for reply in responses.map_err(|_| Problem::slow())? {
-        if let Answer::Denials(denials) = reply {
+        if let AdminResponse::Denials(denials) = reply {
             all.extend(denials.iter().map(view));
         }
     }

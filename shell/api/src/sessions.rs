@@ -11,8 +11,8 @@ use futures_util::StreamExt as _;
 use mast_admin::Admin;
 use mast_base::model::declared::GroupObject;
 use mast_base::model::problem::Problem;
-use mast_core::ask::Disconnected;
-use mast_core::ask::{Answer, Ask, SessionFilter, SessionInfo, SubscriptionInfo};
+use mast_core::admin_request::Disconnected;
+use mast_core::admin_request::{AdminRequest, AdminResponse, SessionFilter, SessionInfo, SubscriptionInfo};
 use mast_core::codec::{Reason, Version};
 use mast_core::declared::anchor_id;
 use mast_core::history::filter_as_sent;
@@ -235,10 +235,12 @@ async fn page(
             return Ok((items, None));
         }
         let max = size.saturating_sub(items.len()) as u32;
-        let ask = Ask::Sessions { tenant, from: cursor.slot, max, filter: filter.clone() };
+        let ask = AdminRequest::Sessions { tenant, from: cursor.slot, max, filter: filter.clone() };
         let response =
             admin.shard_rpc().request(ShardIx(cursor.shard), ask).await.map_err(|_| Problem::slow())?;
-        let (Answer::Sessions { sessions, next }, peers) = response else { return Err(Problem::slow()) };
+        let (AdminResponse::Sessions { sessions, next }, peers) = response else {
+            return Err(Problem::slow());
+        };
         items.extend(sessions.iter().zip(&peers).map(|(info, peer)| view(admin, info, peer)));
         cursor = match next {
             Some(slot) => SessionCursor { shard: cursor.shard, slot },
@@ -314,10 +316,10 @@ pub(super) async fn with_backlogs(
 }
 
 pub(super) async fn one(admin: &Admin, tenant: TenantId, client: &str) -> Result<SessionView, Problem> {
-    let ask = Ask::SessionWithBacklog { tenant, client: client.into() };
+    let ask = AdminRequest::SessionWithBacklog { tenant, client: client.into() };
     // `ask_of` sends the request to the shard that serves this client.
     match admin.request_for_client(tenant, client, ask).await.map_err(|_| Problem::slow())? {
-        (Answer::Session(info), peers) => {
+        (AdminResponse::Session(info), peers) => {
             let mut session = view(admin, &info, peers.first().map_or("", |peer| peer));
             if let Some(connection) = &mut session.connection {
                 connection.expires = connection
@@ -367,9 +369,9 @@ pub async fn disconnect(
     one(&caller.admin, id, &client).await?;
     note(&caller, "disconnect", &tenant, &client).await?;
     let reason = Reason::ADMINISTRATIVE_ACTION;
-    let ask = Ask::Disconnect { tenant: id, client: client.as_str().into(), reason };
+    let ask = AdminRequest::Disconnect { tenant: id, client: client.as_str().into(), reason };
     match caller.admin.request_for_client(id, &client, ask).await.map_err(|_| Problem::slow())?.0 {
-        Answer::Done => Ok(done()),
+        AdminResponse::Done => Ok(done()),
         _ => Err(Problem::new(
             409,
             "not_connected",
@@ -405,16 +407,16 @@ pub async fn delete(
     crate::message_access::check_queue_delete(&caller, &client)?;
     one(&caller.admin, id, &client).await?;
     note(&caller, "delete", &tenant, &client).await?;
-    let ask = Ask::EndSession { tenant: id, client: client.as_str().into() };
+    let ask = AdminRequest::EndSession { tenant: id, client: client.as_str().into() };
     match caller.admin.request_for_client(id, &client, ask).await.map_err(|_| Problem::slow())?.0 {
-        Answer::Done => Ok(done()),
-        Answer::Busy => Err(Problem::new(
+        AdminResponse::Done => Ok(done()),
+        AdminResponse::Busy => Err(Problem::new(
             409,
             "connected",
             "this client is connected, or was a moment ago",
             "disconnect it first, then delete its session",
         )),
-        Answer::Failed(result) => Err(Problem::not_stored(&result)),
+        AdminResponse::Failed(result) => Err(Problem::not_stored(&result)),
         _ => Err(Problem::missing("session")),
     }
 }
@@ -426,10 +428,14 @@ async fn subscriptions_of(
     after: Option<&str>,
     size: usize,
 ) -> Result<(Vec<SubscriptionView>, bool), Problem> {
-    let ask =
-        Ask::Subscriptions { tenant, client: client.into(), after: after.map(Into::into), max: size as u32 };
+    let ask = AdminRequest::Subscriptions {
+        tenant,
+        client: client.into(),
+        after: after.map(Into::into),
+        max: size as u32,
+    };
     match admin.request_for_client(tenant, client, ask).await.map_err(|_| Problem::slow())?.0 {
-        Answer::Subscriptions { subscriptions, more } => {
+        AdminResponse::Subscriptions { subscriptions, more } => {
             Ok((subscriptions.iter().map(|info| subscription_view(client, info)).collect(), more))
         }
         _ => Err(Problem::missing("session")),

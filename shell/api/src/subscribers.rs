@@ -12,8 +12,8 @@ use mast_admin::Admin;
 use mast_base::model::declared::GroupObject;
 use mast_base::model::problem::Problem;
 use mast_core::activity::contains;
-use mast_core::ask::inspect::{Inspected, Inspection};
-use mast_core::ask::{Answer, Ask};
+use mast_core::admin_request::inspect::{Inspected, Inspection};
+use mast_core::admin_request::{AdminRequest, AdminResponse};
 use mast_core::declared::is_anchor;
 use mast_core::identity::CONNECTOR_PREFIX;
 use mast_core::ids::ShardIx;
@@ -77,8 +77,8 @@ pub(super) fn routes(handle: &AdminHandle) -> Routes {
 }
 
 pub(super) async fn inspect(admin: &Admin, shard: u16, inspection: Inspection) -> Option<Inspected> {
-    match admin.shard_rpc().request(ShardIx(shard), Ask::Inspect(inspection)).await.ok()?.0 {
-        Answer::Inspected(found) => Some(found),
+    match admin.shard_rpc().request(ShardIx(shard), AdminRequest::Inspect(inspection)).await.ok()?.0 {
+        AdminResponse::Inspected(found) => Some(found),
         _ => None,
     }
 }

@@ -19,7 +19,7 @@ use mast_admin::resources::plans::copies::roll_out;
 use mast_admin::resources::plans::{self, Joining};
 use mast_base::model::problem::Problem;
 use mast_base::model::records::{Object, TenantObject, UserObject};
-use mast_core::ask::{Answer, Ask};
+use mast_core::admin_request::{AdminRequest, AdminResponse};
 use mast_core::sys::TenantCounters;
 use mast_core::sys::discards::DiscardTotals;
 use mast_core::sys::drops::DropTotals;
@@ -418,12 +418,12 @@ pub async fn usage(caller: Caller, Names(name): Names<String>) -> Result<Respons
     let responses = caller
         .admin
         .shard_rpc()
-        .request_all(&Ask::Usage { tenant: id })
+        .request_all(&AdminRequest::Usage { tenant: id })
         .await
         .map_err(|_| Problem::slow())?;
     let mut sum = Usage::default();
     for reply in responses {
-        let Answer::Usage(counters) = reply else { return Err(Problem::missing("tenant")) };
+        let AdminResponse::Usage(counters) = reply else { return Err(Problem::missing("tenant")) };
         add_counters(&mut sum, &counters);
     }
     (sum.log_bytes, sum.log_messages) = caller.admin.control.log_of(id);
@@ -434,20 +434,26 @@ pub async fn usage(caller: Caller, Names(name): Names<String>) -> Result<Respons
 /// Renders one tenant's metrics, for a scrape that uses a token of that tenant.
 pub async fn metrics(admin: &Admin, name: &str) -> Result<String, Problem> {
     let id = admin.control.tenant(name).ok_or_else(|| Problem::missing("tenant"))?;
-    let responses =
-        admin.shard_rpc().request_all(&Ask::Usage { tenant: id }).await.map_err(|_| Problem::slow())?;
+    let responses = admin
+        .shard_rpc()
+        .request_all(&AdminRequest::Usage { tenant: id })
+        .await
+        .map_err(|_| Problem::slow())?;
     let mut sum = TenantCounters::default();
     for reply in responses {
-        if let Answer::Usage(counters) = reply {
+        if let AdminResponse::Usage(counters) = reply {
             add_tenant(&mut sum, &counters);
         }
     }
     let mut dropped = DropTotals::default();
     let mut discarded = DiscardTotals::default();
-    for reply in
-        admin.shard_rpc().request_all(&Ask::Drops { tenant: id }).await.map_err(|_| Problem::slow())?
+    for reply in admin
+        .shard_rpc()
+        .request_all(&AdminRequest::Drops { tenant: id })
+        .await
+        .map_err(|_| Problem::slow())?
     {
-        if let Answer::Drops(Some(drops)) = reply {
+        if let AdminResponse::Drops(Some(drops)) = reply {
             dropped.add(drops.totals());
             discarded.add(drops.discards().totals());
         }

@@ -9,7 +9,7 @@ use mast_admin::changes::remote_changes::PendingChanges;
 use mast_admin::changes::write::{CommitSink, PendingCommits, Writer};
 use mast_admin::jobs::handover;
 use mast_admin::node::control::Control;
-use mast_admin::node::shard_options;
+use mast_admin::node::shard_config;
 use mast_admin::node::shard_rpc::{PendingRequests, ShardRpc};
 use mast_admin::resources::connectors;
 use mast_admin::resources::declared;
@@ -217,11 +217,11 @@ impl AllInOne {
         let recorders = open_recordings(&config, &recordings, shards)?;
         // Once the shards run, the store trims and groups deliver.
         client.set_streams(&declared::all_streams(&records));
-        let shard_config = shard_options::initial(&config, tenancy(&registry, &auth, &config), &records);
+        let shard_config = shard_config::initial(&config, tenancy(&registry, &auth, &config), &records);
         let handles = start_shards(&shard_config, platform, &common, &auth, (&client, restored), recorders)?;
         let open_files = process::open_file_limit().unwrap_or(1024);
         let acceptor = Arc::new(Acceptor {
-            in_force: ArcSwap::from_pointee(active_config(&config)),
+            active: ArcSwap::from_pointee(active_config(&config)),
             authenticator: common.authenticator,
             admission: Admission::with_shares(
                 &config.limits,
@@ -468,7 +468,7 @@ fn shard_setup(index: u16, common: &Common<'_>) -> Arc<ShardSetup> {
         bus: common.bus.clone(),
         beat: AtomicU64::new(0),
         logins: Box::new(logins),
-        answer: Box::new(move |token, answer, peers| pending_requests.complete(token, answer, peers)),
+        response: Box::new(move |token, response, peers| pending_requests.complete(token, response, peers)),
         log: Box::new(move |cause, write| {
             let now = Duration::from_micros(clock.mono().0);
             if let Some(held_back) = limit.permit(cause, now) {
@@ -511,9 +511,9 @@ impl Engine for AllInOne {
         }
         self.context.admin.reconcile(Cause::Ready).await.map_err(|problem| problem.message)?;
         let acceptor = Arc::clone(&self.acceptor);
-        let limits = move || acceptor.in_force.load().config.limits.clone();
+        let limits = move || acceptor.active.load().config.limits.clone();
         let shards = self.mailboxes.clone();
-        let shed_load = move |cut| shards.iter().for_each(|shard| shard.push(ShardMessage::Relieve { cut }));
+        let shed_load = move |cut| shards.iter().for_each(|shard| shard.push(ShardMessage::ShedLoad { cut }));
         self.loops.push(task::spawn(drops::save_periodically(Arc::clone(&self.context.admin))));
         let pressure = Arc::clone(&self.context.pressure);
         self.loops

@@ -64,7 +64,7 @@ pub fn settings_of(config: &Config) -> Settings {
         queue_messages: limits.max_queued_messages,
         queue_bytes: usize::try_from(limits.max_queued_bytes).unwrap_or(usize::MAX),
         stall_ms: millis(limits.stall_timeout),
-        gate_deadline_ms: millis(config.store.deadline),
+        store_deadline_ms: millis(config.store.deadline),
         cursor_flush_ms: 1000,
         durability: match config.store.durability {
             ConfigDurability::Memory => Durability::Memory,

@@ -16,7 +16,7 @@
 
 use crate::bug::Bug;
 use crate::responsible::is_responsible;
-use mast_core::ask::{Answer, Ask};
+use mast_core::admin_request::{AdminRequest, AdminResponse};
 use mast_core::ids::{NodeId, ShardIx, TenantId};
 use mast_core::store::position::Seq;
 use std::collections::{BTreeMap, BTreeSet};
@@ -50,7 +50,7 @@ pub enum Milestone {
 #[derive(Clone, Debug)]
 pub enum Action {
     /// Results in [`Outcome::Shard`].
-    QueryShard(ShardIx, Ask),
+    QueryShard(ShardIx, AdminRequest),
     DeleteUnloadedRetained(TenantId),
     /// Stores the usage that the shards have counted, before they forget it.
     SaveUsage,
@@ -90,7 +90,7 @@ pub enum Outcome {
     Done,
     /// The action may or may not have taken effect.
     Failed,
-    Shard(Answer),
+    Shard(AdminResponse),
     Remaining(u64),
     /// The ID and name of each edge that has reached the milestone.
     Confirmed(BTreeMap<NodeId, String>),
@@ -200,17 +200,17 @@ impl Deletion {
             Step::DeletingUnloaded(tenant) => Action::DeleteUnloadedRetained(*tenant),
             Step::EndingSessions { tenant, turn, .. } => {
                 let shard = ShardIx((turn % u32::from(self.shards)) as u16);
-                Action::QueryShard(shard, Ask::EndTenant { tenant: *tenant })
+                Action::QueryShard(shard, AdminRequest::EndTenant { tenant: *tenant })
             }
             Step::SavingUsage => Action::SaveUsage,
             Step::ClearingAlarms => Action::ClearAlarms,
             Step::Forgetting { tenant, shard } => {
-                Action::QueryShard(ShardIx(*shard), Ask::ForgetTenant { tenant: *tenant })
+                Action::QueryShard(ShardIx(*shard), AdminRequest::ForgetTenant { tenant: *tenant })
             }
             Step::TrimmingLog(tenant) => Action::TrimLog(*tenant),
             Step::RemovingKeys => Action::RemoveKeys,
             Step::AwaitingErasures => Action::CountErasures,
-            Step::Following | Step::Counting(..) => Action::QueryShard(ShardIx(0), Ask::Nodes),
+            Step::Following | Step::Counting(..) => Action::QueryShard(ShardIx(0), AdminRequest::Nodes),
             Step::Querying(milestone) => Action::QueryEdges(*milestone),
             Step::Fencing(confirmed) => Action::Fence { except: confirmed.clone() },
             Step::Draining | Step::CatchingUp => Action::CatchUp,
@@ -235,14 +235,14 @@ impl Deletion {
     pub fn handle(&mut self, outcome: Outcome) -> Duration {
         let mut pause = Duration::ZERO;
         self.step = match (self.step.clone(), outcome) {
-            (Step::EndingSessions { tenant, turn, .. }, Outcome::Shard(Answer::Left { count: 0 })) => {
+            (Step::EndingSessions { tenant, turn, .. }, Outcome::Shard(AdminResponse::Left { count: 0 })) => {
                 if turn + 1 < PASSES * u32::from(self.shards) {
                     Step::EndingSessions { tenant, turn: turn + 1, left: u64::MAX }
                 } else {
                     Step::SavingUsage
                 }
             }
-            (Step::EndingSessions { tenant, turn, left }, Outcome::Shard(Answer::Left { count })) => {
+            (Step::EndingSessions { tenant, turn, left }, Outcome::Shard(AdminResponse::Left { count })) => {
                 if count >= left {
                     pause = POLL_INTERVAL;
                 }
@@ -251,7 +251,7 @@ impl Deletion {
             (Step::DeletingUnloaded(_) | Step::SavingUsage, Outcome::Done) => Step::ClearingAlarms,
             (Step::ClearingAlarms, Outcome::Done) => self.reach(Milestone::SessionsEnded),
             (Step::Draining, Outcome::CaughtUp { .. }) => self.start_forgetting(),
-            (Step::Forgetting { tenant, shard }, Outcome::Shard(Answer::Done)) => {
+            (Step::Forgetting { tenant, shard }, Outcome::Shard(AdminResponse::Done)) => {
                 if shard + 1 < self.shards {
                     Step::Forgetting { tenant, shard: shard + 1 }
                 } else {
@@ -272,7 +272,7 @@ impl Deletion {
                 step
             }
 
-            (Step::Following, Outcome::Shard(Answer::Nodes { own, there: leased })) => {
+            (Step::Following, Outcome::Shard(AdminResponse::Nodes { own, there: leased })) => {
                 if !is_responsible(own, &leased) {
                     pause = POLL_INTERVAL;
                     Step::Following
@@ -283,7 +283,10 @@ impl Deletion {
                 }
             }
             (Step::Querying(milestone), Outcome::Confirmed(edges)) => Step::Counting(milestone, edges),
-            (Step::Counting(milestone, edges), Outcome::Shard(Answer::Nodes { own, there: leased })) => {
+            (
+                Step::Counting(milestone, edges),
+                Outcome::Shard(AdminResponse::Nodes { own, there: leased }),
+            ) => {
                 if leased.iter().any(|node| *node != own && !edges.contains_key(node)) {
                     pause = POLL_INTERVAL;
                     Step::Following

@@ -4,16 +4,16 @@
 //! This crate carries sockets and store events between threads, and performs no I/O itself.
 
 use futures_util::task::AtomicWaker;
-use mast_core::ask::Ask;
+use mast_core::admin_request::AdminRequest;
 use mast_core::cluster::moving::MoveOrder;
 use mast_core::codec::Reason;
 use mast_core::config::ShardConfig;
-use mast_core::conn::handshake::{Admission, AuthAnswer};
+use mast_core::conn::handshake::{Admission, AuthOutcome};
 use mast_core::conn::service::Decision;
 use mast_core::ids::{NodeId, OpId, ShardIx};
 use mast_core::peer::PeerMsg;
-use mast_core::peer::cast::Cast;
-use mast_core::peer::sequenced::Letter;
+use mast_core::peer::broadcast::Broadcast;
+use mast_core::peer::sequenced::SequencedMessage;
 use mast_core::store::port::Restored;
 use mast_net::auth::login_basis::LoginBasis;
 use mast_net::listen::socket::Socket;
@@ -81,11 +81,11 @@ pub enum ShardMessage {
     /// A message from another shard of this node.
     Peer(ShardIx, PeerMsg),
     /// A broadcast from another node.
-    Cast(NodeId, Cast),
+    Broadcast(NodeId, Broadcast),
     /// A sequenced message from a shard of another node.
-    Letter(NodeId, ShardIx, Letter),
+    Sequenced(NodeId, ShardIx, SequencedMessage),
     /// The result of a re-authentication.
-    Auth(OpId, AuthAnswer),
+    Auth(OpId, AuthOutcome),
     /// The response of an authorization service.
     Decided(OpId, Decision),
     /// Records of a tenant that is restored into a running single node.
@@ -93,9 +93,9 @@ pub enum ShardMessage {
     /// A new configuration.
     Reconfigure(Box<ShardConfig>),
     /// An admin request, with the token for its response.
-    Ask(u64, Ask),
+    AdminRequest(u64, AdminRequest),
     /// Memory is short: return freed memory to the system and, if `cut` is set, disconnect consumers.
-    Relieve { cut: bool },
+    ShedLoad { cut: bool },
     /// Starts moving clients to other nodes; `None` stops it.
     Move(Option<MoveOrder>),
     /// Starts a packet trace.
@@ -120,14 +120,14 @@ impl ShardMessage {
             ShardMessage::Peer(..)
             | ShardMessage::Arrival(_)
             | ShardMessage::Store(_)
-            | ShardMessage::Cast(..)
-            | ShardMessage::Letter(..)
+            | ShardMessage::Broadcast(..)
+            | ShardMessage::Sequenced(..)
             | ShardMessage::Auth(..)
             | ShardMessage::Decided(..)
             | ShardMessage::Restored(_)
             | ShardMessage::Reconfigure(..)
-            | ShardMessage::Ask(..)
-            | ShardMessage::Relieve { .. }
+            | ShardMessage::AdminRequest(..)
+            | ShardMessage::ShedLoad { .. }
             | ShardMessage::Move(_)
             | ShardMessage::Trace(_)
             | ShardMessage::Record(_)
@@ -167,13 +167,13 @@ impl Mailbox {
     }
 
     /// Adds a message.
-    pub fn push(&self, mail: ShardMessage) {
-        self.push_all(std::iter::once(mail));
+    pub fn push(&self, node_message: ShardMessage) {
+        self.push_all(std::iter::once(node_message));
     }
 
     /// Adds several messages with one wakeup.
-    pub fn push_all(&self, mail: impl IntoIterator<Item = ShardMessage>) {
-        if self.append(mail) || self.take_owed_wakeup() {
+    pub fn push_all(&self, node_message: impl IntoIterator<Item = ShardMessage>) {
+        if self.append(node_message) || self.take_owed_wakeup() {
             self.wake();
         }
     }
@@ -346,17 +346,17 @@ mod tests {
     fn a_sender_that_waits_for_room_resumes_once_the_backlog_is_taken() {
         let mailbox = Mailbox::default();
         let mut cx = Context::from_waker(Waker::noop());
-        mailbox.push_all((0..CONGESTED_LEN).map(|_| ShardMessage::Relieve { cut: false }));
+        mailbox.push_all((0..CONGESTED_LEN).map(|_| ShardMessage::ShedLoad { cut: false }));
         assert!(pin!(mailbox.room()).poll(&mut cx).is_ready());
-        mailbox.push(ShardMessage::Relieve { cut: false });
+        mailbox.push(ShardMessage::ShedLoad { cut: false });
         let mut room = pin!(mailbox.room());
         assert!(room.as_mut().poll(&mut cx).is_pending());
         // A congested mailbox still accepts messages.
-        mailbox.push_all((CONGESTED_LEN..CROWDED_LEN).map(|_| ShardMessage::Relieve { cut: false }));
+        mailbox.push_all((CONGESTED_LEN..CROWDED_LEN).map(|_| ShardMessage::ShedLoad { cut: false }));
         assert!(mailbox.is_crowded());
-        let mut mail = Vec::new();
-        mailbox.take(&mut mail);
-        assert_eq!(mail.len(), CROWDED_LEN + 1);
+        let mut node_message = Vec::new();
+        mailbox.take(&mut node_message);
+        assert_eq!(node_message.len(), CROWDED_LEN + 1);
         assert!(room.as_mut().poll(&mut cx).is_ready());
     }
 }

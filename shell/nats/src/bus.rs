@@ -1,8 +1,8 @@
 //! Inter-node messages over core NATS, delivered at most once to one node or to all. When a receiving shard is overloaded,
 //! only QoS 0 messages are dropped.
 //!
-//! A `ShardMessage` is either a `Cast`, which goes to every shard of the receiving node, or a `Letter`, a sequenced message for
-//! one shard. A QoS 0 publish is a `Cast::Route`. Messages for the same node are combined into *packs*, many to one
+//! A `ShardMessage` is either a `Broadcast`, which goes to every shard of the receiving node, or a `SequencedMessage`, a sequenced message for
+//! one shard. A QoS 0 publish is a `Broadcast::Route`. Messages for the same node are combined into *packs*, many to one
 //! NATS message. If either node has a slow link, they go through a [paced channel](super::bus_channels) instead.
 
 mod identity;
@@ -26,7 +26,7 @@ use mast_base::sync::lock;
 use mast_base::task;
 use mast_core::cluster::wire::{self, decode, encode};
 use mast_core::ids::{NodeId, SessionUid, TenantId};
-use mast_core::peer::cast::Cast;
+use mast_core::peer::broadcast::Broadcast;
 use mast_core::tenant::registry::Registry;
 use mast_mailbox::{Mailbox, ShardMessage};
 use mast_obs::memory::Pressure;
@@ -56,7 +56,7 @@ pub struct Bus {
     node: NodeId,
     root: String,
     registry: Arc<ArcSwap<Registry>>,
-    out: SendQueue<(Option<NodeId>, wire::Mail)>,
+    out: SendQueue<(Option<NodeId>, wire::NodeMessage)>,
     /// The core nodes do not respond. Messages are then dropped instead of pausing publishers.
     is_cut_off: AtomicBool,
     channels: Mutex<Channels>,
@@ -138,12 +138,12 @@ impl Bus {
     }
 
     /// Sends to one node, or to all others. A QoS 0 message goes only to the nodes that want its topic.
-    pub fn send(&self, to: Option<NodeId>, mail: &wire::Mail) {
-        self.send_together(std::iter::once((to, mail.clone())));
+    pub fn send(&self, to: Option<NodeId>, node_message: &wire::NodeMessage) {
+        self.send_together(std::iter::once((to, node_message.clone())));
     }
 
     /// Like [`Bus::send`] for each message, with one lock and at most one wakeup.
-    pub fn send_together(&self, messages: impl Iterator<Item = (Option<NodeId>, wire::Mail)>) {
+    pub fn send_together(&self, messages: impl Iterator<Item = (Option<NodeId>, wire::NodeMessage)>) {
         let dropped = self.out.push(messages);
         if dropped > 0 {
             self.lost.fetch_add(dropped as u64, Ordering::Relaxed);
@@ -225,11 +225,11 @@ async fn run_channels(bus: Arc<Bus>, shared: Arc<Shared>) {
 }
 
 /// The tenant that a message names, and the position in the stream at which its sender resolved that name.
-fn tenant_of(mail: &wire::Mail, position: Option<u64>) -> Option<(TenantId, u64)> {
-    if let wire::Mail::Cast(Cast::Claim { tenant, at, .. }) = mail {
+fn tenant_of(node_message: &wire::NodeMessage, position: Option<u64>) -> Option<(TenantId, u64)> {
+    if let wire::NodeMessage::Broadcast(Broadcast::Claim { tenant, at, .. }) = node_message {
         return Some((*tenant, at.0));
     }
-    identity::owner(mail).zip(position)
+    identity::owner(node_message).zip(position)
 }
 
 fn notice_subject(root: &str, node: NodeId) -> String {
@@ -269,7 +269,7 @@ async fn receive_all(bus: Arc<Bus>, shared: Arc<Shared>, mut subscription: Subsc
     while let Some(message) = subscription.next().await {
         bus.receive_message(&shared, &message.payload, &mut per_shard);
         for _ in 1..RECEIVE_BATCH {
-            if per_shard.iter().any(|mail| mail.len() >= RECEIVE_BATCH) {
+            if per_shard.iter().any(|node_message| node_message.len() >= RECEIVE_BATCH) {
                 break;
             }
 
@@ -279,15 +279,21 @@ async fn receive_all(bus: Arc<Bus>, shared: Arc<Shared>, mut subscription: Subsc
             };
             bus.receive_message(&shared, &message.payload, &mut per_shard);
         }
-        for (mail, shard) in per_shard.iter_mut().zip(&bus.shards).filter(|(mail, _)| !mail.is_empty()) {
-            shard.push_all(mail.drain(..));
+        for (node_message, shard) in
+            per_shard.iter_mut().zip(&bus.shards).filter(|(node_message, _)| !node_message.is_empty())
+        {
+            shard.push_all(node_message.drain(..));
         }
     }
 }
 
 impl Bus {
     /// Takes messages until their copies fill [`MAX_IN_TRANSIT_BYTES`], which bounds memory for large messages and many peers.
-    fn pack(&self, shared: &Shared, outgoing: &mut VecDeque<(Option<NodeId>, wire::Mail)>) -> Vec<Pack> {
+    fn pack(
+        &self,
+        shared: &Shared,
+        outgoing: &mut VecDeque<(Option<NodeId>, wire::NodeMessage)>,
+    ) -> Vec<Pack> {
         // The position is read first, so the registry is at least as new.
         let position = shared.announced();
         let identities = Identities::of(shared);
@@ -298,17 +304,17 @@ impl Bus {
         let registry = self.registry.load();
         let mut peers = lock(&shared.peers);
         let mut copied = 0;
-        while let Some((to, mail)) = outgoing.pop_front() {
+        while let Some((to, node_message)) = outgoing.pop_front() {
             nodes.clear();
             nodes.extend(to);
-            if let (None, wire::Mail::Cast(Cast::Route(message))) = (to, &mail) {
+            if let (None, wire::NodeMessage::Broadcast(Broadcast::Route(message))) = (to, &node_message) {
                 peers.route(registry.name(message.tenant).unwrap_or_default(), message.topic(), &mut nodes);
                 if nodes.is_empty() {
                     continue;
                 }
             }
-            let encoded = encode(self.node, &mail, &registry);
-            let Some(bytes) = encoded.and_then(|bytes| identities.add_header(&mail, bytes)) else {
+            let encoded = encode(self.node, &node_message, &registry);
+            let Some(bytes) = encoded.and_then(|bytes| identities.add_header(&node_message, bytes)) else {
                 self.count_lost();
                 continue;
             };
@@ -319,7 +325,7 @@ impl Bus {
             for node in &nodes {
                 if peers.needs_channel(*node) || channels.is_busy(*node) {
                     let pack = alone.get_or_insert_with(|| single(position, &bytes)).clone();
-                    channels.push(*node, &mail, pack, paced, Instant::now());
+                    channels.push(*node, &node_message, pack, paced, Instant::now());
                     self.channels_changed.notify_one();
                 } else {
                     packs.push(*node, &bytes);
@@ -360,15 +366,17 @@ impl Bus {
     ) {
         let ((position, messages), registry) = (unpack(payload), self.registry.load());
         // The sender may not have learned yet that a tenant was deleted and its name reused.
-        let outdated = |mail: &wire::Mail| {
-            let (tenant, position) = tenant_of(mail, position)?;
+        let outdated = |node_message: &wire::NodeMessage| {
+            let (tenant, position) = tenant_of(node_message, position)?;
             Some(deletions.is_outdated(registry.name(tenant)?, position))
         };
         for message in messages {
             let (suffix, message) = split_header(message);
             let decoded = decode(message, &registry);
-            match decoded.filter(|(_, mail)| identities.matches(mail, suffix)) {
-                Some((from, mail)) if outdated(&mail) != Some(true) => self.dispatch(from, mail, per_shard),
+            match decoded.filter(|(_, node_message)| identities.matches(node_message, suffix)) {
+                Some((from, node_message)) if outdated(&node_message) != Some(true) => {
+                    self.dispatch(from, node_message, per_shard)
+                }
                 // Its tenant is unknown here or deleted, or it is from a later release.
                 _ => self.count_lost(),
             }
@@ -376,31 +384,32 @@ impl Bus {
     }
 
     /// Adds a broadcast to every shard's batch, or a sequenced message to its target's.
-    fn dispatch(&self, from: NodeId, mail: wire::Mail, per_shard: &mut [Vec<ShardMessage>]) {
+    fn dispatch(&self, from: NodeId, node_message: wire::NodeMessage, per_shard: &mut [Vec<ShardMessage>]) {
         if from == self.node {
             return;
         }
-        match mail {
-            wire::Mail::Cast(cast) => {
+        match node_message {
+            wire::NodeMessage::Broadcast(broadcast_message) => {
                 // Remote publishers cannot be paused from here, so QoS 0 messages are dropped under overload.
-                let droppable = matches!(cast, Cast::Route(_));
-                let lacks_memory =
-                    matches!(&cast, Cast::Route(message) if self.pressure.pauses_tenant(message.tenant));
+                let droppable = matches!(broadcast_message, Broadcast::Route(_));
+                let lacks_memory = matches!(&broadcast_message, Broadcast::Route(message) if self.pressure.pauses_tenant(message.tenant));
                 let is_overloaded = |shard: &Mailbox| shard.is_crowded() || lacks_memory;
                 let mut missed = false;
-                for (mail, shard) in per_shard.iter_mut().zip(&self.shards) {
+                for (node_message, shard) in per_shard.iter_mut().zip(&self.shards) {
                     if droppable && is_overloaded(shard) {
                         missed = true;
                     } else {
-                        mail.push(ShardMessage::Cast(from, cast.clone()));
+                        node_message.push(ShardMessage::Broadcast(from, broadcast_message.clone()));
                     }
                 }
                 self.missed.fetch_add(u64::from(missed), Ordering::Relaxed);
             }
-            wire::Mail::Letter { from: shard, to, letter } => match per_shard.get_mut(usize::from(to.0)) {
-                Some(mail) => mail.push(ShardMessage::Letter(from, shard, letter)),
-                None => self.count_lost(),
-            },
+            wire::NodeMessage::Sequenced { from: shard, to, sequenced } => {
+                match per_shard.get_mut(usize::from(to.0)) {
+                    Some(node_message) => node_message.push(ShardMessage::Sequenced(from, shard, sequenced)),
+                    None => self.count_lost(),
+                }
+            }
         }
     }
 }
@@ -411,7 +420,7 @@ mod tests {
     use super::*;
     use mast_core::ids::{SessionUid, ShardIx, TenantId};
     use mast_core::message::{Message, MessageParts, QoS};
-    use mast_core::peer::sequenced::Letter;
+    use mast_core::peer::sequenced::SequencedMessage;
     use mast_core::store::position::Seq;
 
     fn bus() -> Bus {
@@ -432,7 +441,7 @@ mod tests {
         }
     }
 
-    fn route() -> wire::Mail {
+    fn route() -> wire::NodeMessage {
         let message = Message::new(&MessageParts {
             tenant: TenantId(0),
             qos: QoS::AtMostOnce,
@@ -443,7 +452,7 @@ mod tests {
             props: &[],
             payload: b"x",
         });
-        wire::Mail::Cast(Cast::Route(message))
+        wire::NodeMessage::Broadcast(Broadcast::Route(message))
     }
 
     /// A QoS 0 message from an edge whose tenant has this token.
@@ -485,24 +494,24 @@ mod tests {
         let bus = bus();
         let registry = bus.registry.load_full();
         let shards = &bus.shards;
-        let claim = Cast::Claim { tenant: TenantId(0), client: "c".into(), principal: None, at: Seq(1) };
-        let letter = Letter { run: 1, number: 0, heard: (0, 0), places: Vec::new(), msg: None };
+        let claim = Broadcast::Claim { tenant: TenantId(0), client: "c".into(), principal: None, at: Seq(1) };
+        let sequenced = SequencedMessage { epoch: 1, number: 0, acknowledged: (0, 0), places: Vec::new(), msg: None };
         let mails = [
             route(),
-            wire::Mail::Cast(claim),
-            wire::Mail::Letter { from: ShardIx(0), to: ShardIx(0), letter },
+            wire::NodeMessage::Broadcast(claim),
+            wire::NodeMessage::Sequenced { from: ShardIx(0), to: ShardIx(0), sequenced },
         ];
         let receive_all = || {
             let mut per_shard = vec![Vec::new(), Vec::new()];
-            for mail in &mails {
-                let bytes = encode(NodeId(2), mail, &registry).expect("the tenant is registered");
+            for node_message in &mails {
+                let bytes = encode(NodeId(2), node_message, &registry).expect("the tenant is registered");
                 bus.receive(&Deletions::default(), &Identities::default(), &bytes, &mut per_shard);
             }
             (per_shard.iter().map(Vec::len).collect::<Vec<_>>(), bus.lost())
         };
         assert_eq!(receive_all(), (vec![3, 2], 0));
         while !shards[0].is_crowded() {
-            shards[0].push(ShardMessage::Relieve { cut: false });
+            shards[0].push(ShardMessage::ShedLoad { cut: false });
         }
         assert_eq!(receive_all(), (vec![2, 2], 1));
         bus.pressure.set(95, 80, 90, 99);

@@ -7,9 +7,9 @@ use super::link::channel::{Outcome, Packet, Receiver, Sender};
 use super::link::group_of;
 use bytes::Bytes;
 use mast_base::fair::Flow;
-use mast_core::cluster::wire::Mail;
+use mast_core::cluster::wire::NodeMessage;
 use mast_core::ids::{NodeId, ShardIx};
-use mast_core::peer::cast::Cast;
+use mast_core::peer::broadcast::Broadcast;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 use tokio::time::Instant;
@@ -31,24 +31,24 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 const TRANSIT_TIME: Duration = Duration::from_millis(1500);
 
 /// Identifies a sequenced message: its two shards, epoch and number.
-type LetterId = (ShardIx, ShardIx, u64, u64);
+type SequencedId = (ShardIx, ShardIx, u64, u64);
 
 #[derive(Debug)]
 struct Outgoing {
-    sender: Sender<Option<LetterId>>,
+    sender: Sender<Option<SequencedId>>,
     /// When the receiver last responded, or the channel last stopped being idle.
     last_progress: Instant,
     /// The sequenced messages that are queued or on the link. Their shards repeat them every 200 ms.
-    underway: BTreeSet<LetterId>,
+    underway: BTreeSet<SequencedId>,
     /// Those that have left the queue, oldest first.
-    left: VecDeque<(Instant, LetterId)>,
+    left: VecDeque<(Instant, SequencedId)>,
 }
 
 impl Outgoing {
     /// Returns the number of lost messages, which is 0 for one that its shard will repeat.
-    fn dropped(underway: &mut BTreeSet<LetterId>, letter: Option<LetterId>) -> u64 {
-        letter.iter().for_each(|letter| _ = underway.remove(letter));
-        u64::from(letter.is_none())
+    fn dropped(underway: &mut BTreeSet<SequencedId>, sequenced: Option<SequencedId>) -> u64 {
+        sequenced.iter().for_each(|sequenced| _ = underway.remove(sequenced));
+        u64::from(sequenced.is_none())
     }
 }
 
@@ -113,8 +113,8 @@ impl Channels {
         std::mem::take(&mut self.lost)
     }
 
-    /// Queues `mail`, whose encoding is `pack`. With `pauses`, its publisher is paused while it waits.
-    pub fn push(&mut self, to: NodeId, mail: &Mail, pack: Bytes, pauses: bool, now: Instant) {
+    /// Queues `node_message`, whose encoding is `pack`. With `pauses`, its publisher is paused while it waits.
+    pub fn push(&mut self, to: NodeId, node_message: &NodeMessage, pack: Bytes, pauses: bool, now: Instant) {
         let limit = self.peer_limit();
         let outgoing = self.outgoing.entry(to).or_insert_with(|| {
             self.last_channel += 1;
@@ -124,29 +124,29 @@ impl Channels {
         if outgoing.sender.is_idle() {
             outgoing.last_progress = now;
         }
-        let (flow, deadline, letter) = match mail {
-            Mail::Cast(Cast::Route(message)) => {
+        let (flow, deadline, sequenced) = match node_message {
+            NodeMessage::Broadcast(Broadcast::Route(message)) => {
                 let flow = Flow { group: group_of(message.tenant), member: message.publisher.0 };
                 (flow, (!pauses).then(|| now + MAX_WAIT), None)
             }
             // The receiver accepts a pair of shards' messages only in order.
-            Mail::Letter { from, to, letter } => {
-                let id = (*from, *to, letter.run, letter.number);
-                if letter.number > 0 && !outgoing.underway.insert(id) {
+            NodeMessage::Sequenced { from, to, sequenced } => {
+                let id = (*from, *to, sequenced.epoch, sequenced.number);
+                if sequenced.number > 0 && !outgoing.underway.insert(id) {
                     return;
                 }
                 let pair = Flow { group: 1, member: u64::from(from.0) << 16 | u64::from(to.0) };
-                (if letter.number > 0 { pair } else { Flow::default() }, None, Some(id))
+                (if sequenced.number > 0 { pair } else { Flow::default() }, None, Some(id))
             }
-            Mail::Cast(_) => (Flow::default(), None, None),
+            NodeMessage::Broadcast(_) => (Flow::default(), None, None),
         };
         // One message of any size fits.
         let limit = limit.max(2 * pack.len());
-        let mut drop_message = |letter| self.lost += Outgoing::dropped(&mut outgoing.underway, letter);
+        let mut drop_message = |sequenced| self.lost += Outgoing::dropped(&mut outgoing.underway, sequenced);
         if outgoing.sender.make_room(flow, pack.len(), limit, &mut drop_message) {
-            outgoing.sender.push(flow, pack, deadline, letter);
+            outgoing.sender.push(flow, pack, deadline, sequenced);
         } else {
-            drop_message(letter);
+            drop_message(sequenced);
         }
     }
 
@@ -198,12 +198,12 @@ impl Channels {
     /// The acknowledgements that are due, and the frames that the windows allow.
     pub fn take_packets(&mut self, now: Instant) -> Vec<(NodeId, Bytes)> {
         for (to, Outgoing { sender, underway, left, .. }) in &mut self.outgoing {
-            while let Some((_, letter)) = left.pop_front_if(|(at, _)| now - *at > TRANSIT_TIME) {
-                underway.remove(&letter);
+            while let Some((_, sequenced)) = left.pop_front_if(|(at, _)| now - *at > TRANSIT_TIME) {
+                underway.remove(&sequenced);
             }
-            let mut report = |outcome: Outcome<Option<LetterId>>| match outcome {
-                Outcome::Sent(letter) => left.extend(letter.map(|letter| (now, letter))),
-                Outcome::Expired(letter) => self.lost += Outgoing::dropped(underway, letter),
+            let mut report = |outcome: Outcome<Option<SequencedId>>| match outcome {
+                Outcome::Sent(sequenced) => left.extend(sequenced.map(|sequenced| (now, sequenced))),
+                Outcome::Expired(sequenced) => self.lost += Outgoing::dropped(underway, sequenced),
             };
             self.packets
                 .extend(std::iter::from_fn(|| sender.next_frame(now, &mut report)).map(|frame| (*to, frame)));
@@ -217,10 +217,10 @@ mod tests {
     use super::*;
     use mast_core::ids::{SessionUid, TenantId};
     use mast_core::message::{Message, MessageParts, QoS};
-    use mast_core::peer::sequenced::Letter;
+    use mast_core::peer::sequenced::SequencedMessage;
 
-    fn qos_0(tenant: u32) -> Mail {
-        Mail::Cast(Cast::Route(Message::new(&MessageParts {
+    fn qos_0(tenant: u32) -> NodeMessage {
+        NodeMessage::Broadcast(Broadcast::Route(Message::new(&MessageParts {
             tenant: TenantId(tenant),
             qos: QoS::AtMostOnce,
             retain: false,
@@ -261,12 +261,12 @@ mod tests {
     #[test]
     fn a_sequenced_message_is_repeated_only_after_it_has_had_time_to_arrive() {
         let (mut channels, now) = (Channels::new(NodeId(1), 1, 1 << 20), Instant::now());
-        let letter = Letter { run: 1, number: 1, heard: (0, 0), places: Vec::new(), msg: None };
-        let mail = Mail::Letter { from: ShardIx(0), to: ShardIx(0), letter };
+        let sequenced = SequencedMessage { epoch: 1, number: 1, acknowledged: (0, 0), places: Vec::new(), msg: None };
+        let node_message = NodeMessage::Sequenced { from: ShardIx(0), to: ShardIx(0), sequenced };
         let copies = [0, 1, 2].map(|secs| {
             let now = now + Duration::from_secs(secs);
             channels.take_packets(now);
-            (0..3).for_each(|_| channels.push(NodeId(2), &mail, "x".into(), false, now));
+            (0..3).for_each(|_| channels.push(NodeId(2), &node_message, "x".into(), false, now));
             deliver(&mut channels, now).len()
         });
         assert_eq!(copies, [1, 0, 1]);

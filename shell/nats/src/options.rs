@@ -60,7 +60,7 @@ pub struct NatsOptions {
     /// The minimum request timeout, after which a request is resent. It grows while responses are slow.
     pub patience: Duration,
     /// How long opening waits for a majority of the servers.
-    pub start_patience: Duration,
+    pub start_timeout: Duration,
     /// The wall clock, for message expiry.
     pub clock: Clock,
 }
@@ -71,7 +71,7 @@ impl NatsOptions {
     }
 
     pub(crate) const fn start_timeout(&self) -> Duration {
-        self.start_patience
+        self.start_timeout
     }
 
     /// The defaults, for a node of this name.
@@ -98,7 +98,7 @@ impl NatsOptions {
             // Fits the server's default `max_control_line` of 4 KiB.
             max_subject: 3840,
             patience: Duration::from_secs(2),
-            start_patience: Duration::from_secs(30),
+            start_timeout: Duration::from_secs(30),
             clock,
         }
     }

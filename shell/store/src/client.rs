@@ -332,7 +332,7 @@ impl StoreClient {
     }
 
     /// Wakes the maintenance thread, so that it runs due work now instead of at its next interval.
-    pub fn wake_keeper(&self) {
+    pub fn wake_maintenance(&self) {
         self.shared.maintenance_signal.ring();
     }
 

@@ -141,15 +141,16 @@ impl Export for StoreClient {
     fn begin(&self) -> io::Result<()> {
         let request = self.shared.checkpoints_requested.fetch_add(1, Ordering::AcqRel) + 1;
         let counters = &self.shared.counters;
-        let counts =
-            || [&counters.checkpoint_failures, &counters.keeper_rounds].map(|n| n.load(Ordering::Relaxed));
+        let counts = || {
+            [&counters.checkpoint_failures, &counters.maintenance_rounds].map(|n| n.load(Ordering::Relaxed))
+        };
         let [failure_limit, round_limit] = counts().map(|count| count + CHECKPOINT_ATTEMPTS);
         let failed = |reason: &str| {
             let text = format!("the store cannot write a checkpoint: {reason}");
             Err(io::Error::new(io::ErrorKind::WriteZero, text))
         };
         for _ in 0..CHECKPOINT_POLLS {
-            self.wake_keeper();
+            self.wake_maintenance();
             std::thread::sleep(POLL_INTERVAL);
             let [failures, rounds] = counts();
             if self.shared.checkpoints_served.load(Ordering::Acquire) >= request {

@@ -166,7 +166,7 @@ impl Maintenance {
         {
             pass.finish(Err(error.to_string()));
         }
-        add(&self.shared.counters.keeper_rounds, 1);
+        add(&self.shared.counters.maintenance_rounds, 1);
     }
 
     /// Takes the next step of an erasure.

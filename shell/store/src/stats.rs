@@ -89,7 +89,7 @@ counters! {
     /// Bytes of queued requests.
     queue_bytes,
     /// Maintenance rounds.
-    keeper_rounds,
+    maintenance_rounds,
 }
 
 /// Adds to a counter.

@@ -16,7 +16,7 @@ pub enum AuthViolation {
     /// CONNECT names a method that the node does not support.
     Method,
     /// The response to a challenge names a different method than CONNECT.
-    Answer,
+    Response,
     /// The client sends PINGREQ instead of responding to a challenge.
     Packet,
 }
@@ -58,7 +58,7 @@ impl Client {
             // [MQTT-4.12.0-1]
             AuthViolation::Method => Reason::BAD_AUTHENTICATION_METHOD,
             // [MQTT-4.12.0-5], [MQTT-3.1.2-30]
-            AuthViolation::Answer | AuthViolation::Packet => Reason::PROTOCOL_ERROR,
+            AuthViolation::Response | AuthViolation::Packet => Reason::PROTOCOL_ERROR,
         };
         ctx.note(Fact::AuthSpoiled { client: self.index, link, due: due.0 });
     }
@@ -89,7 +89,7 @@ impl Client {
                 self.send_packet(ctx, &Packet::PingReq);
                 return;
             }
-            AuthViolation::Answer => "ODD",
+            AuthViolation::Response => "ODD",
             AuthViolation::Nothing | AuthViolation::Method => METHOD,
         };
         let data = auth.props.auth_data().unwrap_or_default();

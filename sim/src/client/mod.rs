@@ -8,11 +8,11 @@ pub mod send;
 
 pub use self::exchange::{AuthStart, AuthViolation, Exchange, METHOD};
 use crate::facts::{Fact, Publication, Uid};
-use crate::ledger::DeliveryTracker;
 use crate::oracles::Oracles;
 use crate::oracles::foreign::IndependentDecoder;
 use crate::oracles::wire::ProtocolChecker;
 use crate::scenario::{ClientSpec, FilterSpec};
+use crate::tracker::DeliveryTracker;
 use mast_core::codec::Version;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -90,7 +90,7 @@ pub struct Ctx<'a> {
     /// The oracles, which check each fact.
     pub judges: &'a mut Oracles,
     /// The delivery tracker, which also holds all publications.
-    pub ledger: &'a mut DeliveryTracker,
+    pub tracker: &'a mut DeliveryTracker,
     /// Bytes to send to the server.
     pub out: Vec<u8>,
     /// The protocol violation that the call detected, if any.
@@ -102,9 +102,9 @@ pub struct Ctx<'a> {
 impl Ctx<'_> {
     /// Records a fact, and passes it to the delivery tracker and then to the oracles.
     pub fn note(&mut self, fact: Fact) {
-        self.ledger.take(&fact);
-        self.judges.take(&fact, self.ledger);
-        self.facts.push((self.ledger.now, fact));
+        self.tracker.take(&fact);
+        self.judges.take(&fact, self.tracker);
+        self.facts.push((self.tracker.now, fact));
     }
 }
 
@@ -210,7 +210,7 @@ impl Client {
     /// Registers a new publication with the delivery tracker, without sending it.
     pub fn publication(
         &mut self,
-        ledger: &mut DeliveryTracker,
+        tracker: &mut DeliveryTracker,
         topic: &str,
         qos: u8,
         retain: bool,
@@ -220,8 +220,8 @@ impl Client {
         if !will {
             *seq += 1;
         }
-        let uid = ledger.publications.len() as Uid;
-        ledger.publications.push(Publication {
+        let uid = tracker.publications.len() as Uid;
+        tracker.publications.push(Publication {
             uid,
             client: self.index,
             tenant: self.spec.tenant,

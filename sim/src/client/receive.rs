@@ -125,7 +125,7 @@ impl Client {
     fn on_publish(&mut self, ctx: &mut Ctx<'_>, publish: &Publish<'_>) {
         let Some(wire) = &mut self.wire else { return };
         let alias = publish.props.topic_alias();
-        ctx.ledger.aliased += u64::from(alias.is_some());
+        ctx.tracker.aliased += u64::from(alias.is_some());
         let topic = match alias {
             Some(alias) if publish.topic.is_empty() => wire.aliases_in.get(&alias).cloned(),
             Some(alias) => {
@@ -171,7 +171,7 @@ impl Client {
 
     /// Sends an acknowledgement, or delays it if the client is muted or earlier ones are still delayed.
     fn acknowledge(&mut self, ctx: &mut Ctx<'_>, ack: DelayedAck) {
-        if ctx.ledger.now < self.acks_paused_until || !self.held.is_empty() {
+        if ctx.tracker.now < self.acks_paused_until || !self.held.is_empty() {
             self.held.push(ack);
         } else {
             self.send_delayed_ack(ctx, ack);
@@ -188,7 +188,7 @@ impl Client {
 
     /// Sends the delayed acknowledgements once `acks_paused_until` has passed.
     pub fn send_delayed_acks(&mut self, ctx: &mut Ctx<'_>) {
-        if ctx.ledger.now < self.acks_paused_until {
+        if ctx.tracker.now < self.acks_paused_until {
             return;
         }
         for ack in std::mem::take(&mut self.held) {
@@ -209,10 +209,9 @@ impl Client {
 
     /// Handles PUBACK (`qos` 1) or PUBREC (`qos` 2).
     fn on_puback_or_pubrec(&mut self, ctx: &mut Ctx<'_>, ack: &Ack<'_>, qos: u8) {
-        let found = self
-            .out
-            .iter()
-            .position(|o| o.packet_id == ack.packet_id && ctx.ledger.publications[o.uid as usize].qos == qos);
+        let found = self.out.iter().position(|o| {
+            o.packet_id == ack.packet_id && ctx.tracker.publications[o.uid as usize].qos == qos
+        });
         let Some(at) = found else {
             ctx.broken = Some(format!("PUBACK or PUBREC for an unknown packet ID: {ack:?}"));
             return;

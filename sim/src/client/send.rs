@@ -73,14 +73,14 @@ impl Client {
         }
         let will_uid = will.map(|w| self.register_will(ctx, w));
         let mut will_props = PropsBuf::new();
-        let body = will_uid.map(|uid| payload(&ctx.ledger.publications[uid as usize], 0));
+        let body = will_uid.map(|uid| payload(&ctx.tracker.publications[uid as usize], 0));
         if let (Some(w), true) = (will, self.spec.v5)
             && w.delay_secs > 0
             && will_props.push(&Property::WillDelay(w.delay_secs)).is_err()
         {
             ctx.broken = Some("will delay did not encode".to_owned());
         }
-        let topic = will_uid.map(|uid| ctx.ledger.publications[uid as usize].topic.clone());
+        let topic = will_uid.map(|uid| ctx.tracker.publications[uid as usize].topic.clone());
         let username = format!("t{}/{}", self.spec.tenant, self.spec.name);
         let name = self.spec.name.clone();
         let packet = Packet::Connect(Connect {
@@ -135,8 +135,8 @@ impl Client {
 
     fn register_will(&mut self, ctx: &mut Ctx<'_>, will: &WillSpec) -> Uid {
         let topic = format!("will/{}", self.spec.name);
-        let uid = self.publication(ctx.ledger, &topic, will.qos, will.retain, true);
-        let publication = &mut ctx.ledger.publications[uid as usize];
+        let uid = self.publication(ctx.tracker, &topic, will.qos, will.retain, true);
+        let publication = &mut ctx.tracker.publications[uid as usize];
         publication.delay_secs = if self.spec.v5 { will.delay_secs } else { 0 };
         publication.size = payload(publication, 0).len();
         uid
@@ -203,7 +203,7 @@ impl Client {
         while self.online()
             && let Some(next) = self.queue.front()
         {
-            let level = ctx.ledger.publications[next.uid as usize].qos;
+            let level = ctx.tracker.publications[next.uid as usize].qos;
             let window = self.wire.as_ref().map_or(0, |w| w.receive_maximum);
             if level > 0 && self.out.len() >= window as usize {
                 return;
@@ -220,7 +220,7 @@ impl Client {
 
     /// Sends a QoS 0 message, even before CONNACK.
     pub(crate) fn publish_now(&mut self, ctx: &mut Ctx<'_>, topic: &str) {
-        let uid = self.publication(ctx.ledger, topic, 0, false, false);
+        let uid = self.publication(ctx.tracker, topic, 0, false, false);
         self.send_publish(ctx, uid, 0, 0, false, false);
     }
 
@@ -233,9 +233,9 @@ impl Client {
         alias: bool,
         dup: bool,
     ) {
-        let publication = ctx.ledger.publications[uid as usize].clone();
+        let publication = ctx.tracker.publications[uid as usize].clone();
         let body = if publication.clear { Vec::new() } else { payload(&publication, pad) };
-        ctx.ledger.publications[uid as usize].size = body.len();
+        ctx.tracker.publications[uid as usize].size = body.len();
         let mut props = PropsBuf::new();
         let mut topic = publication.topic.as_str();
         let mut broken = false;
@@ -253,7 +253,7 @@ impl Client {
                     wire.aliases_out.insert(topic.to_owned(), next);
                 }
             }
-            let name = if has_receipts(&ctx.ledger.clients) { "mast-receipt" } else { "uid" };
+            let name = if has_receipts(&ctx.tracker.clients) { "mast-receipt" } else { "uid" };
             broken |= props.push(&Property::UserProperty(name, &uid.to_string())).is_err();
         }
         if broken {

@@ -1,8 +1,8 @@
 //! The memory restrictions over time.
 
 use super::TENANT;
-use crate::ledger::Known;
 use crate::scenario::operated::RestrictionSpec;
+use crate::tracker::Known;
 
 /// Each restriction with the time from which it applies.
 #[derive(Debug, Default)]

@@ -8,7 +8,7 @@
 
 use super::{FinalState, Oracle};
 use crate::facts::{AuthVerdict, Fact};
-use crate::ledger::DeliveryTracker;
+use crate::tracker::DeliveryTracker;
 use std::collections::BTreeMap;
 
 /// Reason codes with which the server may disconnect regardless of authentication: Keep Alive timeout, Session taken over
@@ -51,11 +51,11 @@ impl Oracle for Authentication {
         "authentication"
     }
 
-    fn take(&mut self, fact: &Fact, ledger: &DeliveryTracker) -> Result<(), String> {
+    fn take(&mut self, fact: &Fact, tracker: &DeliveryTracker) -> Result<(), String> {
         match fact {
             Fact::ConnectSent { client, link, .. } => {
                 self.current.remove(client);
-                if ledger.clients[*client].auth_steps > 0 {
+                if tracker.clients[*client].auth_steps > 0 {
                     self.current.insert(*client, *link);
                     self.links.insert(*link, Exchange::default());
                 }
@@ -106,7 +106,7 @@ impl Oracle for Authentication {
                 let exchange = self.current.get(client).and_then(|link| self.links.get(link));
                 let expected_reason = exchange.and_then(|e| e.expected_reason);
                 // A publish that could not be stored ends the connection too.
-                let store_failed = ledger.store_failed && *reason == 0x80;
+                let store_failed = tracker.store_failed && *reason == 0x80;
                 if expected_reason.is_some_and(|expected_reason| expected_reason != *reason)
                     && !UNRELATED_REASONS.contains(reason)
                     && !store_failed
@@ -136,10 +136,10 @@ impl Oracle for Authentication {
         Ok(())
     }
 
-    fn at_rest(&mut self, ledger: &DeliveryTracker, _: &FinalState) -> Result<(), String> {
+    fn at_rest(&mut self, tracker: &DeliveryTracker, _: &FinalState) -> Result<(), String> {
         for (client, link) in &self.current {
             let refused = self.links.get(link).and_then(|e| e.expected_reason);
-            if ledger.sessions[*client].link == Some(*link) && refused.is_some() {
+            if tracker.sessions[*client].link == Some(*link) && refused.is_some() {
                 return Err(format!(
                     "client {client} is still connected after being refused with {refused:?}"
                 ));

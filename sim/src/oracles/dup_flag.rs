@@ -2,7 +2,7 @@
 
 use super::{FinalState, Oracle};
 use crate::facts::Fact;
-use crate::ledger::DeliveryTracker;
+use crate::tracker::DeliveryTracker;
 
 #[derive(Debug)]
 pub(super) struct DupFlag;
@@ -12,15 +12,15 @@ impl Oracle for DupFlag {
         "DUP on a redelivery"
     }
 
-    fn take(&mut self, fact: &Fact, ledger: &DeliveryTracker) -> Result<(), String> {
+    fn take(&mut self, fact: &Fact, tracker: &DeliveryTracker) -> Result<(), String> {
         let Fact::Delivered(delivery) = fact else { return Ok(()) };
         let Some(uid) = delivery.uid else { return Ok(()) };
-        if delivery.qos != 1 || delivery.dup || delivery.retain || ledger.crash_may_lose_data {
+        if delivery.qos != 1 || delivery.dup || delivery.retain || tracker.crash_may_lose_data {
             return Ok(());
         }
-        let session = &ledger.sessions[delivery.client];
+        let session = &tracker.sessions[delivery.client];
         // A publisher's resend is a new message, and each shared subscription receives its own copy.
-        let has_one_copy = ledger.publications[uid as usize].sends == 1
+        let has_one_copy = tracker.publications[uid as usize].sends == 1
             && session.ever_shared.is_empty()
             && !session.subscriptions_unknown;
         let is_repeat = session.received.get(&uid).is_some_and(|received| received.plain > received.qos0 + 1);

@@ -6,7 +6,7 @@
 
 use super::{FinalState, Oracle};
 use crate::facts::{Delivery, Fact};
-use crate::ledger::DeliveryTracker;
+use crate::tracker::DeliveryTracker;
 
 /// Compares the number of copies of each message with the number that its subscriptions allow.
 #[derive(Debug, Default)]
@@ -17,9 +17,9 @@ impl Oracle for Duplicates {
         "exactly once"
     }
 
-    fn take(&mut self, fact: &Fact, ledger: &DeliveryTracker) -> Result<(), String> {
+    fn take(&mut self, fact: &Fact, tracker: &DeliveryTracker) -> Result<(), String> {
         let Fact::Delivered(delivery) = fact else { return Ok(()) };
-        check_delivery(delivery, ledger)
+        check_delivery(delivery, tracker)
     }
 
     fn at_rest(&mut self, _: &DeliveryTracker, _: &FinalState) -> Result<(), String> {
@@ -28,17 +28,17 @@ impl Oracle for Duplicates {
 }
 
 /// Checks that the session has not received more copies of this message than it may.
-fn check_delivery(delivery: &Delivery, ledger: &DeliveryTracker) -> Result<(), String> {
+fn check_delivery(delivery: &Delivery, tracker: &DeliveryTracker) -> Result<(), String> {
     // A `repeated` delivery is a QoS 2 resend that the client recognizes by its packet ID and discards.
     let Some(uid) = delivery.uid.filter(|_| !delivery.repeated) else { return Ok(()) };
-    let session = &ledger.sessions[delivery.client];
+    let session = &tracker.sessions[delivery.client];
     let Some(received) = session.received.get(&uid) else { return Ok(()) };
-    let publication = &ledger.publications[uid as usize];
+    let publication = &tracker.publications[uid as usize];
     let subscribes = session.subscribes_matching(&delivery.topic) as u32;
     // Each shared subscription adds its own copy.
     let copies = session.copies(&delivery.topic);
     let retained_copies = if publication.retain { subscribes } else { 0 };
-    let repeats = |filter: &String| ledger.interventions.backlogs.repeats(filter, publication);
+    let repeats = |filter: &String| tracker.interventions.backlogs.repeats(filter, publication);
     let allowed = copies + retained_copies + session.ever_shared.iter().map(repeats).sum::<u32>();
     let total = received.plain + received.retained;
     let violation = |what: &str| {
@@ -50,22 +50,22 @@ fn check_delivery(delivery: &Delivery, ledger: &DeliveryTracker) -> Result<(), S
         return Ok(());
     }
     let sent = publication.sent_at.unwrap_or(0);
-    let crashed = ledger.crashed_at.iter().any(|at| *at >= sent);
+    let crashed = tracker.crashed_at.iter().any(|at| *at >= sent);
     // A stored QoS 0 message can be redelivered like a QoS 1 message: after a crash, or by another node.
-    let may_redeliver = ledger.keeps_qos0 && (crashed || ledger.clustered && session.changed_at >= sent);
+    let may_redeliver = tracker.keeps_qos0 && (crashed || tracker.clustered && session.changed_at >= sent);
     // While an edge node's link to the cluster is stalled or slow, a message is delayed on it. A receiver that
     // reconnects to a node at the link's other end can then get the message there too (docs/cluster-failures.md).
-    let may_redeliver = may_redeliver || session.changed_at >= sent && sent < ledger.links_delayed_until;
+    let may_redeliver = may_redeliver || session.changed_at >= sent && sent < tracker.links_delayed_until;
     // A stalled node may still lead a group that has a new leader. Both then deliver the messages that waited in its
     // sockets.
-    let two_leaders = ledger.clustered && crashed && session.has_shared(&delivery.topic);
+    let two_leaders = tracker.clustered && crashed && session.has_shared(&delivery.topic);
     if publication.qos == 0 && !may_redeliver && !two_leaders && total > allowed {
         return violation("QoS 0 more than once");
     }
     // A shared group's position in the log and its members' in-flight messages are stored separately, so a crash may
     // repeat a group delivery. And if the store refuses a node's heartbeats, the other nodes declare it dead and take
     // over its groups.
-    let leader_may_change = ledger.clustered && ledger.is_near_store_failure(sent);
+    let leader_may_change = tracker.clustered && tracker.is_near_store_failure(sent);
     let group_may_repeat = (crashed || leader_may_change) && session.has_shared(&delivery.topic);
     if publication.qos == 2 && delivery.qos == 2 && !group_may_repeat && received.qos2 > allowed {
         return violation("QoS 2 more than once");
@@ -76,7 +76,7 @@ fn check_delivery(delivery: &Delivery, ledger: &DeliveryTracker) -> Result<(), S
     let undisturbed = publication.sends <= 1
         && !changed
         && !group_may_repeat
-        && ledger.crashed_at.iter().all(|at| *at < sent);
+        && tracker.crashed_at.iter().all(|at| *at < sent);
     // At any QoS, an extra copy needs a cause: a resend by the publisher, a changed subscription, a crash or a
     // reconnect of the receiver. Wills have their own oracle.
     if undisturbed && session.changed_at < sent && copies <= 1 && total > allowed && !publication.will {

@@ -2,7 +2,7 @@
 
 use super::{FinalState, Oracle};
 use crate::facts::Fact;
-use crate::ledger::DeliveryTracker;
+use crate::tracker::DeliveryTracker;
 
 #[derive(Debug)]
 pub(super) struct Erased;
@@ -12,10 +12,10 @@ impl Oracle for Erased {
         "erasure"
     }
 
-    fn take(&mut self, fact: &Fact, ledger: &DeliveryTracker) -> Result<(), String> {
+    fn take(&mut self, fact: &Fact, tracker: &DeliveryTracker) -> Result<(), String> {
         if let Fact::Delivered(delivery) = fact
             && let Some(uid) = delivery.uid
-            && ledger.interventions.erasures.forbids(&ledger.publications[uid as usize], delivery.link)
+            && tracker.interventions.erasures.forbids(&tracker.publications[uid as usize], delivery.link)
         {
             return Err(format!("an erased message was sent: {delivery:?}"));
         }

@@ -5,7 +5,7 @@
 
 use super::{FinalState, Oracle};
 use crate::facts::{Delivery, Fact, Publication};
-use crate::ledger::DeliveryTracker;
+use crate::tracker::DeliveryTracker;
 use std::collections::BTreeMap;
 
 /// Checks the expiry of every delivery.
@@ -20,20 +20,20 @@ impl Oracle for Expiry {
         "message expiry"
     }
 
-    fn take(&mut self, fact: &Fact, ledger: &DeliveryTracker) -> Result<(), String> {
+    fn take(&mut self, fact: &Fact, tracker: &DeliveryTracker) -> Result<(), String> {
         if let Fact::ConnectSent { link, .. } = fact {
-            self.connects.insert(*link, ledger.now);
+            self.connects.insert(*link, tracker.now);
         }
         let Fact::Delivered(delivery) = fact else { return Ok(()) };
-        let Some(publication) = delivery.uid.map(|uid| &ledger.publications[uid as usize]) else {
+        let Some(publication) = delivery.uid.map(|uid| &tracker.publications[uid as usize]) else {
             return Ok(());
         };
-        if self.expired_before_connect(delivery, publication, ledger) {
+        if self.expired_before_connect(delivery, publication, tracker) {
             return Err(format!("{publication:?} had expired when client {} connected", delivery.client));
         }
-        let clock_back_secs = ledger.clock_back.div_ceil(1_000_000);
+        let clock_back_secs = tracker.clock_back.div_ceil(1_000_000);
         let sent = publication.sent_at.unwrap_or(0);
-        let max_elapsed_secs = (ledger.now - sent + ledger.clock_forward).div_ceil(1_000_000);
+        let max_elapsed_secs = (tracker.now - sent + tracker.clock_forward).div_ceil(1_000_000);
         // `left` is the interval in the delivered PUBLISH. It must be the original one minus at most the time since the
         // publish, including forward changes of the clock. An MQTT 3.1.1 client receives no interval.
         match delivery.expiry {
@@ -46,7 +46,7 @@ impl Oracle for Expiry {
             Some(left) if u64::from(left) + max_elapsed_secs < u64::from(publication.expiry_secs) => {
                 Err(format!("only {left} s are left of {publication:?}"))
             }
-            None if publication.expiry_secs > 0 && ledger.clients[delivery.client].v5 => {
+            None if publication.expiry_secs > 0 && tracker.clients[delivery.client].v5 => {
                 Err(format!("no expiry interval in a delivery of {publication:?}"))
             }
             Some(_) | None => Ok(()),
@@ -65,7 +65,7 @@ impl Expiry {
         &self,
         delivery: &Delivery,
         publication: &Publication,
-        ledger: &DeliveryTracker,
+        tracker: &DeliveryTracker,
     ) -> bool {
         // A delivery that started on an earlier connection must be completed. Such a resend has the DUP flag, or a
         // packet ID that the client already holds (`repeated`).
@@ -74,11 +74,11 @@ impl Expiry {
         }
         // A stalled node starts the interval when it finally reads its copy, long after the publisher has resent it to
         // another node.
-        if ledger.clustered && publication.sends > 1 {
+        if tracker.clustered && publication.sends > 1 {
             return false;
         }
         let expires_at = publication.acked_at.map(|at| at + u64::from(publication.expiry_secs) * 1_000_000);
         let connected_at = self.connects.get(&delivery.link).copied().unwrap_or(0);
-        expires_at.is_some_and(|expires_at| expires_at + ledger.clock_back < connected_at)
+        expires_at.is_some_and(|expires_at| expires_at + tracker.clock_back < connected_at)
     }
 }

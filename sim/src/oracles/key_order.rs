@@ -3,8 +3,8 @@
 
 use super::{FinalState, Oracle};
 use crate::facts::{Fact, Publication, Uid};
-use crate::ledger::DeliveryTracker;
 use crate::scenario::declared::policy_of;
+use crate::tracker::DeliveryTracker;
 use mast_core::declared::OrderKey;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -24,8 +24,8 @@ pub(super) fn levels(topic: &str, count: usize) -> String {
 }
 
 /// The topic levels within which the log keeps a publisher's order. In a cluster, two select the partition.
-pub(super) const fn ordered_levels(ledger: &DeliveryTracker) -> usize {
-    if ledger.clustered { 2 } else { 0 }
+pub(super) const fn ordered_levels(tracker: &DeliveryTracker) -> usize {
+    if tracker.clustered { 2 } else { 0 }
 }
 
 /// Whether a message was certainly stored before its publisher's later ones.
@@ -38,11 +38,11 @@ pub(super) fn is_stored_in_order(publication: &Publication, later: &Publication)
 
 /// Whether a member's session has ended since a QoS 2 message was sent. [`DeliveryTracker::may_hold_begun`] knows that only
 /// once the member has begun another session.
-fn has_ended_member(filter: &str, publication: &Publication, ledger: &DeliveryTracker) -> bool {
+fn has_ended_member(filter: &str, publication: &Publication, tracker: &DeliveryTracker) -> bool {
     publication.qos == 2
-        && ledger.sessions.iter().enumerate().any(|(client, session)| {
-            ledger.clients[client].tenant == publication.tenant
-                && ledger.worker_filters(client).iter().any(|own| own == filter)
+        && tracker.sessions.iter().enumerate().any(|(client, session)| {
+            tracker.clients[client].tenant == publication.tenant
+                && tracker.worker_filters(client).iter().any(|own| own == filter)
                 && session.expiry == 0
                 && session.left.is_some_and(|(at, _)| Some(at) > publication.sent_at)
         })
@@ -53,9 +53,9 @@ impl Oracle for KeyOrder {
         "key order"
     }
 
-    fn take(&mut self, fact: &Fact, ledger: &DeliveryTracker) -> Result<(), String> {
+    fn take(&mut self, fact: &Fact, tracker: &DeliveryTracker) -> Result<(), String> {
         let Fact::Delivered(delivery) = fact else { return Ok(()) };
-        let (Some(uid), filters) = (delivery.uid, ledger.worker_filters(delivery.client)) else {
+        let (Some(uid), filters) = (delivery.uid, tracker.worker_filters(delivery.client)) else {
             return Ok(());
         };
         let Some(name) = filters.first().and_then(|filter| filter.strip_prefix("$share/")?.split('/').next())
@@ -64,7 +64,7 @@ impl Oracle for KeyOrder {
         };
         let depth = match policy_of(name) {
             Some(policy) if policy.single_active || policy.order == OrderKey::Publisher => {
-                ordered_levels(ledger)
+                ordered_levels(tracker)
             }
             Some(policy) if policy.order == OrderKey::Topic => usize::MAX,
             Some(policy) if policy.order == OrderKey::Level(2) => 2,
@@ -73,30 +73,30 @@ impl Oracle for KeyOrder {
         if !self.delivered.insert((name.to_owned(), uid)) {
             return Ok(());
         }
-        let publication = &ledger.publications[uid as usize];
+        let publication = &tracker.publications[uid as usize];
         let sequence =
             (name.to_owned(), publication.client, publication.qos, levels(&publication.topic, depth));
         let newest = self.newest.entry(sequence).or_insert(uid);
         // A QoS 2 message stays with a session that ends, and its client may still read it from the closed connection.
-        let may_have_ended = delivery.qos == 2 && ledger.sessions[delivery.client].expiry == 0;
+        let may_have_ended = delivery.qos == 2 && tracker.sessions[delivery.client].expiry == 0;
         // Such a message may never arrive. A crash then repeats it, which looks like its first delivery.
-        let may_be_repeated = ledger.crashed_at.iter().any(|at| Some(*at) > publication.sent_at)
-            && ledger.may_hold_begun(&filters[0], publication.tenant, publication);
-        let backlogs = &ledger.interventions.backlogs;
+        let may_be_repeated = tracker.crashed_at.iter().any(|at| Some(*at) > publication.sent_at)
+            && tracker.may_hold_begun(&filters[0], publication.tenant, publication);
+        let backlogs = &tracker.interventions.backlogs;
         // So does a rewind.
         let may_be_rewound = backlogs.repeats(&filters[0], publication) > 0
-            && (ledger.may_hold_begun(&filters[0], publication.tenant, publication)
-                || has_ended_member(&filters[0], publication, ledger));
+            && (tracker.may_hold_begun(&filters[0], publication.tenant, publication)
+                || has_ended_member(&filters[0], publication, tracker));
         // The group passes a removed message, which a stalled member may still read from its closed connection. A rewind also
         // brings purged messages back.
         let may_be_removed =
-            backlogs.may_purge(name, publication) || ledger.interventions.erasures.may_cover(publication);
+            backlogs.may_purge(name, publication) || tracker.interventions.erasures.may_cover(publication);
         if uid < *newest
             && !may_be_rewound
             && !may_be_removed
             && !may_have_ended
             && !may_be_repeated
-            && is_stored_in_order(publication, &ledger.publications[*newest as usize])
+            && is_stored_in_order(publication, &tracker.publications[*newest as usize])
         {
             return Err(format!("group {name}: {uid} came after {newest}: {delivery:?}"));
         }

@@ -9,7 +9,7 @@ use super::removals::Removals;
 use super::{FinalState, Oracle};
 use crate::facts::{Fact, Publication};
 use crate::interventions::service::Attempt;
-use crate::ledger::{DeliveryTracker, Known, SessionFacts};
+use crate::tracker::{DeliveryTracker, Known, SessionFacts};
 use mast_core::authz::Access;
 use mast_core::conn::service::Decision;
 use mast_core::sys::Drop;
@@ -30,25 +30,25 @@ impl Oracle for Loss {
         Ok(())
     }
 
-    fn at_rest(&mut self, ledger: &DeliveryTracker, rest: &FinalState) -> Result<(), String> {
-        for (client, session) in ledger.sessions.iter().enumerate() {
+    fn at_rest(&mut self, tracker: &DeliveryTracker, rest: &FinalState) -> Result<(), String> {
+        for (client, session) in tracker.sessions.iter().enumerate() {
             if session.alive != Known::Yes || !session.online || session.subscriptions_unknown {
                 continue;
             }
-            let spec = &ledger.clients[client];
-            let mut trimmed = rest.trimmed_for(spec.tenant, &spec.name, ledger);
+            let spec = &tracker.clients[client];
+            let mut trimmed = rest.trimmed_for(spec.tenant, &spec.name, tracker);
             let [mut expired, mut over_limit, mut refused] =
                 [Drop::Expired, Drop::OfflineLimit, Drop::StoreRefused]
                     .map(|reason| rest.dropped_for(reason, spec.tenant, [&spec.name, ""]));
             let mut removals = Removals::new(rest, spec.tenant, &spec.name, &[&spec.name, ""]);
-            for publication in &ledger.publications {
-                if !is_missing(client, session, publication, ledger) {
+            for publication in &tracker.publications {
+                if !is_missing(client, session, publication, tracker) {
                     continue;
                 }
                 if publication.expiry_secs > 0 && use_up(&mut expired) {
                     continue;
                 }
-                if removals.explain(publication, false, ledger) {
+                if removals.explain(publication, false, tracker) {
                     continue;
                 }
                 if trimmed > 0 {
@@ -73,10 +73,10 @@ impl Oracle for Loss {
 }
 
 /// Whether the acknowledgement may stand for a denial by the authorization service, which MQTT 3.1.1 cannot express.
-fn may_be_denied(publication: &Publication, ledger: &DeliveryTracker) -> bool {
-    !ledger.clients[publication.client].v5
-        && ledger.interventions.service.may_decide(&Attempt::of(publication), Decision::Denied)
-        && !ledger.sessions.iter().any(|session| session.received.contains_key(&publication.uid))
+fn may_be_denied(publication: &Publication, tracker: &DeliveryTracker) -> bool {
+    !tracker.clients[publication.client].v5
+        && tracker.interventions.service.may_decide(&Attempt::of(publication), Decision::Denied)
+        && !tracker.sessions.iter().any(|session| session.received.contains_key(&publication.uid))
 }
 
 /// Takes one of the counted drops, if any is left.
@@ -89,15 +89,16 @@ fn is_missing(
     client: usize,
     session: &SessionFacts,
     publication: &Publication,
-    ledger: &DeliveryTracker,
+    tracker: &DeliveryTracker,
 ) -> bool {
     let (Some(sent), Some(acked)) = (publication.sent_at, publication.acked_at) else { return false };
-    let spec = &ledger.clients[client];
+    let spec = &tracker.clients[client];
     // A delivery is required only if the rules certainly allow it.
-    let publisher = &ledger.clients[publication.client].name;
-    let may_publish = ledger.rights.verdict(publisher, Access::Publish, &publication.topic, sent, acked);
+    let publisher = &tracker.clients[publication.client].name;
+    let may_publish =
+        tracker.permissions.verdict(publisher, Access::Publish, &publication.topic, sent, acked);
     let may_receive =
-        ledger.rights.verdict(&spec.name, Access::Receive, &publication.topic, sent, ledger.now);
+        tracker.permissions.verdict(&spec.name, Access::Receive, &publication.topic, sent, tracker.now);
     if may_publish != Known::Yes || may_receive != Known::Yes {
         return false;
     }
@@ -106,7 +107,7 @@ fn is_missing(
         || publication.qos == 0
         || publication.clear
         || session.received.contains_key(&publication.uid)
-        || is_excused(publication, ledger)
+        || is_excused(publication, tracker)
     {
         return false;
     }
@@ -130,13 +131,13 @@ fn is_missing(
 /// Whether a publication may be lost for any receiver: it was not accepted, or was followed by a crash
 /// that may lose acknowledged data.
 #[must_use]
-pub fn is_excused(publication: &Publication, ledger: &DeliveryTracker) -> bool {
+pub fn is_excused(publication: &Publication, tracker: &DeliveryTracker) -> bool {
     let Some(acked) = publication.acked_at else { return true };
-    if may_be_denied(publication, ledger) {
+    if may_be_denied(publication, tracker) {
         return true;
     }
 
     // An acknowledgement promises nothing about crashes that the durability class does not cover.
-    ledger.crash_may_lose_data
-        && ledger.crashed_at.iter().any(|at| *at >= publication.sent_at.unwrap_or(acked))
+    tracker.crash_may_lose_data
+        && tracker.crashed_at.iter().any(|at| *at >= publication.sent_at.unwrap_or(acked))
 }

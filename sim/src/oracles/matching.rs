@@ -7,8 +7,8 @@
 
 use super::{FinalState, Oracle};
 use crate::facts::{Delivery, Fact};
-use crate::ledger::{DeliveryTracker, SubFacts, inner};
 use crate::subscription::is_shared;
+use crate::tracker::{DeliveryTracker, SubFacts, inner};
 use mast_core::topic::naive::naive_matches;
 
 /// Compares each delivery with the receiver's subscriptions.
@@ -20,9 +20,9 @@ impl Oracle for Matching {
         "no delivery without a subscription"
     }
 
-    fn take(&mut self, fact: &Fact, ledger: &DeliveryTracker) -> Result<(), String> {
+    fn take(&mut self, fact: &Fact, tracker: &DeliveryTracker) -> Result<(), String> {
         let Fact::Delivered(delivery) = fact else { return Ok(()) };
-        check_delivery(delivery, ledger)
+        check_delivery(delivery, tracker)
     }
 
     fn at_rest(&mut self, _: &DeliveryTracker, _: &FinalState) -> Result<(), String> {
@@ -30,8 +30,8 @@ impl Oracle for Matching {
     }
 }
 
-fn check_delivery(delivery: &Delivery, ledger: &DeliveryTracker) -> Result<(), String> {
-    let session = &ledger.sessions[delivery.client];
+fn check_delivery(delivery: &Delivery, tracker: &DeliveryTracker) -> Result<(), String> {
+    let session = &tracker.sessions[delivery.client];
     // A resend, or a QoS 2 message with a reserved packet ID, completes a delivery that may predate an UNSUBSCRIBE
     // [MQTT-3.10.4-3].
     if session.subscriptions_unknown || delivery.dup || delivery.repeated || delivery.qos == 2 {
@@ -61,17 +61,17 @@ fn check_delivery(delivery: &Delivery, ledger: &DeliveryTracker) -> Result<(), S
         }
         return Err(format!("client {}: identifier {id} does not belong to {delivery:?}", delivery.client));
     }
-    if predates_subscriptions(delivery, &matching, ledger) {
+    if predates_subscriptions(delivery, &matching, tracker) {
         return Err(format!(
             "client {}: stored and acknowledged before its SUBSCRIBE was sent: {delivery:?}",
             delivery.client
         ));
     }
-    let own = delivery.uid.is_some_and(|uid| ledger.publications[uid as usize].client == delivery.client);
+    let own = delivery.uid.is_some_and(|uid| tracker.publications[uid as usize].client == delivery.client);
     // No Local does not apply to a message from an earlier session with the same client ID.
     if own && !delivery.retain && matching.iter().all(|s| s.spec.no_local) {
         let uid = delivery.uid.unwrap_or_default();
-        let sent = ledger.publications[uid as usize].sent_at.unwrap_or(0);
+        let sent = tracker.publications[uid as usize].sent_at.unwrap_or(0);
         // Options that changed after the message was sent do not apply to it.
         let since = |s: &&SubFacts| s.since.is_some_and(|at| at < sent);
         if sent > session.began_at && matching.iter().all(since) {
@@ -86,9 +86,9 @@ fn check_delivery(delivery: &Delivery, ledger: &DeliveryTracker) -> Result<(), S
 
 /// Whether a live delivery was acknowledged to its publisher before any matching SUBSCRIBE was sent. Such a message may
 /// arrive only as a retained message.
-fn predates_subscriptions(delivery: &Delivery, matching: &[&SubFacts], ledger: &DeliveryTracker) -> bool {
-    let session = &ledger.sessions[delivery.client];
-    let Some(publication) = delivery.uid.map(|uid| &ledger.publications[uid as usize]) else { return false };
+fn predates_subscriptions(delivery: &Delivery, matching: &[&SubFacts], tracker: &DeliveryTracker) -> bool {
+    let session = &tracker.sessions[delivery.client];
+    let Some(publication) = delivery.uid.map(|uid| &tracker.publications[uid as usize]) else { return false };
     let Some(acked) = publication.acked_at.filter(|_| publication.sends == 1 && !publication.refused) else {
         return false;
     };
@@ -98,7 +98,7 @@ fn predates_subscriptions(delivery: &Delivery, matching: &[&SubFacts], ledger: &
         return false;
     }
     // A node without access to the store still accepts subscriptions, but cannot know what other nodes have stored.
-    let may_lack_store_access = ledger.clustered && ledger.store_failed;
+    let may_lack_store_access = tracker.clustered && tracker.store_failed;
     let was_unsubscribed = session.former.iter().any(|f| naive_matches(inner(f), &delivery.topic));
     // The last two conditions say that every matching filter ever requested is still subscribed, and that each was
     // first requested (`asked`) after the message was acknowledged.

@@ -3,7 +3,7 @@
 //!
 //! An oracle checks each fact as it is recorded (`take`). It checks for missing messages "at rest" (`at_rest`), when
 //! faults have ended and all clients are connected and idle. Oracles share only the [`DeliveryTracker`], always named
-//! `ledger`, which derives the state of sessions and publications from the facts.
+//! `tracker`, which derives the state of sessions and publications from the facts.
 //!
 //! An oracle may report only what is certainly wrong, so most of its code consists of exemptions: cases in which a
 //! fault or a race makes the outcome legitimate, or impossible for a client to know.
@@ -39,7 +39,7 @@ pub mod wills;
 pub mod wire;
 
 use crate::facts::Fact;
-use crate::ledger::DeliveryTracker;
+use crate::tracker::DeliveryTracker;
 use mast_core::sys::Drop;
 
 /// The number of messages that the broker reports as dropped, by reason, tenant and receiver (a client ID or a ShareName).
@@ -67,14 +67,14 @@ impl FinalState {
     /// How many messages a client or group may have lost to a storage limit. A loss counts only if a limit did delete messages
     /// and the broker counted it for that receiver.
     #[must_use]
-    pub fn trimmed_for(&self, tenant: u8, name: &str, ledger: &DeliveryTracker) -> u64 {
-        self.counted_for(tenant, name, ledger) + self.counted_for(tenant, "", ledger)
+    pub fn trimmed_for(&self, tenant: u8, name: &str, tracker: &DeliveryTracker) -> u64 {
+        self.counted_for(tenant, name, tracker) + self.counted_for(tenant, "", tracker)
     }
 
     /// Like [`FinalState::trimmed_for`], without the losses that the statistics list under no name.
     #[must_use]
-    pub fn counted_for(&self, tenant: u8, name: &str, ledger: &DeliveryTracker) -> u64 {
-        if ledger.log_was_cut { self.dropped_for(Drop::LogTrimmed, tenant, [name]) } else { 0 }
+    pub fn counted_for(&self, tenant: u8, name: &str, tracker: &DeliveryTracker) -> u64 {
+        if tracker.log_was_cut { self.dropped_for(Drop::LogTrimmed, tenant, [name]) } else { 0 }
     }
 
     /// The number of messages that were dropped for these receivers, for one reason.
@@ -93,13 +93,13 @@ pub trait Oracle {
     ///
     /// # Errors
     /// Describes how the fact violates the guarantee.
-    fn take(&mut self, fact: &Fact, ledger: &DeliveryTracker) -> Result<(), String>;
+    fn take(&mut self, fact: &Fact, tracker: &DeliveryTracker) -> Result<(), String>;
 
     /// Checks the system at rest: faults have ended, and all clients are connected and idle.
     ///
     /// # Errors
     /// Describes the violation, such as a missing delivery.
-    fn at_rest(&mut self, ledger: &DeliveryTracker, rest: &FinalState) -> Result<(), String>;
+    fn at_rest(&mut self, tracker: &DeliveryTracker, rest: &FinalState) -> Result<(), String>;
 }
 
 /// All oracles of a run.
@@ -146,10 +146,10 @@ impl Default for Oracles {
 
 impl Oracles {
     /// Passes a fact to every oracle, until one has failed.
-    pub fn take(&mut self, fact: &Fact, ledger: &DeliveryTracker) {
+    pub fn take(&mut self, fact: &Fact, tracker: &DeliveryTracker) {
         for oracle in &mut self.oracles {
             if self.failure.is_none()
-                && let Err(how) = oracle.take(fact, ledger)
+                && let Err(how) = oracle.take(fact, tracker)
             {
                 self.failure = Some((oracle.name(), how));
             }
@@ -157,10 +157,10 @@ impl Oracles {
     }
 
     /// Runs every oracle's check at rest, until one has failed.
-    pub fn at_rest(&mut self, ledger: &DeliveryTracker, rest: &FinalState) {
+    pub fn at_rest(&mut self, tracker: &DeliveryTracker, rest: &FinalState) {
         for oracle in &mut self.oracles {
             if self.failure.is_none()
-                && let Err(how) = oracle.at_rest(ledger, rest)
+                && let Err(how) = oracle.at_rest(tracker, rest)
             {
                 self.failure = Some((oracle.name(), how));
             }

@@ -9,7 +9,7 @@
 use super::{FinalState, Oracle};
 use crate::facts::{Delivery, Fact, Uid};
 use crate::interventions::service::Attempt;
-use crate::ledger::{DeliveryTracker, Known, SubFacts};
+use crate::tracker::{DeliveryTracker, Known, SubFacts};
 use mast_core::authz::Access;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -30,15 +30,15 @@ impl Oracle for Order {
         "order"
     }
 
-    fn take(&mut self, fact: &Fact, ledger: &DeliveryTracker) -> Result<(), String> {
+    fn take(&mut self, fact: &Fact, tracker: &DeliveryTracker) -> Result<(), String> {
         let Fact::Delivered(delivery) = fact else { return Ok(()) };
-        self.check_delivery(delivery, ledger)
+        self.check_delivery(delivery, tracker)
     }
 
-    fn at_rest(&mut self, ledger: &DeliveryTracker, state: &FinalState) -> Result<(), String> {
+    fn at_rest(&mut self, tracker: &DeliveryTracker, state: &FinalState) -> Result<(), String> {
         for (client, late) in &self.late_resends {
-            let receiver = &ledger.clients[*client];
-            let counted = state.trimmed_for(receiver.tenant, &receiver.name, ledger);
+            let receiver = &tracker.clients[*client];
+            let counted = state.trimmed_for(receiver.tenant, &receiver.name, tracker);
             if counted < late.len() as u64 {
                 return Err(format!(
                     "client {client}: {late:?} came late, but only {counted} were counted as deleted"
@@ -50,13 +50,13 @@ impl Oracle for Order {
 }
 
 impl Order {
-    fn check_delivery(&mut self, delivery: &Delivery, ledger: &DeliveryTracker) -> Result<(), String> {
+    fn check_delivery(&mut self, delivery: &Delivery, tracker: &DeliveryTracker) -> Result<(), String> {
         // Skip QoS 2 resends that the client discards (`repeated`), and retained messages, which are not in live order.
         let Some(uid) = delivery.uid.filter(|_| !delivery.repeated && !delivery.retain) else {
             return Ok(());
         };
-        let session = &ledger.sessions[delivery.client];
-        let publication = &ledger.publications[uid as usize];
+        let session = &tracker.sessions[delivery.client];
+        let publication = &tracker.publications[uid as usize];
         // This is the first delivery if it is the only one without RETAIN (`plain`), and no QoS 2 resend has arrived
         // since the client discarded its state (`forgotten`).
         let first = session.received.get(&uid).is_some_and(|r| r.plain == 1 && r.forgotten == 0);
@@ -69,7 +69,7 @@ impl Order {
             (delivery.client, session.incarnation, publication.client, topic, publication.qos, delivery.qos);
         let last = self.last.entry(stream).or_default();
         if publication.seq < last.0 {
-            let earlier = &ledger.publications[last.1 as usize];
+            let earlier = &tracker.publications[last.1 as usize];
             // The message is out of order. Each case below is a legitimate reason for that.
             //
             // It was first sent before the receiver subscribed, so the receiver saw only the end of the first attempt, then
@@ -93,38 +93,40 @@ impl Order {
             }
             // A resend restarts the expiry interval, so the copy that was in order may have expired.
             let expiry = u64::from(publication.expiry_secs) * 1_000_000;
-            if publication.sends > 1 && expiry > 0 && sent + expiry < ledger.now + ledger.clock_forward {
+            if publication.sends > 1 && expiry > 0 && sent + expiry < tracker.now + tracker.clock_forward {
                 return Ok(());
             }
             // The copy that was in order may have been refused by rules that have since changed.
-            let user = &ledger.clients[publication.client].name;
-            let allowed = ledger.rights.verdict(user, Access::Publish, &delivery.topic, sent, ledger.now);
+            let user = &tracker.clients[publication.client].name;
+            let allowed =
+                tracker.permissions.verdict(user, Access::Publish, &delivery.topic, sent, tracker.now);
             if publication.sends > 1 && allowed != Known::Yes {
                 return Ok(());
             }
             // The same goes for a copy that the authorization service refused or that was erased or purged.
-            let interventions = &ledger.interventions;
+            let interventions = &tracker.interventions;
             if publication.sends > 1
                 && (interventions.service.may_refuse(&Attempt::of(publication))
                     || interventions.erasures.may_cover(publication)
-                    || interventions.backlogs.may_purge(&ledger.clients[delivery.client].name, publication))
+                    || interventions.backlogs.may_purge(&tracker.clients[delivery.client].name, publication))
             {
                 return Ok(());
             }
             // The authorization rules may have hidden it from the receiver at first. After a crash, the broker reads it
             // from the log again, under rules that allow it.
-            let user = &ledger.clients[delivery.client].name;
-            let readable = ledger.rights.verdict(user, Access::Receive, &delivery.topic, sent, ledger.now);
-            if ledger.crashes > 0 && readable != Known::Yes {
+            let user = &tracker.clients[delivery.client].name;
+            let readable =
+                tracker.permissions.verdict(user, Access::Receive, &delivery.topic, sent, tracker.now);
+            if tracker.crashes > 0 && readable != Known::Yes {
                 return Ok(());
             }
             // A retained QoS 0 message goes through the store, and the publisher's next connection does not wait for it.
-            if publication.qos == 0 && ledger.sessions[publication.client].changed_at > sent {
+            if publication.qos == 0 && tracker.sessions[publication.client].changed_at > sent {
                 return Ok(());
             }
             // The store did not respond, so the message was refused or (retained QoS 0) dropped. It was stored anyway, after
             // the next one had been delivered.
-            if (publication.refused || publication.qos == 0) && ledger.store_failed {
+            if (publication.refused || publication.qos == 0) && tracker.store_failed {
                 return Ok(());
             }
             // The first copy may have been dropped at QoS 0 for a slow consumer, so that only a resend arrives.
@@ -133,19 +135,20 @@ impl Order {
             }
             // Resends also arrive out of order if the store loses one write and accepts the next, if an offline limit drops
             // the first copies, or if it refuses one and that PUBACK is lost.
-            if (ledger.store_failed || ledger.offline_limited) && (publication.sends > 1 || earlier.sends > 1)
+            if (tracker.store_failed || tracker.offline_limited)
+                && (publication.sends > 1 || earlier.sends > 1)
             {
                 return Ok(());
             }
             // A storage limit may have deleted the first copy. `at_rest` checks that the broker has counted such a loss.
-            if ledger.log_was_cut && publication.sends > 1 {
+            if tracker.log_was_cut && publication.sends > 1 {
                 self.late_resends.entry(delivery.client).or_default().insert(uid);
                 return Ok(());
             }
             // A message that was denied when first sent may be allowed when it is resent.
             let is_allowed = |client: usize, access| {
-                let user = &ledger.clients[client].name;
-                ledger.rights.verdict(user, access, &publication.topic, sent, ledger.now) == Known::Yes
+                let user = &tracker.clients[client].name;
+                tracker.permissions.verdict(user, access, &publication.topic, sent, tracker.now) == Known::Yes
             };
             if !is_allowed(publication.client, Access::Publish)
                 || !is_allowed(delivery.client, Access::Receive)

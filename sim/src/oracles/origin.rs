@@ -2,7 +2,7 @@
 
 use super::{FinalState, Oracle};
 use crate::facts::Fact;
-use crate::ledger::DeliveryTracker;
+use crate::tracker::DeliveryTracker;
 
 /// Compares each delivery with the publication that its payload names.
 #[derive(Debug)]
@@ -13,13 +13,13 @@ impl Oracle for Origin {
         "origin"
     }
 
-    fn take(&mut self, fact: &Fact, ledger: &DeliveryTracker) -> Result<(), String> {
+    fn take(&mut self, fact: &Fact, tracker: &DeliveryTracker) -> Result<(), String> {
         let Fact::Delivered(delivery) = fact else { return Ok(()) };
         let Some(uid) = delivery.uid else { return Ok(()) };
-        let Some(publication) = ledger.publications.get(uid as usize) else {
+        let Some(publication) = tracker.publications.get(uid as usize) else {
             return Err(format!("nobody published {delivery:?}"));
         };
-        let tenant = ledger.clients[delivery.client].tenant;
+        let tenant = tracker.clients[delivery.client].tenant;
         if publication.tenant != tenant {
             return Err(format!("CANARY: client {} of tenant {tenant} got {publication:?}", delivery.client));
         }

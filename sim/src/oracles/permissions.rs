@@ -2,14 +2,14 @@
 //! read. A permission revoked during a session no longer applies to later publishes. Anything that the rules allow is not
 //! refused.
 //!
-//! The rules change during a run, and a client cannot know when the broker applied them. `ledger.rights.verdict`
+//! The rules change during a run, and a client cannot know when the broker applied them. `tracker.permissions.verdict`
 //! therefore takes a period of time and returns `Yes`, `No` or `Maybe`. Only a certain verdict can lead to a violation.
 
 use super::{FinalState, Oracle};
 use crate::facts::{Delivery, Fact, Uid};
-use crate::ledger::{DeliveryTracker, Known, inner};
-use crate::rights::PROTECTED;
+use crate::permissions::PROTECTED;
 use crate::scenario::GrantSpec;
+use crate::tracker::{DeliveryTracker, Known, inner};
 use mast_core::authz::Access;
 use mast_core::topic::naive::naive_matches;
 use std::collections::BTreeMap;
@@ -31,25 +31,25 @@ impl Oracle for Permissions {
         "rights"
     }
 
-    fn take(&mut self, fact: &Fact, ledger: &DeliveryTracker) -> Result<(), String> {
-        if !ledger.rights.any() {
+    fn take(&mut self, fact: &Fact, tracker: &DeliveryTracker) -> Result<(), String> {
+        if !tracker.permissions.any() {
             return Ok(());
         }
         match fact {
             Fact::ConnectSent { client, will, .. } => {
                 self.pending.retain(|(of, _), _| of != client);
                 if let Some(uid) = will {
-                    self.wills.insert(*uid, ledger.now);
+                    self.wills.insert(*uid, tracker.now);
                 }
                 Ok(())
             }
-            Fact::Delivered(delivery) => self.delivered(delivery, ledger),
+            Fact::Delivered(delivery) => self.delivered(delivery, tracker),
             Fact::PublishAcked { client, uid, reason, .. } => {
-                check_publish_ack(*client, *uid, *reason, ledger)
+                check_publish_ack(*client, *uid, *reason, tracker)
             }
             Fact::SubscribeSent { client, packet_id, filters, .. } => {
                 let filters = filters.iter().map(|f| f.filter.clone()).collect();
-                self.pending.insert((*client, *packet_id), (ledger.now, filters));
+                self.pending.insert((*client, *packet_id), (tracker.now, filters));
                 Ok(())
             }
             Fact::Subscribed { client, packet_id, codes } => {
@@ -57,7 +57,7 @@ impl Oracle for Permissions {
                 filters
                     .iter()
                     .zip(codes)
-                    .try_for_each(|(f, code)| check_suback(*client, f, *code, at, ledger))
+                    .try_for_each(|(f, code)| check_suback(*client, f, *code, at, tracker))
             }
             // The remaining facts concern connections, authentication, faults and the phases of the run, or have no
             // authorization result.
@@ -92,14 +92,14 @@ impl Oracle for Permissions {
 
 impl Permissions {
     /// Checks that neither publishing nor receiving the message was denied for the whole time since it was sent.
-    fn delivered(&self, delivery: &Delivery, ledger: &DeliveryTracker) -> Result<(), String> {
+    fn delivered(&self, delivery: &Delivery, tracker: &DeliveryTracker) -> Result<(), String> {
         let Some(uid) = delivery.uid else { return Ok(()) };
-        let publication = &ledger.publications[uid as usize];
+        let publication = &tracker.publications[uid as usize];
         // A will counts as sent with its CONNECT.
         let from = self.wills.get(&uid).copied().or(publication.sent_at).unwrap_or(0);
         let verdict_for = |client: usize, access| {
-            let user = &ledger.clients[client].name;
-            ledger.rights.verdict(user, access, &publication.topic, from, ledger.now)
+            let user = &tracker.clients[client].name;
+            tracker.permissions.verdict(user, access, &publication.topic, from, tracker.now)
         };
         if verdict_for(publication.client, Access::Publish) == Known::No {
             return Err(format!(
@@ -115,12 +115,13 @@ impl Permissions {
 }
 
 /// Checks that a PUBACK or PUBREC says Not authorized if the rules deny the publish, and not if they allow it.
-fn check_publish_ack(client: usize, uid: Uid, reason: u8, ledger: &DeliveryTracker) -> Result<(), String> {
-    let publication = &ledger.publications[uid as usize];
-    let spec = &ledger.clients[client];
+fn check_publish_ack(client: usize, uid: Uid, reason: u8, tracker: &DeliveryTracker) -> Result<(), String> {
+    let publication = &tracker.publications[uid as usize];
+    let spec = &tracker.clients[client];
     // MQTT 3.1.1 has no reason code, so a denied publish is acknowledged and dropped.
     let Some(sent) = publication.sent_at.filter(|_| spec.v5) else { return Ok(()) };
-    let verdict = ledger.rights.verdict(&spec.name, Access::Publish, &publication.topic, sent, ledger.now);
+    let verdict =
+        tracker.permissions.verdict(&spec.name, Access::Publish, &publication.topic, sent, tracker.now);
     match verdict {
         Known::No if reason != DENIED => Err(format!("{reason:#x} for a forbidden {publication:?}")),
         Known::Yes if reason == DENIED => Err(format!("{publication:?} is allowed, but refused")),
@@ -135,18 +136,19 @@ fn check_suback(
     filter: &str,
     code: u8,
     at: u64,
-    ledger: &DeliveryTracker,
+    tracker: &DeliveryTracker,
 ) -> Result<(), String> {
-    let spec = &ledger.clients[client];
+    let spec = &tracker.clients[client];
     let filter = inner(filter);
     let known =
         PROTECTED.iter().chain(&crate::scenario::generate::TOPICS).filter(|t| naive_matches(filter, t));
-    let verdict_for = |t: &&&str| ledger.rights.verdict(&spec.name, Access::Receive, t, at, ledger.now);
+    let verdict_for =
+        |t: &&&str| tracker.permissions.verdict(&spec.name, Access::Receive, t, at, tracker.now);
     let readable = known.clone().any(|t| verdict_for(&t) == Known::Yes);
-    let always_denied = ledger.rights.always(at, ledger.now, |rules| {
+    let always_denied = tracker.permissions.always(at, tracker.now, |rules| {
         // In the ordered rule list, an allow rule may take precedence over the deny rule, so a refusal is required only
         // if that list has no allow rule.
-        !ledger.rights.is_superuser(&spec.name)
+        !tracker.permissions.is_superuser(&spec.name)
             && rules.ordered.iter().all(|r| !r.allow)
             && rules.rules.iter().any(|r| {
                 r.user.as_deref() == Some(&*spec.name) && r.grant == GrantSpec::Deny && r.filter == filter

@@ -5,8 +5,8 @@
 
 use super::{FinalState, Oracle};
 use crate::facts::{Fact, Uid};
-use crate::ledger::DeliveryTracker;
 use crate::scenario::pipelined::{PARTING, VALUES};
+use crate::tracker::DeliveryTracker;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The last value that a subscriber receives on a retained topic is the current one.
@@ -30,9 +30,9 @@ impl Oracle for LastValue {
         Ok(())
     }
 
-    fn at_rest(&mut self, ledger: &DeliveryTracker, _: &FinalState) -> Result<(), String> {
+    fn at_rest(&mut self, tracker: &DeliveryTracker, _: &FinalState) -> Result<(), String> {
         for ((client, topic), last) in &self.received {
-            let current = ledger.publications.iter().rfind(|p| p.topic == *topic);
+            let current = tracker.publications.iter().rfind(|p| p.topic == *topic);
             // A publication with an empty payload (`clear`) deletes the retained value.
             let current = current.filter(|p| !p.clear).map(|p| p.uid);
             if *last != current {
@@ -52,9 +52,9 @@ impl Oracle for PacketOrder {
         "packet order"
     }
 
-    fn take(&mut self, fact: &Fact, ledger: &DeliveryTracker) -> Result<(), String> {
+    fn take(&mut self, fact: &Fact, tracker: &DeliveryTracker) -> Result<(), String> {
         let Fact::Delivered(delivery) = fact else { return Ok(()) };
-        let own = |uid: Uid| ledger.publications[uid as usize].client == delivery.client;
+        let own = |uid: Uid| tracker.publications[uid as usize].client == delivery.client;
         if delivery.topic.starts_with(VALUES) && !delivery.retain && delivery.uid.is_some_and(own) {
             return Err(format!("SUBSCRIBE overtook an earlier PUBLISH: {delivery:?}"));
         }
@@ -86,9 +86,9 @@ impl Oracle for SentBeforeClose {
         Ok(())
     }
 
-    fn at_rest(&mut self, ledger: &DeliveryTracker, _: &FinalState) -> Result<(), String> {
+    fn at_rest(&mut self, tracker: &DeliveryTracker, _: &FinalState) -> Result<(), String> {
         let lost =
-            ledger.publications.iter().find(|p| p.topic == PARTING && !self.delivered.contains(&p.uid));
+            tracker.publications.iter().find(|p| p.topic == PARTING && !self.delivered.contains(&p.uid));
         lost.map_or(Ok(()), |p| {
             Err(format!("publication {} of client {} was not delivered", p.uid, p.client))
         })

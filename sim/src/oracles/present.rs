@@ -2,7 +2,7 @@
 
 use super::{FinalState, Oracle};
 use crate::facts::Fact;
-use crate::ledger::{DeliveryTracker, Known};
+use crate::tracker::{DeliveryTracker, Known};
 
 /// Compares each CONNACK with the value that the delivery tracker expects.
 #[derive(Debug)]
@@ -13,9 +13,9 @@ impl Oracle for Present {
         "session present"
     }
 
-    fn take(&mut self, fact: &Fact, ledger: &DeliveryTracker) -> Result<(), String> {
+    fn take(&mut self, fact: &Fact, tracker: &DeliveryTracker) -> Result<(), String> {
         let Fact::Connected { client, present, .. } = fact else { return Ok(()) };
-        match (ledger.sessions[*client].expected_present, present) {
+        match (tracker.sessions[*client].expected_present, present) {
             (Known::Yes, false) => {
                 Err(format!("client {client}: Session Present is 0, but its session must exist"))
             }

@@ -7,8 +7,8 @@
 
 use super::{FinalState, Oracle};
 use crate::facts::{Delivery, End, Fact};
-use crate::ledger::DeliveryTracker;
 use crate::reference::{Post, Reference, Will};
+use crate::tracker::DeliveryTracker;
 
 /// In a quiet scenario, all effects of a client's action occur within this time.
 const SETTLE_US: u64 = 8_000_000;
@@ -47,28 +47,28 @@ impl Oracle for MatchesReference {
         if self.ambiguity.is_some() { "ambiguous scenario" } else { "reference broker" }
     }
 
-    fn take(&mut self, fact: &Fact, ledger: &DeliveryTracker) -> Result<(), String> {
+    fn take(&mut self, fact: &Fact, tracker: &DeliveryTracker) -> Result<(), String> {
         // After the second check at rest, all clients leave at once, in no defined order.
-        if !ledger.quiet || self.checks_at_rest > 1 {
+        if !tracker.quiet || self.checks_at_rest > 1 {
             return Ok(());
         }
-        self.broker.keeps_qos0 = ledger.keeps_qos0;
-        self.broker.pass(ledger.now);
-        self.check_missing(ledger.now)?;
-        self.apply_action(fact, ledger)?;
+        self.broker.keeps_qos0 = tracker.keeps_qos0;
+        self.broker.pass(tracker.now);
+        self.check_missing(tracker.now)?;
+        self.apply_action(fact, tracker)?;
         match &self.ambiguity {
             Some(how) => Err(how.clone()),
-            None => self.check_received(fact, ledger),
+            None => self.check_received(fact, tracker),
         }
     }
 
-    fn at_rest(&mut self, ledger: &DeliveryTracker, _: &FinalState) -> Result<(), String> {
+    fn at_rest(&mut self, tracker: &DeliveryTracker, _: &FinalState) -> Result<(), String> {
         self.checks_at_rest += 1;
-        if !ledger.quiet {
+        if !tracker.quiet {
             return Ok(());
         }
-        self.broker.pass(ledger.now);
-        self.check_missing(ledger.now)
+        self.broker.pass(tracker.now);
+        self.check_missing(tracker.now)
     }
 }
 
@@ -82,42 +82,42 @@ impl MatchesReference {
     }
 
     /// Applies a client's action to the reference broker.
-    fn apply_action(&mut self, fact: &Fact, ledger: &DeliveryTracker) -> Result<(), String> {
-        let now = ledger.now;
+    fn apply_action(&mut self, fact: &Fact, tracker: &DeliveryTracker) -> Result<(), String> {
+        let now = tracker.now;
         match fact {
             Fact::ConnectSent { client, clean, will, .. } => {
-                let spec = &ledger.clients[*client];
+                let spec = &tracker.clients[*client];
                 let expiry = match (spec.v5, *clean) {
                     (true, _) => u64::from(spec.expiry_secs) * 1_000_000,
                     (false, true) => 0,
                     (false, false) => V3_SESSION_EXPIRY_US,
                 };
-                let will = will.map(|uid| self::will(uid as usize, ledger));
-                self.record_session_action(*client, ledger);
+                let will = will.map(|uid| self::will(uid as usize, tracker));
+                self.record_session_action(*client, tracker);
                 let present = self.broker.connect(now, (spec.tenant, *client), *clean, expiry, will);
                 self.present.retain(|(of, _)| of != client);
                 self.present.push((*client, present));
             }
             // An abandoned connection stays open until the client's next CONNECT takes over, which is handled above.
             Fact::Ended { client, end, .. } if *end != End::Abandoned => {
-                self.record_session_action(*client, ledger);
+                self.record_session_action(*client, tracker);
                 self.broker.leave(now, *client, *end == End::Clean);
             }
             Fact::SubscribeSent { client, filters, id, .. } => {
-                self.record_action(*client, Action::Subscriptions, ledger);
+                self.record_action(*client, Action::Subscriptions, tracker);
                 self.broker.subscribe(now, *client, filters, *id);
             }
             Fact::UnsubscribeSent { client, filters, .. } => {
-                self.record_action(*client, Action::Subscriptions, ledger);
+                self.record_action(*client, Action::Subscriptions, tracker);
                 self.broker.unsubscribe(*client, filters);
             }
             Fact::PublishSent { client, uid, dup, .. } => {
                 if *dup {
                     return Err(format!("client {client} had to send {uid} again"));
                 }
-                let post = post(*uid as usize, ledger);
+                let post = post(*uid as usize, tracker);
                 let retained = post.retain.then(|| post.topic.clone());
-                self.record_action(*client, Action::Message { retained }, ledger);
+                self.record_action(*client, Action::Message { retained }, tracker);
                 self.broker.publish(now, &post);
             }
             _ => {}
@@ -126,7 +126,7 @@ impl MatchesReference {
     }
 
     /// Compares a packet that a client received with the reference broker's result.
-    fn check_received(&mut self, fact: &Fact, ledger: &DeliveryTracker) -> Result<(), String> {
+    fn check_received(&mut self, fact: &Fact, tracker: &DeliveryTracker) -> Result<(), String> {
         match fact {
             Fact::Connected { client, present, .. } if !self.present.contains(&(*client, *present)) => {
                 Err(format!("client {client}: Session Present is {present}"))
@@ -143,26 +143,26 @@ impl MatchesReference {
             {
                 Err(format!("unexpected refusal: {fact:?}"))
             }
-            Fact::Delivered(delivery) => self.arrived(delivery, ledger),
+            Fact::Delivered(delivery) => self.arrived(delivery, tracker),
             _ => Ok(()),
         }
     }
 
     /// Checks that the reference broker predicted this delivery.
-    fn arrived(&mut self, delivery: &Delivery, ledger: &DeliveryTracker) -> Result<(), String> {
+    fn arrived(&mut self, delivery: &Delivery, tracker: &DeliveryTracker) -> Result<(), String> {
         if self.broker.arrived(delivery) {
             return Ok(());
         }
-        let sent = delivery.uid.map(|uid| &ledger.publications[uid as usize]);
+        let sent = delivery.uid.map(|uid| &tracker.publications[uid as usize]);
         let expected = self.broker.candidates_for(delivery.uid, &delivery.topic);
         Err(format!("{delivery:?} is unexpected; expected {expected:?} for {sent:?}"))
     }
 
     /// Records an action, and detects a concurrent one whose order relative to it matters.
-    fn record_action(&mut self, client: usize, kind: Action, ledger: &DeliveryTracker) {
-        let now = ledger.now;
+    fn record_action(&mut self, client: usize, kind: Action, tracker: &DeliveryTracker) {
+        let now = tracker.now;
         self.recent_actions.retain(|(at, ..)| at + SETTLE_US > now);
-        let tenant = |client: usize| ledger.clients[client].tenant;
+        let tenant = |client: usize| tracker.clients[client].tenant;
         for (_, other, before) in
             self.recent_actions.iter().filter(|(_, other, _)| tenant(*other) == tenant(client))
         {
@@ -187,23 +187,23 @@ impl MatchesReference {
     }
 
     /// Records a connect or disconnect, which may also publish the previous connection's will.
-    fn record_session_action(&mut self, client: usize, ledger: &DeliveryTracker) {
-        self.record_action(client, Action::Session, ledger);
+    fn record_session_action(&mut self, client: usize, tracker: &DeliveryTracker) {
+        self.record_action(client, Action::Session, tracker);
         if let Some(post) = self.broker.will_of(client) {
             let retained = post.retain.then(|| post.topic.clone());
-            self.record_action(client, Action::Message { retained }, ledger);
+            self.record_action(client, Action::Message { retained }, tracker);
         }
     }
 }
 
 /// Converts a publication to the reference broker's will: the message and its delay in µs.
-fn will(uid: usize, ledger: &DeliveryTracker) -> Will {
-    (post(uid, ledger), u64::from(ledger.publications[uid].delay_secs) * 1_000_000)
+fn will(uid: usize, tracker: &DeliveryTracker) -> Will {
+    (post(uid, tracker), u64::from(tracker.publications[uid].delay_secs) * 1_000_000)
 }
 
 /// Converts a publication to the reference broker's message. An empty payload (`clear`) carries no UID.
-fn post(uid: usize, ledger: &DeliveryTracker) -> Post {
-    let p = &ledger.publications[uid];
+fn post(uid: usize, tracker: &DeliveryTracker) -> Post {
+    let p = &tracker.publications[uid];
     Post {
         tenant: p.tenant,
         from: p.client,
@@ -211,7 +211,7 @@ fn post(uid: usize, ledger: &DeliveryTracker) -> Post {
         topic: p.topic.clone(),
         qos: p.qos,
         retain: p.retain,
-        sent: ledger.now,
-        until: if p.expiry_secs > 0 { ledger.now + u64::from(p.expiry_secs) * 1_000_000 } else { u64::MAX },
+        sent: tracker.now,
+        until: if p.expiry_secs > 0 { tracker.now + u64::from(p.expiry_secs) * 1_000_000 } else { u64::MAX },
     }
 }

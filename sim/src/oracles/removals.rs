@@ -2,7 +2,7 @@
 
 use super::FinalState;
 use crate::facts::Publication;
-use crate::ledger::DeliveryTracker;
+use crate::tracker::DeliveryTracker;
 use mast_core::sys::Drop;
 
 /// An erasure, a purge, and a QoS 2 delivery that ended with a group member's session.
@@ -29,10 +29,10 @@ impl<'a> Removals<'a> {
         &mut self,
         publication: &Publication,
         may_be_abandoned: bool,
-        ledger: &DeliveryTracker,
+        tracker: &DeliveryTracker,
     ) -> bool {
-        let may_be_erased = ledger.interventions.erasures.may_cover(publication);
-        let may_be_purged = ledger.interventions.backlogs.may_purge(self.receiver, publication);
+        let may_be_erased = tracker.interventions.erasures.may_cover(publication);
+        let may_be_purged = tracker.interventions.backlogs.may_purge(self.receiver, publication);
         let causes = usize::from(may_be_erased)
             | (usize::from(may_be_purged) << 1)
             | (usize::from(may_be_abandoned) << 2);

@@ -7,7 +7,7 @@ use super::key_order::{Sequence, is_stored_in_order, levels, ordered_levels};
 use super::loss::is_excused;
 use super::{FinalState, Oracle};
 use crate::facts::{Delivery, Fact, Uid};
-use crate::ledger::{DeliveryTracker, Known, SubFacts};
+use crate::tracker::{DeliveryTracker, Known, SubFacts};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Receive times are rounded to milliseconds.
@@ -31,8 +31,8 @@ pub(super) struct Replay {
 }
 
 /// A client's replay, and how far it goes back in µs.
-fn replay_of(client: usize, ledger: &DeliveryTracker) -> Option<(&SubFacts, u64)> {
-    let session = &ledger.sessions[client];
+fn replay_of(client: usize, tracker: &DeliveryTracker) -> Option<(&SubFacts, u64)> {
+    let session = &tracker.sessions[client];
     session.subs.values().filter(|_| !session.subscriptions_unknown).find_map(|sub| {
         let start = sub.spec.filter.strip_prefix("$since/")?.split('/').next()?;
         Some((
@@ -43,19 +43,19 @@ fn replay_of(client: usize, ledger: &DeliveryTracker) -> Option<(&SubFacts, u64)
 }
 
 impl Replay {
-    fn delivered(&mut self, delivery: &Delivery, ledger: &DeliveryTracker) -> Result<(), String> {
+    fn delivered(&mut self, delivery: &Delivery, tracker: &DeliveryTracker) -> Result<(), String> {
         let client = delivery.client;
         let Some((uid, (sub, age))) =
-            delivery.uid.filter(|_| !delivery.repeated).zip(replay_of(client, ledger))
+            delivery.uid.filter(|_| !delivery.repeated).zip(replay_of(client, tracker))
         else {
             return Ok(());
         };
         let (reader, incarnation) =
-            (self.readers.entry(client).or_default(), ledger.sessions[client].incarnation);
+            (self.readers.entry(client).or_default(), tracker.sessions[client].incarnation);
         if reader.incarnation != incarnation {
             *reader = Reader { incarnation, ..Reader::default() };
         }
-        let publication = &ledger.publications[uid as usize];
+        let publication = &tracker.publications[uid as usize];
         let is_stored_once = publication.sends == 1;
         if is_stored_once
             && publication.acked_at.is_some_and(|at| at + ROUNDING_US < sub.asked.saturating_sub(age))
@@ -63,9 +63,9 @@ impl Replay {
             return Err(format!("client {client}: {uid} is older than the start: {delivery:?}"));
         }
         reader.recent.push(uid);
-        if let Some(before) = reader.delivered.insert(uid, ledger.now) {
+        if let Some(before) = reader.delivered.insert(uid, tracker.now) {
             let is_disturbed =
-                ledger.crashed_at.iter().any(|at| *at >= before) || ledger.is_near_store_failure(before);
+                tracker.crashed_at.iter().any(|at| *at >= before) || tracker.is_near_store_failure(before);
             if is_stored_once && !is_disturbed && !reader.unconfirmed.remove(&uid) {
                 return Err(format!("client {client}: {uid} was repeated without a cause: {delivery:?}"));
             }
@@ -75,10 +75,10 @@ impl Replay {
             String::new(),
             publication.client,
             publication.qos,
-            levels(&publication.topic, ordered_levels(ledger)),
+            levels(&publication.topic, ordered_levels(tracker)),
         );
         let newest = reader.newest.entry(sequence).or_insert(uid);
-        if uid < *newest && is_stored_in_order(publication, &ledger.publications[*newest as usize]) {
+        if uid < *newest && is_stored_in_order(publication, &tracker.publications[*newest as usize]) {
             return Err(format!("client {client}: {uid} came after {newest}: {delivery:?}"));
         }
         *newest = uid.max(*newest);
@@ -91,12 +91,12 @@ impl Oracle for Replay {
         "replay"
     }
 
-    fn take(&mut self, fact: &Fact, ledger: &DeliveryTracker) -> Result<(), String> {
+    fn take(&mut self, fact: &Fact, tracker: &DeliveryTracker) -> Result<(), String> {
         match fact {
-            Fact::Delivered(delivery) => return self.delivered(delivery, ledger),
+            Fact::Delivered(delivery) => return self.delivered(delivery, tracker),
             Fact::Ended { client, .. } => {
                 if let Some(reader) = self.readers.get_mut(client) {
-                    let window = usize::from(ledger.clients[*client].receive_maximum);
+                    let window = usize::from(tracker.clients[*client].receive_maximum);
                     let in_flight =
                         reader.recent.iter().rev().take(if window == 0 { usize::MAX } else { window });
                     reader.unconfirmed.extend(in_flight);
@@ -107,22 +107,24 @@ impl Oracle for Replay {
         Ok(())
     }
 
-    fn at_rest(&mut self, ledger: &DeliveryTracker, _: &FinalState) -> Result<(), String> {
+    fn at_rest(&mut self, tracker: &DeliveryTracker, _: &FinalState) -> Result<(), String> {
         for (client, session) in
-            ledger.sessions.iter().enumerate().filter(|(_, session)| session.alive == Known::Yes)
+            tracker.sessions.iter().enumerate().filter(|(_, session)| session.alive == Known::Yes)
         {
-            let Some((sub, age)) = replay_of(client, ledger).filter(|(sub, _)| !sub.unsure) else { continue };
+            let Some((sub, age)) = replay_of(client, tracker).filter(|(sub, _)| !sub.unsure) else {
+                continue;
+            };
             let Some(start) = sub.since.map(|since| since.saturating_sub(age) + ROUNDING_US) else {
                 continue;
             };
-            let missing = ledger.publications.iter().find(|publication| {
+            let missing = tracker.publications.iter().find(|publication| {
                 publication.sent_at.is_some_and(|sent| sent > start)
                     && sub.matches(&publication.topic)
-                    && !is_excused(publication, ledger)
-                    && publication.tenant == ledger.clients[client].tenant
+                    && !is_excused(publication, tracker)
+                    && publication.tenant == tracker.clients[client].tenant
                     // A replay skips expired and erased messages.
                     && publication.expiry_secs == 0
-                    && !ledger.interventions.erasures.may_cover(publication)
+                    && !tracker.interventions.erasures.may_cover(publication)
                     && !session.received.contains_key(&publication.uid)
             });
             if let Some(missing) = missing {

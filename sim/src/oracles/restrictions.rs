@@ -3,7 +3,7 @@
 
 use super::{FinalState, Oracle};
 use crate::facts::Fact;
-use crate::ledger::{DeliveryTracker, Known};
+use crate::tracker::{DeliveryTracker, Known};
 use mast_core::codec::Reason;
 use std::collections::BTreeMap;
 
@@ -35,14 +35,14 @@ impl Oracle for Restrictions {
         "memory"
     }
 
-    fn take(&mut self, fact: &Fact, ledger: &DeliveryTracker) -> Result<(), String> {
-        let memory = &ledger.interventions.memory;
+    fn take(&mut self, fact: &Fact, tracker: &DeliveryTracker) -> Result<(), String> {
+        let memory = &tracker.interventions.memory;
         if !memory.has_occurred() {
             return Ok(());
         }
         match fact {
-            Fact::PublishAcked { client, uid, reason, .. } if ledger.clients[*client].v5 => {
-                let publication = &ledger.publications[*uid as usize];
+            Fact::PublishAcked { client, uid, reason, .. } if tracker.clients[*client].v5 => {
+                let publication = &tracker.publications[*uid as usize];
                 let restricted = if publication.retain && !publication.clear {
                     memory
                         .restricts(publication.tenant, publication.sent_at.unwrap_or(0), |spec| spec.retained)
@@ -52,16 +52,16 @@ impl Oracle for Restrictions {
                 check(restricted, *reason, fact)
             }
             Fact::SubscribeSent { client, packet_id, filters, .. } => {
-                let session = &ledger.sessions[*client];
+                let session = &tracker.sessions[*client];
                 let is_new = !session.subscriptions_unknown
-                    && filters.iter().all(|spec| session.subs[&spec.filter].asked == ledger.now);
-                self.subscribes.insert((*client, *packet_id), Subscribe { sent: ledger.now, is_new });
+                    && filters.iter().all(|spec| session.subs[&spec.filter].asked == tracker.now);
+                self.subscribes.insert((*client, *packet_id), Subscribe { sent: tracker.now, is_new });
                 Ok(())
             }
             Fact::Subscribed { client, packet_id, codes } => {
                 let Some(subscribe) = self.subscribes.remove(&(*client, *packet_id)) else { return Ok(()) };
                 match memory
-                    .restricts(ledger.clients[*client].tenant, subscribe.sent, |spec| spec.subscriptions)
+                    .restricts(tracker.clients[*client].tenant, subscribe.sent, |spec| spec.subscriptions)
                 {
                     Known::Yes if !subscribe.is_new => Ok(()),
                     restricted => codes.iter().try_for_each(|code| check(restricted, *code, fact)),

@@ -5,8 +5,8 @@
 
 use super::{FinalState, Oracle};
 use crate::facts::{Fact, Publication, Uid};
-use crate::ledger::DeliveryTracker;
 use crate::scenario::Role;
+use crate::tracker::DeliveryTracker;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Compares the stored retained messages with the publications and with what the observers receive at the end.
@@ -23,17 +23,17 @@ impl Oracle for Retained {
         "retained"
     }
 
-    fn take(&mut self, fact: &Fact, ledger: &DeliveryTracker) -> Result<(), String> {
+    fn take(&mut self, fact: &Fact, tracker: &DeliveryTracker) -> Result<(), String> {
         match fact {
             Fact::SubscribeSent { client, filters, .. } => {
-                let is_final_subscribe =
-                    ledger.clients[*client].role == Role::Observer && filters.iter().any(|f| f.filter == "#");
+                let is_final_subscribe = tracker.clients[*client].role == Role::Observer
+                    && filters.iter().any(|f| f.filter == "#");
                 self.observing |= is_final_subscribe;
             }
             Fact::Delivered(d)
-                if self.observing && d.retain && ledger.clients[d.client].role == Role::Observer =>
+                if self.observing && d.retain && tracker.clients[d.client].role == Role::Observer =>
             {
-                let key = (ledger.clients[d.client].tenant, d.topic.clone());
+                let key = (tracker.clients[d.client].tenant, d.topic.clone());
                 if let Some(other) = self.found.insert(key, d.uid).filter(|other| *other != d.uid) {
                     return Err(format!("one observer got {other:?}, another {d:?}"));
                 }
@@ -43,20 +43,20 @@ impl Oracle for Retained {
         Ok(())
     }
 
-    fn at_rest(&mut self, ledger: &DeliveryTracker, rest: &FinalState) -> Result<(), String> {
+    fn at_rest(&mut self, tracker: &DeliveryTracker, rest: &FinalState) -> Result<(), String> {
         if !self.observing {
             return Ok(());
         }
         let stored: BTreeMap<(u8, String), Option<Uid>> =
             rest.retained.iter().map(|(tenant, topic, uid)| ((*tenant, topic.clone()), *uid)).collect();
         let watched = |tenant: u8| {
-            ledger.clients.iter().any(|spec| spec.role == Role::Observer && spec.tenant == tenant)
+            tracker.clients.iter().any(|spec| spec.role == Role::Observer && spec.tenant == tenant)
         };
-        let restricted = |key: &(u8, String)| ledger.rights.is_restricted(&key.1);
+        let restricted = |key: &(u8, String)| tracker.permissions.is_restricted(&key.1);
         // Every stored message must have reached an observer, unless it can expire, its tenant has no observer, or
         // authorization rules may deny its topic.
         for (key, uid) in stored.iter().filter(|(key, _)| watched(key.0) && !restricted(key)) {
-            let expires = uid.is_some_and(|u| ledger.publications[u as usize].expiry_secs > 0);
+            let expires = uid.is_some_and(|u| tracker.publications[u as usize].expiry_secs > 0);
             match self.found.get(key) {
                 Some(found) if found == uid => {}
                 None if expires => {}
@@ -66,24 +66,24 @@ impl Oracle for Retained {
             }
         }
         let may_expire =
-            |uid: &Option<Uid>| uid.is_some_and(|uid| ledger.publications[uid as usize].expiry_secs > 0);
+            |uid: &Option<Uid>| uid.is_some_and(|uid| tracker.publications[uid as usize].expiry_secs > 0);
         // Conversely, every message that an observer received must be stored. The exception is that the cluster store
         // deletes a retained message when it expires.
         let is_missing = |(key, uid): &(&(u8, String), &Option<Uid>)| {
-            !(stored.contains_key(*key) || ledger.clustered && may_expire(uid))
+            !(stored.contains_key(*key) || tracker.clustered && may_expire(uid))
         };
         if let Some((key, _)) = self.found.iter().find(is_missing) {
             return Err(format!("{key:?} was delivered as retained, but is not in the store"));
         }
-        let topics: BTreeSet<(u8, String)> = ledger
+        let topics: BTreeSet<(u8, String)> = tracker
             .publications
             .iter()
-            .filter(|p| p.retain && p.acked_at.is_some() && !ledger.rights.is_restricted(&p.topic))
+            .filter(|p| p.retain && p.acked_at.is_some() && !tracker.permissions.is_restricted(&p.topic))
             .map(|p| (p.tenant, p.topic.clone()))
             .collect();
         topics
             .iter()
-            .try_for_each(|key| check_last_write_wins(key, stored.get(key).copied().flatten(), ledger))
+            .try_for_each(|key| check_last_write_wins(key, stored.get(key).copied().flatten(), tracker))
     }
 }
 
@@ -92,25 +92,25 @@ impl Oracle for Retained {
 fn check_last_write_wins(
     key: &(u8, String),
     stored: Option<Uid>,
-    ledger: &DeliveryTracker,
+    tracker: &DeliveryTracker,
 ) -> Result<(), String> {
-    if ledger.crash_may_lose_data && ledger.crashes > 0 {
+    if tracker.crash_may_lose_data && tracker.crashes > 0 {
         return Ok(());
     }
     let of_topic = |p: &&Publication| p.retain && p.tenant == key.0 && p.topic == key.1;
     let stored_acked_at = match stored {
-        Some(uid) => match ledger.publications[uid as usize].acked_at {
+        Some(uid) => match tracker.publications[uid as usize].acked_at {
             Some(at) => at,
             None => return Ok(()),
         },
         // No value is stored. That is correct if a publish may have deleted it with an empty payload (`clear`), or may
         // have expired.
-        None if ledger.publications.iter().filter(of_topic).any(|p| p.clear || p.expiry_secs > 0) => {
+        None if tracker.publications.iter().filter(of_topic).any(|p| p.clear || p.expiry_secs > 0) => {
             return Ok(());
         }
         None => 0,
     };
-    let newer = ledger.publications.iter().filter(of_topic).find(|p| {
+    let newer = tracker.publications.iter().filter(of_topic).find(|p| {
         p.acked_at.is_some() && p.expiry_secs == 0 && p.sent_at.is_some_and(|at| at > stored_acked_at)
     });
     match newer {

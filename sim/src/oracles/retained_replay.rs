@@ -7,8 +7,8 @@
 
 use super::{FinalState, Oracle};
 use crate::facts::{Fact, Publication, Uid};
-use crate::ledger::{DeliveryTracker, Known};
 use crate::scenario::FilterSpec;
+use crate::tracker::{DeliveryTracker, Known};
 use mast_core::topic::naive::naive_matches;
 use std::collections::BTreeMap;
 
@@ -26,7 +26,7 @@ impl Oracle for RetainedReplay {
         "retained replay"
     }
 
-    fn take(&mut self, fact: &Fact, ledger: &DeliveryTracker) -> Result<(), String> {
+    fn take(&mut self, fact: &Fact, tracker: &DeliveryTracker) -> Result<(), String> {
         match fact {
             Fact::ConnectSent { client, .. } => self.pending.retain(|(of, _), _| of != client),
             Fact::SubscribeSent { client, packet_id, filters, .. } => {
@@ -37,14 +37,14 @@ impl Oracle for RetainedReplay {
                         self.cancel_replay(*client, &spec.filter);
                     }
                 }
-                self.pending.insert((*client, *packet_id), (ledger.now, filters.clone()));
+                self.pending.insert((*client, *packet_id), (tracker.now, filters.clone()));
             }
             Fact::Subscribed { client, packet_id, codes } => {
                 let Some((at, filters)) = self.pending.remove(&(*client, *packet_id)) else { return Ok(()) };
                 for (spec, code) in filters.iter().zip(codes) {
                     let plain = !crate::subscription::is_shared(&spec.filter);
                     if plain && spec.retain_handling == 0 && (1..=2).contains(code) {
-                        self.expect_replay(*client, spec, at, ledger);
+                        self.expect_replay(*client, spec, at, tracker);
                     }
                 }
             }
@@ -58,23 +58,24 @@ impl Oracle for RetainedReplay {
         Ok(())
     }
 
-    fn at_rest(&mut self, ledger: &DeliveryTracker, _: &FinalState) -> Result<(), String> {
+    fn at_rest(&mut self, tracker: &DeliveryTracker, _: &FinalState) -> Result<(), String> {
         // A store failure, or a crash that loses data, may have lost the subscription or the retained message.
-        if ledger.store_failed || ledger.crash_may_lose_data && ledger.crashes > 0 {
+        if tracker.store_failed || tracker.crash_may_lose_data && tracker.crashes > 0 {
             return Ok(());
         }
         for ((client, filter), (incarnation, expected)) in &self.expected {
-            let session = &ledger.sessions[*client];
+            let session = &tracker.sessions[*client];
             // The expectation holds only while the session that subscribed certainly still exists, and only if no
             // Maximum Packet Size can make the broker drop a message.
             let known = session.incarnation == *incarnation
                 && session.alive == Known::Yes
                 && !session.subscriptions_unknown;
-            if !known || ledger.clients[*client].max_packet > 0 {
+            if !known || tracker.clients[*client].max_packet > 0 {
                 continue;
             }
-            for uid in
-                expected.iter().filter(|uid| is_still_retained(&ledger.publications[**uid as usize], ledger))
+            for uid in expected
+                .iter()
+                .filter(|uid| is_still_retained(&tracker.publications[**uid as usize], tracker))
             {
                 let received = session.received.get(uid).copied().unwrap_or_default();
                 if received.retained == 0 && received.plain == 0 {
@@ -98,11 +99,11 @@ impl RetainedReplay {
     }
 
     /// Records the retained messages that a granted SUBSCRIBE, sent at `at`, must receive.
-    fn expect_replay(&mut self, client: usize, spec: &FilterSpec, at: u64, ledger: &DeliveryTracker) {
-        let tenant = ledger.clients[client].tenant;
+    fn expect_replay(&mut self, client: usize, spec: &FilterSpec, at: u64, tracker: &DeliveryTracker) {
+        let tenant = tracker.clients[client].tenant;
         // Expect only messages whose delivery is guaranteed: QoS 1 or 2, not a deletion (`clear`), not a will and
         // without expiry.
-        let expected: Vec<Uid> = ledger
+        let expected: Vec<Uid> = tracker
             .publications
             .iter()
             .filter(|p| p.retain && p.qos > 0 && !p.clear && !p.will && p.expiry_secs == 0)
@@ -112,7 +113,7 @@ impl RetainedReplay {
             .filter(|p| !p.refused && naive_matches(&spec.filter, &p.topic))
             .map(|p| p.uid)
             .collect();
-        let incarnation = ledger.sessions[client].incarnation;
+        let incarnation = tracker.sessions[client].incarnation;
         self.expected.insert((client, spec.filter.clone()), (incarnation, expected));
     }
 }
@@ -120,12 +121,12 @@ impl RetainedReplay {
 /// Whether a retained message is certainly still its topic's current value, and no rule restricts that topic. That
 /// requires every other retained publish on the topic to have been acknowledged before this one was sent, and none of
 /// them to have been resent.
-fn is_still_retained(publication: &Publication, ledger: &DeliveryTracker) -> bool {
+fn is_still_retained(publication: &Publication, tracker: &DeliveryTracker) -> bool {
     let sent = publication.sent_at.unwrap_or(0);
     let before = |q: &Publication| q.sends == 1 && q.acked_at.is_some_and(|acked| acked < sent);
     publication.sends == 1
-        && !ledger.rights.is_restricted(&publication.topic)
-        && ledger.publications.iter().all(|q| {
+        && !tracker.permissions.is_restricted(&publication.topic)
+        && tracker.publications.iter().all(|q| {
             q.uid == publication.uid
                 || !q.retain
                 || q.tenant != publication.tenant

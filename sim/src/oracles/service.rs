@@ -4,8 +4,8 @@
 use super::{FinalState, Oracle};
 use crate::facts::{Fact, Uid};
 use crate::interventions::service::Attempt;
-use crate::ledger::{DeliveryTracker, inner};
 use crate::scenario::FilterSpec;
+use crate::tracker::{DeliveryTracker, inner};
 use mast_core::codec::Reason;
 use mast_core::conn::service::Decision;
 use std::collections::BTreeMap;
@@ -18,10 +18,10 @@ pub(super) struct ServiceDecisions {
     wills: BTreeMap<usize, (u64, Uid)>,
 }
 
-fn check(attempt: &Attempt<'_>, code: u8, ledger: &DeliveryTracker) -> Result<(), String> {
-    let service = &ledger.interventions.service;
+fn check(attempt: &Attempt<'_>, code: u8, tracker: &DeliveryTracker) -> Result<(), String> {
+    let service = &tracker.interventions.service;
     if code < 0x80
-        && service.governs(ledger.clients[attempt.client].tenant, attempt.sent)
+        && service.governs(tracker.clients[attempt.client].tenant, attempt.sent)
         && !service.may_decide(attempt, Decision::Allowed)
     {
         return Err(format!("accepted without permission: {attempt:?}"));
@@ -37,37 +37,37 @@ impl Oracle for ServiceDecisions {
         "authorization service"
     }
 
-    fn take(&mut self, fact: &Fact, ledger: &DeliveryTracker) -> Result<(), String> {
-        if !ledger.interventions.service.is_used() {
+    fn take(&mut self, fact: &Fact, tracker: &DeliveryTracker) -> Result<(), String> {
+        if !tracker.interventions.service.is_used() {
             return Ok(());
         }
-        let attempt_of = |uid: Uid| Attempt::of(&ledger.publications[uid as usize]);
+        let attempt_of = |uid: Uid| Attempt::of(&tracker.publications[uid as usize]);
         match fact {
             Fact::Delivered(delivery) => {
                 if let Some(uid) = delivery.uid {
-                    check(&attempt_of(uid), 0, ledger)?;
+                    check(&attempt_of(uid), 0, tracker)?;
                 }
             }
             // MQTT 3.1.1 also acknowledges a denied publish.
-            Fact::PublishAcked { client, uid, reason, .. } if ledger.clients[*client].v5 => {
-                check(&attempt_of(*uid), *reason, ledger)?;
+            Fact::PublishAcked { client, uid, reason, .. } if tracker.clients[*client].v5 => {
+                check(&attempt_of(*uid), *reason, tracker)?;
             }
             Fact::ConnectSent { link, will: Some(uid), .. } => {
-                self.wills.insert(*link, (ledger.now, *uid));
+                self.wills.insert(*link, (tracker.now, *uid));
             }
             Fact::Connected { link, .. } => {
                 if let Some((sent, uid)) = self.wills.remove(link) {
-                    check(&Attempt { sent, links: *link..=*link, ..attempt_of(uid) }, 0, ledger)?;
+                    check(&Attempt { sent, links: *link..=*link, ..attempt_of(uid) }, 0, tracker)?;
                 }
             }
             Fact::SubscribeSent { client, packet_id, filters, .. } => {
-                self.subscribes.insert((*client, *packet_id), (ledger.now, filters.clone()));
+                self.subscribes.insert((*client, *packet_id), (tracker.now, filters.clone()));
             }
             Fact::Subscribed { client, packet_id, codes } => {
                 let Some((sent, filters)) = self.subscribes.remove(&(*client, *packet_id)) else {
                     return Ok(());
                 };
-                let link = ledger.sessions[*client].link.unwrap_or(0);
+                let link = tracker.sessions[*client].link.unwrap_or(0);
                 for (spec, code) in filters.iter().zip(codes) {
                     let attempt = Attempt {
                         client: *client,
@@ -78,7 +78,7 @@ impl Oracle for ServiceDecisions {
                         qos: spec.qos,
                         retain: false,
                     };
-                    check(&attempt, *code, ledger)?;
+                    check(&attempt, *code, tracker)?;
                 }
             }
             _ => {}

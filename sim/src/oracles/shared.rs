@@ -10,8 +10,8 @@ use super::removals::Removals;
 use super::{FinalState, Oracle};
 use crate::facts::{AuthVerdict, Delivery, Fact, Uid};
 use crate::interventions::backlogs::group_of;
-use crate::ledger::{DeliveryTracker, Known, SessionFacts, SubFacts};
 use crate::scenario::Role;
+use crate::tracker::{DeliveryTracker, Known, SessionFacts, SubFacts};
 use mast_core::declared::{OrderKey, is_anchor};
 use mast_core::sys::Drop;
 use std::collections::{BTreeMap, BTreeSet};
@@ -41,13 +41,13 @@ impl Oracle for SharedGroups {
         "shared groups"
     }
 
-    fn take(&mut self, fact: &Fact, ledger: &DeliveryTracker) -> Result<(), String> {
+    fn take(&mut self, fact: &Fact, tracker: &DeliveryTracker) -> Result<(), String> {
         match fact {
-            Fact::Delivered(delivery) => self.delivered(delivery, ledger),
+            Fact::Delivered(delivery) => self.delivered(delivery, tracker),
             Fact::Ended { client, .. }
             | Fact::UnsubscribeSent { client, .. }
             | Fact::Connected { client, .. } => {
-                self.membership_changed(*client, ledger);
+                self.membership_changed(*client, tracker);
                 Ok(())
             }
             // The server will disconnect this member, but the client may learn that only after the redelivery.
@@ -87,10 +87,10 @@ impl Oracle for SharedGroups {
         }
     }
 
-    fn at_rest(&mut self, ledger: &DeliveryTracker, rest: &FinalState) -> Result<(), String> {
-        for (client, session) in ledger.sessions.iter().enumerate() {
+    fn at_rest(&mut self, tracker: &DeliveryTracker, rest: &FinalState) -> Result<(), String> {
+        for (client, session) in tracker.sessions.iter().enumerate() {
             // Only a member whose session certainly exists, with known subscriptions, obliges its group to deliver.
-            if ledger.clients[client].role != Role::Worker
+            if tracker.clients[client].role != Role::Worker
                 || session.alive != Known::Yes
                 || session.subscriptions_unknown
             {
@@ -101,10 +101,10 @@ impl Oracle for SharedGroups {
             for sub in session.subs.values().filter(|s| s.shared() && !s.unsure && s.granted > 0) {
                 // A declared group keeps its backlog until a member other than its anchor receives it.
                 let can_receive = |(other, facts): (usize, &SessionFacts)| {
-                    !is_anchor(&ledger.clients[other].name) && facts.subs.contains_key(&sub.spec.filter)
+                    !is_anchor(&tracker.clients[other].name) && facts.subs.contains_key(&sub.spec.filter)
                 };
-                if ledger.sessions.iter().enumerate().any(can_receive) {
-                    self.check_nothing_lost(client, sub, ledger, rest)?;
+                if tracker.sessions.iter().enumerate().any(can_receive) {
+                    self.check_nothing_lost(client, sub, tracker, rest)?;
                 }
             }
         }
@@ -114,29 +114,29 @@ impl Oracle for SharedGroups {
 
 impl SharedGroups {
     /// Records the time at which a member connected, disconnected or unsubscribed.
-    fn membership_changed(&mut self, client: usize, ledger: &DeliveryTracker) {
-        let spec = &ledger.clients[client];
+    fn membership_changed(&mut self, client: usize, tracker: &DeliveryTracker) {
+        let spec = &tracker.clients[client];
         if spec.role == Role::Worker {
             // A worker subscribes to a single shared filter.
-            for filter in ledger.worker_filters(client) {
-                self.membership_changed_at.insert((spec.tenant, filter), ledger.now);
+            for filter in tracker.worker_filters(client) {
+                self.membership_changed_at.insert((spec.tenant, filter), tracker.now);
             }
         }
     }
 
     /// Records a delivery to a group member, and checks that it is not an unexplained duplicate.
-    fn delivered(&mut self, delivery: &Delivery, ledger: &DeliveryTracker) -> Result<(), String> {
-        let spec = &ledger.clients[delivery.client];
+    fn delivered(&mut self, delivery: &Delivery, tracker: &DeliveryTracker) -> Result<(), String> {
+        let spec = &tracker.clients[delivery.client];
         // `repeated` marks a QoS 2 resend that the client recognizes by its packet ID and hides from its application,
         // so it is not a delivery. `dup`, used below, is only the DUP flag, which any resend has.
         let Some(uid) = delivery.uid.filter(|_| spec.role == Role::Worker && !delivery.repeated) else {
             return Ok(());
         };
-        let filters = ledger.worker_filters(delivery.client);
+        let filters = tracker.worker_filters(delivery.client);
         let [filter] = filters.as_slice() else { return Ok(()) };
         let key = (spec.tenant, filter.clone());
         let changed_at = self.membership_changed_at.get(&key).copied().unwrap_or(0);
-        let publication = &ledger.publications[uid as usize];
+        let publication = &tracker.publications[uid as usize];
         let receivers = self.receivers.entry((key.0, key.1, uid)).or_default();
         receivers.members.push(delivery.client);
         // Do not count QoS 2 resends. A client forgets its packet IDs when it sends a Clean Start CONNECT. If that
@@ -145,13 +145,13 @@ impl SharedGroups {
         receivers.qos2 += u32::from(delivery.qos == 2 && !delivery.dup);
         let sent = publication.sent_at.unwrap_or(0);
         let failed_auth = self.failed_auth.iter().any(|other| {
-            ledger.clients[*other].tenant == spec.tenant && ledger.worker_filters(*other).contains(filter)
+            tracker.clients[*other].tenant == spec.tenant && tracker.worker_filters(*other).contains(filter)
         });
         // A failure of the authorization service can disconnect a receiver before it notices, too.
-        let mut links = receivers.members.iter().filter_map(|member| ledger.sessions[*member].link);
-        let failed_service = links.any(|link| ledger.interventions.service.has_failed(link));
+        let mut links = receivers.members.iter().filter_map(|member| tracker.sessions[*member].link);
+        let failed_service = links.any(|link| tracker.interventions.service.has_failed(link));
         // The group may have a new leader, which does not know of the progress that the store failed to save.
-        let leader_may_change = ledger.clustered && ledger.is_near_store_failure(sent);
+        let leader_may_change = tracker.clustered && tracker.is_near_store_failure(sent);
         // A second delivery is an error only if nothing can have caused it: no membership change or crash since the
         // message was sent, and no resend by the publisher. Scenarios that move clients between nodes are exempt,
         // because a moved member notices its disconnect late.
@@ -162,19 +162,19 @@ impl SharedGroups {
         let undisturbed = !failed_auth
             && !failed_service
             && !may_time_out
-            && !ledger.moves_clients
+            && !tracker.moves_clients
             && !leader_may_change
             && changed_at < sent
-            && ledger.crashed_at.iter().all(|at| *at < sent)
+            && tracker.crashed_at.iter().all(|at| *at < sent)
             && publication.sends <= 1;
-        let copies = 1 + ledger.interventions.backlogs.repeats(filter, publication);
+        let copies = 1 + tracker.interventions.backlogs.repeats(filter, publication);
         if receivers.members.len() > copies as usize && undisturbed {
             return Err(format!("{uid} went to {:?} of {filter} without a cause", receivers.members));
         }
         // If the end of a session could not be stored, the session is loaded again and its group restarts from the
         // beginning.
-        let may_restart = ledger.clustered && ledger.store_failed;
-        let no_crash_or_restart = ledger.crashes == 0 && !may_restart;
+        let may_restart = tracker.clustered && tracker.store_failed;
+        let no_crash_or_restart = tracker.crashes == 0 && !may_restart;
         // QoS 2 must not repeat even after a membership change. The exception is a `doubtful` publication: its
         // publisher resent it in what may be a different session, where the broker treats it as a new message.
         if receivers.qos2 > copies && publication.qos == 2 && !publication.doubtful && no_crash_or_restart {
@@ -188,25 +188,25 @@ impl SharedGroups {
         &self,
         client: usize,
         sub: &SubFacts,
-        ledger: &DeliveryTracker,
+        tracker: &DeliveryTracker,
         rest: &FinalState,
     ) -> Result<(), String> {
-        let tenant = ledger.clients[client].tenant;
+        let tenant = tracker.clients[client].tenant;
         // The number of messages that the group may have lost to a storage limit. The filter's second level is the
         // ShareName.
         let mut trim_allowance =
-            rest.trimmed_for(tenant, sub.spec.filter.split('/').nth(1).unwrap_or_default(), ledger);
+            rest.trimmed_for(tenant, sub.spec.filter.split('/').nth(1).unwrap_or_default(), tracker);
         let mut names = vec!["", sub.spec.filter.split('/').nth(1).unwrap_or_default()];
         // A limit can also delete a message that is in flight to a member. It is then counted for that member.
-        for (member, spec) in ledger.clients.iter().enumerate() {
-            if spec.tenant == tenant && ledger.worker_filters(member).contains(&sub.spec.filter) {
+        for (member, spec) in tracker.clients.iter().enumerate() {
+            if spec.tenant == tenant && tracker.worker_filters(member).contains(&sub.spec.filter) {
                 names.push(&spec.name);
-                trim_allowance += rest.counted_for(tenant, &spec.name, ledger);
+                trim_allowance += rest.counted_for(tenant, &spec.name, tracker);
             }
         }
         let mut expired = rest.dropped_for(Drop::Expired, tenant, names.iter().copied());
         let mut removals = Removals::new(rest, tenant, group_of(&sub.spec.filter), &names);
-        for publication in &ledger.publications {
+        for publication in &tracker.publications {
             let Some(sent) = publication.sent_at else { continue };
             // Skip messages that the group need not deliver or that cannot be traced: those of another tenant, at QoS
             // 0, with an empty payload and hence no UID (`clear`), not matching, sent before the SUBACK (`since`), not
@@ -216,14 +216,14 @@ impl SharedGroups {
                 || publication.clear
                 || !sub.matches(&publication.topic)
                 || sub.since.is_none_or(|since| since >= sent)
-                || is_excused(publication, ledger)
-                || ledger.rights.is_restricted(&publication.topic)
+                || is_excused(publication, tracker)
+                || tracker.permissions.is_restricted(&publication.topic)
             {
                 continue;
             }
             // A message is dropped if it exceeds the chosen member's Maximum Packet Size.
             let size = publication.topic.len() + publication.size + OVERHEAD;
-            if ledger.clients.iter().any(|c| c.max_packet > 0 && size > c.max_packet as usize) {
+            if tracker.clients.iter().any(|c| c.max_packet > 0 && size > c.max_packet as usize) {
                 continue;
             }
             let key = (tenant, sub.spec.filter.clone(), publication.uid);
@@ -231,11 +231,11 @@ impl SharedGroups {
             // (`may_hold_begun`), because it must not be sent to another member [MQTT-4.8.2-5].
             // It must then be counted, unless the node that knew of it has failed or lost the session.
             if !self.receivers.contains_key(&key) {
-                let may_be_uncounted = ledger.crashes > 0 || ledger.clustered && ledger.store_failed;
-                let may_be_abandoned = ledger.may_hold_begun(&sub.spec.filter, tenant, publication);
+                let may_be_uncounted = tracker.crashes > 0 || tracker.clustered && tracker.store_failed;
+                let may_be_abandoned = tracker.may_hold_begun(&sub.spec.filter, tenant, publication);
                 if publication.expiry_secs > 0 && use_up(&mut expired)
                     || may_be_abandoned && may_be_uncounted
-                    || removals.explain(publication, may_be_abandoned, ledger)
+                    || removals.explain(publication, may_be_abandoned, tracker)
                     || use_up(&mut trim_allowance)
                 {
                     continue;

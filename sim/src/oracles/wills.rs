@@ -7,8 +7,8 @@
 
 use super::{FinalState, Oracle};
 use crate::facts::{AuthVerdict, End, Fact, Uid};
-use crate::ledger::{DeliveryTracker, NOTICE_DELAY_US};
 use crate::scenario::Role;
+use crate::tracker::{DeliveryTracker, NOTICE_DELAY_US};
 use mast_core::sys::Drop;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -57,15 +57,15 @@ impl Oracle for Wills {
         "wills"
     }
 
-    fn take(&mut self, fact: &Fact, ledger: &DeliveryTracker) -> Result<(), String> {
+    fn take(&mut self, fact: &Fact, tracker: &DeliveryTracker) -> Result<(), String> {
         match fact {
             Fact::ConnectSent { client, link, will: Some(uid), .. } => {
-                self.client_reconnects(*client, ledger);
+                self.client_reconnects(*client, tracker);
                 self.wills.insert(
                     *uid,
                     Will {
                         client: *client,
-                        sent_at: ledger.now,
+                        sent_at: tracker.now,
                         ended_at: 0,
                         required: Required::Maybe,
                         close_was_delayed: false,
@@ -77,13 +77,13 @@ impl Oracle for Wills {
                 Ok(())
             }
             Fact::Ended { link, end, was_online, .. } => {
-                self.ended(*link, *end, *was_online, ledger.now);
+                self.ended(*link, *end, *was_online, tracker.now);
                 Ok(())
             }
             Fact::Delivered(d)
-                if ledger.clients[d.client].role == Role::Observer && !d.retain && !d.repeated =>
+                if tracker.clients[d.client].role == Role::Observer && !d.retain && !d.repeated =>
             {
-                self.will_delivered(d.uid, d.qos, ledger)
+                self.will_delivered(d.uid, d.qos, tracker)
             }
             // The server does not read a DISCONNECT that follows a failed authentication.
             Fact::AuthDecided { link, verdict: AuthVerdict::Refuse(_) | AuthVerdict::Silence, .. } => {
@@ -101,7 +101,7 @@ impl Oracle for Wills {
             // The server accepted the CONNECT of an older, abandoned connection late. That takes the session over from
             // the current connection.
             Fact::LateConnect { client, .. } => {
-                if let Some(link) = ledger.sessions[*client].link {
+                if let Some(link) = tracker.sessions[*client].link {
                     self.ended_by_server.insert(link);
                 }
                 Ok(())
@@ -112,14 +112,14 @@ impl Oracle for Wills {
                 if let Some(will) = self.of_link.get(link).and_then(|uid| self.wills.get_mut(uid)) {
                     will.close_was_delayed = true;
                 }
-                if ledger.clustered {
+                if tracker.clustered {
                     self.may_be_unread(*link);
                 }
                 Ok(())
             }
             // A client that reconnects, or tries to, before the will delay ends may cancel its will.
             Fact::ConnectSent { client, .. } => {
-                self.client_reconnects(*client, ledger);
+                self.client_reconnects(*client, tracker);
                 Ok(())
             }
             // These facts do not affect a will. For the server's DISCONNECT (`Goodbye`) and a client's invalid AUTH
@@ -149,10 +149,10 @@ impl Oracle for Wills {
         }
     }
 
-    fn at_rest(&mut self, ledger: &DeliveryTracker, rest: &FinalState) -> Result<(), String> {
+    fn at_rest(&mut self, tracker: &DeliveryTracker, rest: &FinalState) -> Result<(), String> {
         // Observers are offline only briefly. But if their node stalled and then died, their offline queues may overflow.
         let queues_overflowed =
-            ledger.clustered && ledger.crashes > 0 && rest.drops[Drop::OfflineLimit as usize] > 0;
+            tracker.clustered && tracker.crashes > 0 && rest.drops[Drop::OfflineLimit as usize] > 0;
         for (uid, will) in &self.wills {
             if will.after_clean_end {
                 return Err(format!(
@@ -160,18 +160,18 @@ impl Oracle for Wills {
                     will.client
                 ));
             }
-            let publication = &ledger.publications[*uid as usize];
+            let publication = &tracker.publications[*uid as usize];
             // A required will must reach the observer only if it has QoS 1 or 2, the observer had subscribed, and no
             // fault, limit or authorization rule can have lost it.
             let delivery_guaranteed = publication.qos > 0
-                && is_watched(publication.tenant, will.sent_at, ledger)
-                && !ledger.store_failed
-                && !ledger.crash_may_lose_data
+                && is_watched(publication.tenant, will.sent_at, tracker)
+                && !tracker.store_failed
+                && !tracker.crash_may_lose_data
                 // A client that is moved to another node and reconnects has no will published, even if its connection broke.
-                && !ledger.moves_clients
+                && !tracker.moves_clients
                 && !queues_overflowed
-                && rest.trimmed_for(publication.tenant, "observer", ledger) == 0
-                && !ledger.rights.is_restricted(&publication.topic);
+                && rest.trimmed_for(publication.tenant, "observer", tracker) == 0
+                && !tracker.permissions.is_restricted(&publication.topic);
             if will.required == Required::Yes && will.deliveries == 0 && delivery_guaranteed {
                 return Err(format!("will {uid} of client {} was never delivered", will.client));
             }
@@ -181,8 +181,8 @@ impl Oracle for Wills {
 }
 
 /// Whether the tenant's observer subscribed to wills before `since`.
-fn is_watched(tenant: u8, since: u64, ledger: &DeliveryTracker) -> bool {
-    ledger.clients.iter().zip(&ledger.sessions).any(|(spec, session)| {
+fn is_watched(tenant: u8, since: u64, tracker: &DeliveryTracker) -> bool {
+    tracker.clients.iter().zip(&tracker.sessions).any(|(spec, session)| {
         spec.role == Role::Observer
             && spec.tenant == tenant
             && !session.subscriptions_unknown
@@ -192,13 +192,13 @@ fn is_watched(tenant: u8, since: u64, ledger: &DeliveryTracker) -> bool {
 
 impl Wills {
     /// Makes the client's wills optional if their delay may not have ended yet.
-    fn client_reconnects(&mut self, client: usize, ledger: &DeliveryTracker) {
+    fn client_reconnects(&mut self, client: usize, tracker: &DeliveryTracker) {
         // A node that restores the session from its record does not count the time by which the clock was set back.
-        let back = if ledger.crashes > 0 { ledger.clock_back } else { 0 };
+        let back = if tracker.crashes > 0 { tracker.clock_back } else { 0 };
         for (uid, will) in &mut self.wills {
-            let delay = u64::from(ledger.publications[*uid as usize].delay_secs) * 1_000_000;
+            let delay = u64::from(tracker.publications[*uid as usize].delay_secs) * 1_000_000;
             let early = delay > 0
-                && (will.close_was_delayed || ledger.now < will.ended_at + delay + NOTICE_DELAY_US + back);
+                && (will.close_was_delayed || tracker.now < will.ended_at + delay + NOTICE_DELAY_US + back);
             if will.client == client && will.required == Required::Yes && early {
                 will.required = Required::Maybe;
             }
@@ -233,15 +233,15 @@ impl Wills {
 
     /// Counts a delivery to an observer if it is a will. A will may repeat only after a fault or a move between nodes,
     /// and at QoS 2 only after a crash that loses acknowledged data.
-    fn will_delivered(&mut self, uid: Option<Uid>, qos: u8, ledger: &DeliveryTracker) -> Result<(), String> {
+    fn will_delivered(&mut self, uid: Option<Uid>, qos: u8, tracker: &DeliveryTracker) -> Result<(), String> {
         let Some((uid, will)) = uid.and_then(|uid| self.wills.get_mut(&uid).map(|w| (uid, w))) else {
             return Ok(());
         };
         will.deliveries += 1;
         // An observer that is moved to another node may not have acknowledged the will, and then receives it again.
-        let undisturbed = ledger.crashes == 0 && !ledger.store_failed && !ledger.moves_clients;
+        let undisturbed = tracker.crashes == 0 && !tracker.store_failed && !tracker.moves_clients;
         will.after_clean_end |= will.required == Required::No && undisturbed;
-        let lost_what_was_acked = ledger.crash_may_lose_data && ledger.crashes > 0;
+        let lost_what_was_acked = tracker.crash_may_lose_data && tracker.crashes > 0;
         if will.deliveries > 1 && (qos == 2 || undisturbed) && !lost_what_was_acked {
             return Err(format!(
                 "will {uid} of client {} was delivered {} times",

@@ -7,7 +7,7 @@ use super::{
     TimedFault, TimedOp, TimedRules,
 };
 use crate::draw::{Draw, Stream};
-use crate::rights::PROTECTED;
+use crate::permissions::PROTECTED;
 
 /// Filters that match protected topics, and `b`, which a rule may deny entirely.
 const FILTERS: [&str; 7] = ["p/#", "p/0", "p/+", "p/c0/#", "p/c1/x", "b", "#"];
@@ -17,8 +17,8 @@ const USERS: [&str; 4] = ["c0", "c1", "c2", "observer"];
 /// Adds a random subset of the optional features.
 pub fn add(scenario: &mut Scenario, d: &mut Draw) {
     // Make all three choices first, so that the draws of one feature do not affect whether another is enabled.
-    let (rights, auth, clock) = (d.chance(20), d.chance(20), d.chance(20));
-    if rights {
+    let (permissions, auth, clock) = (d.chance(20), d.chance(20), d.chance(20));
+    if permissions {
         add_permissions(scenario, d);
     }
     if auth {
@@ -34,8 +34,8 @@ pub fn add(scenario: &mut Scenario, d: &mut Draw) {
     add_crash_under_load(scenario, &mut Draw::of(scenario.seed, Stream::CrashUnderLoad));
     let mut stream = Draw::of(scenario.seed, Stream::OrderedRules);
     if stream.chance(60) {
-        for rights in &mut scenario.rights {
-            rights.ordered = (0..stream.below(7)).map(|_| ordered_rule(&mut stream)).collect();
+        for permissions in &mut scenario.permissions {
+            permissions.ordered = (0..stream.below(7)).map(|_| ordered_rule(&mut stream)).collect();
         }
     }
     scenario.ops.sort_by_key(|op| op.at_ms);
@@ -85,7 +85,7 @@ fn add_permissions(scenario: &mut Scenario, d: &mut Draw) {
     let mut times: Vec<u64> = (0..d.range(0, 4)).map(|_| d.range(1_500, calm_at_ms)).collect();
     times.push(0);
     times.sort_unstable();
-    scenario.rights = times
+    scenario.permissions = times
         .into_iter()
         .map(|at_ms| TimedRules { at_ms, rules: acl_rules(d), ordered: Vec::new() })
         .collect();

@@ -42,7 +42,7 @@ pub struct Scenario {
     pub calm_at_ms: u64,
     /// Authorization rule sets, in time order; the first applies from the start. If empty, everything is allowed.
     #[serde(default)]
-    pub rights: Vec<TimedRules>,
+    pub permissions: Vec<TimedRules>,
     /// Changes of tenant limits, in time order. If empty, there are no limits.
     #[serde(default)]
     pub limits: Vec<TimedLimits>,
@@ -136,7 +136,7 @@ pub struct Knobs {
     pub queue_messages: usize,
     pub queue_bytes: usize,
     pub step_budget: u32,
-    pub gate_deadline_ms: u64,
+    pub store_deadline_ms: u64,
     pub cursor_flush_ms: u64,
     pub stall_ms: u64,
     /// 0 memory, 1 stored, 2 synced.

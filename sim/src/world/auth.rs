@@ -7,7 +7,7 @@ use super::store::ShardInput;
 use crate::client::{AuthStart, AuthViolation, METHOD};
 use crate::facts::{AuthVerdict, Fact};
 use mast_core::codec::Reason;
-use mast_core::conn::handshake::{AuthAnswer, AuthQuestion, Identity};
+use mast_core::conn::handshake::{AuthOutcome, CredentialCheck, Identity};
 use mast_core::conn::owner::{OwnerCheck, OwnerStatus};
 use mast_core::ids::{OpId, TenantId};
 use mast_core::shard::input::Input;
@@ -21,7 +21,10 @@ impl World {
     /// user take a connection over, so this applies only to a single node without rules.
     fn has_changing_name(&self, client: usize) -> bool {
         let is_chosen = (self.scenario.seed as usize).wrapping_add(client).is_multiple_of(4);
-        is_chosen && self.scenario.rights.is_empty() && !self.is_clustered() && !self.clients[client].is_raw()
+        is_chosen
+            && self.scenario.permissions.is_empty()
+            && !self.is_clustered()
+            && !self.clients[client].is_raw()
     }
 
     /// Responds at once, as the driver does. The shard is being polled, and is polled again afterwards.
@@ -62,7 +65,7 @@ impl World {
         }
         let spoil = match self.auth_draw.below(30) {
             0 => AuthViolation::Method,
-            1 | 2 => AuthViolation::Answer,
+            1 | 2 => AuthViolation::Response,
             3 => AuthViolation::Packet,
             _ => AuthViolation::Nothing,
         };
@@ -76,7 +79,7 @@ impl World {
             if self.has_changing_name(client) { format!("{}-{link}", spec.name) } else { spec.name.clone() };
         let principal = Some(user.into());
         let identity = Identity::new(TenantId(u32::from(spec.tenant)), principal);
-        Identity { claims: self.ledger.rights.claims(&spec.name), ..identity }
+        Identity { claims: self.tracker.permissions.claims(&spec.name), ..identity }
     }
 
     /// Responds to the pending authentication request of a handshake.
@@ -86,40 +89,42 @@ impl World {
             return;
         }
         let client = state.client;
-        let Some(question) = self.links[link].auth_request.take() else { return };
+        let Some(credential_check) = self.links[link].auth_request.take() else { return };
         let tenant = self.clients[client].spec.tenant;
-        let answer = match &question {
+        let response = match &credential_check {
             _ if self.nodes[self.links[link].node].is_none() => {
-                AuthAnswer::Refuse { reason: Reason::SERVER_UNAVAILABLE }
+                AuthOutcome::Refuse { reason: Reason::SERVER_UNAVAILABLE }
             }
             _ if self.joint.as_ref().is_some_and(|joint| !joint.accepts(self.links[link].node, tenant)) => {
-                AuthAnswer::Refuse { reason: Reason::SERVER_UNAVAILABLE }
+                AuthOutcome::Refuse { reason: Reason::SERVER_UNAVAILABLE }
             }
-            _ if !self.is_served(tenant) => AuthAnswer::Refuse { reason: Reason::NOT_AUTHORIZED },
-            AuthQuestion::Password { .. } => AuthAnswer::Accept { identity: self.identity(link), data: None },
+            _ if !self.is_served(tenant) => AuthOutcome::Refuse { reason: Reason::NOT_AUTHORIZED },
+            CredentialCheck::Password { .. } => {
+                AuthOutcome::Accept { identity: self.identity(link), data: None }
+            }
             // A raw client whose bytes happen to request enhanced authentication.
-            AuthQuestion::Step { .. } if self.clients[client].spec.auth_steps == 0 => {
-                AuthAnswer::Refuse { reason: Reason::BAD_AUTHENTICATION_METHOD }
+            CredentialCheck::Step { .. } if self.clients[client].spec.auth_steps == 0 => {
+                AuthOutcome::Refuse { reason: Reason::BAD_AUTHENTICATION_METHOD }
             }
-            AuthQuestion::Step { method, data, .. } => {
-                let answer = self.next_auth_step(link, method, data.as_deref());
-                self.record_verdict(link, &answer);
-                answer
+            CredentialCheck::Step { method, data, .. } => {
+                let response = self.next_auth_step(link, method, data.as_deref());
+                self.record_verdict(link, &response);
+                response
             }
         };
         let state = &mut self.links[link];
         if let Server::Handshake(handshake) = &mut state.server {
-            let progress = handshake.authenticated(answer, &mut state.handshake_output);
+            let progress = handshake.authenticated(response, &mut state.handshake_output);
             self.progress(link, progress);
         }
     }
 
-    fn record_verdict(&mut self, link: usize, answer: &AuthAnswer) {
+    fn record_verdict(&mut self, link: usize, response: &AuthOutcome) {
         let client = self.links[link].client;
-        let verdict = match answer {
-            AuthAnswer::Accept { .. } => AuthVerdict::Accept,
-            AuthAnswer::Continue { .. } => AuthVerdict::Continue,
-            AuthAnswer::Refuse { reason } => AuthVerdict::Refuse(reason.0),
+        let verdict = match response {
+            AuthOutcome::Accept { .. } => AuthVerdict::Accept,
+            AuthOutcome::Continue { .. } => AuthVerdict::Continue,
+            AuthOutcome::Refuse { reason } => AuthVerdict::Refuse(reason.0),
         };
         self.marks.hit(match verdict {
             AuthVerdict::Refuse(_) => "authentication refused",
@@ -131,7 +136,7 @@ impl World {
 
     /// Returns the next challenge or, after the last one, accepts or refuses. Fails the run if the request does not echo the
     /// previous challenge.
-    fn next_auth_step(&mut self, link: usize, method: &str, data: Option<&[u8]>) -> AuthAnswer {
+    fn next_auth_step(&mut self, link: usize, method: &str, data: Option<&[u8]>) -> AuthOutcome {
         let client = self.links[link].client;
         let challenges_sent = self.links[link].challenges;
         let expected = if challenges_sent == 0 {
@@ -144,35 +149,41 @@ impl World {
         }
         if challenges_sent + 1 < self.clients[client].spec.auth_steps {
             self.links[link].challenges += 1;
-            return AuthAnswer::Continue {
+            return AuthOutcome::Continue {
                 data: vec![challenges_sent + 1; usize::from(challenges_sent) + 1].into(),
             };
         }
         self.links[link].challenges = 0;
         if !self.faults_over && self.auth_draw.chance(25) {
-            return AuthAnswer::Refuse { reason: *self.auth_draw.pick(&REFUSALS) };
+            return AuthOutcome::Refuse { reason: *self.auth_draw.pick(&REFUSALS) };
         }
-        AuthAnswer::Accept { identity: self.identity(link), data: None }
+        AuthOutcome::Accept { identity: self.identity(link), data: None }
     }
 
     /// Responds to a shard's re-authentication request for an established connection.
-    pub(super) fn reauthenticate(&mut self, shard: u16, op: OpId, link: usize, question: &AuthQuestion) {
+    pub(super) fn reauthenticate(
+        &mut self,
+        shard: u16,
+        op: OpId,
+        link: usize,
+        credential_check: &CredentialCheck,
+    ) {
         let client = self.links[link].client;
-        let AuthQuestion::Step { method, data, .. } = question else {
+        let CredentialCheck::Step { method, data, .. } = credential_check else {
             self.fail("authentication", "password check requested for an established connection");
             return;
         };
-        let mut answer = self.next_auth_step(link, method, data.as_deref());
-        if !self.faults_over && matches!(answer, AuthAnswer::Accept { .. }) {
+        let mut response = self.next_auth_step(link, method, data.as_deref());
+        if !self.faults_over && matches!(response, AuthOutcome::Accept { .. }) {
             match self.auth_draw.below(10) {
                 // Return a different identity. The broker must refuse it, or that user would gain the session.
                 0 => {
                     let identity = Identity { principal: Some(Box::from("another")), ..self.identity(link) };
-                    answer = AuthAnswer::Accept { identity, data: None };
+                    response = AuthOutcome::Accept { identity, data: None };
                     let verdict = AuthVerdict::Refuse(Reason::NOT_AUTHORIZED.0);
                     self.marks.hit("re-authentication as another user was refused");
                     self.record(Fact::AuthDecided { client, link, verdict });
-                    self.send_input(ShardInput { shard, input: Input::AuthDone { op, answer } });
+                    self.send_input(ShardInput { shard, input: Input::AuthDone { op, response } });
                     return;
                 }
                 1 => {
@@ -183,7 +194,7 @@ impl World {
                 _ => self.marks.hit("re-authentication accepted"),
             }
         }
-        self.record_verdict(link, &answer);
-        self.send_input(ShardInput { shard, input: Input::AuthDone { op, answer } });
+        self.record_verdict(link, &response);
+        self.send_input(ShardInput { shard, input: Input::AuthDone { op, response } });
     }
 }

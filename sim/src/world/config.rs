@@ -32,7 +32,7 @@ fn node_config(knobs: &Knobs) -> Config {
     config.limits.max_queued_messages = knobs.queue_messages;
     config.limits.max_queued_bytes = knobs.queue_bytes as u64;
     config.limits.stall_timeout = Duration::from_millis(knobs.stall_ms);
-    config.store.deadline = Duration::from_millis(knobs.gate_deadline_ms);
+    config.store.deadline = Duration::from_millis(knobs.store_deadline_ms);
     config.store.durability = match knobs.durability {
         0 => Durability::Memory,
         1 => Durability::Stored,
@@ -71,7 +71,7 @@ impl World {
         self.scenario.declare_presence(first);
         self.scenario.declare_receipts(first);
         self.operator.declare(&mut policies);
-        let rules = self.ledger.rights.rules(self.now, &registry);
+        let rules = self.tracker.permissions.rules(self.now, &registry);
         let tenancy = Tenancy { registry, rules, limits: self.limits() };
         ShardConfig { settings: Settings::clone(&self.settings), tenancy, policies, ..ShardConfig::default() }
     }

@@ -79,7 +79,7 @@ impl World {
         }
         let own = |c: &crate::client::Client| c.spec.tenant == tenant && *c.spec.name == *entry.client;
         let client = entry.client.is_empty() || entry.role == Role::Group || self.clients.iter().any(own);
-        let mut published = self.ledger.publications.iter().filter(|p| p.tenant == tenant);
+        let mut published = self.tracker.publications.iter().filter(|p| p.tenant == tenant);
         let is_presence = |c: &crate::client::Client| {
             c.spec.tenant == tenant && entry.topic.strip_prefix("$presence/") == Some(&c.spec.name)
         };

@@ -40,7 +40,7 @@ impl World {
         self.store.faults = Default::default();
         self.record(Fact::Calm);
         self.stop_moving_clients();
-        if self.ledger.interventions.memory.current().is_some() {
+        if self.tracker.interventions.memory.current().is_some() {
             self.restrict(None);
         }
         if self.joint.is_some() {
@@ -139,7 +139,7 @@ impl World {
             }
         }
         let rest = self.rest();
-        self.judges.at_rest(&self.ledger, &rest);
+        self.judges.at_rest(&self.tracker, &rest);
         if self.joint.is_some() {
             self.check_store_at_rest();
         }
@@ -184,7 +184,7 @@ impl World {
     /// Runs the oracles again, and ends the sessions that a DISCONNECT cannot end.
     fn end_sessions(&mut self) {
         let rest = self.rest();
-        self.judges.at_rest(&self.ledger, &rest);
+        self.judges.at_rest(&self.tracker, &rest);
         for client in 0..self.clients.len() {
             if self.clients[client].is_raw() {
                 if self.is_served(self.clients[client].spec.tenant) {
@@ -331,7 +331,7 @@ impl World {
         }
         self.marks.many("session resumed", resumed);
         self.marks.many("a will was delivered", wills);
-        self.marks.many("session expired", self.ledger.expired);
-        self.marks.many("a client received a topic alias", self.ledger.aliased);
+        self.marks.many("session expired", self.tracker.expired);
+        self.marks.many("a client received a topic alias", self.tracker.aliased);
     }
 }

@@ -5,7 +5,7 @@
 
 use mast_core::ids::TenantId;
 use mast_core::message::Message;
-use mast_core::peer::cast::Cast;
+use mast_core::peer::broadcast::Broadcast;
 use mast_core::shard::input::Input;
 use mast_core::topic::Shapes;
 use std::collections::BTreeMap;
@@ -42,7 +42,9 @@ impl Interest {
                         || entry.append.retain && self.retained.contains(&entry.append.message.tenant)
                 })
             }
-            Input::Cast { cast: Cast::Route(message), .. } if !self.wants(message) => *input = Input::Tick,
+            Input::Broadcast { broadcast_message: Broadcast::Route(message), .. } if !self.wants(message) => {
+                *input = Input::Tick
+            }
             _ => {}
         }
     }

@@ -127,7 +127,8 @@ impl World {
         // Other nodes adopt a dead node's sessions regardless of limits. And after the clock is set back, a client may
         // appear to have been connected a moment ago, so it keeps its quota slot.
         let goes_back = |f: &TimedFault| matches!(f.fault, Fault::SetClock { by_ms } if by_ms < 0);
-        if self.ledger.crashes > 0 || self.ledger.store_failed || self.scenario.faults.iter().any(goes_back) {
+        if self.tracker.crashes > 0 || self.tracker.store_failed || self.scenario.faults.iter().any(goes_back)
+        {
             return;
         }
         let propagation = PROPAGATION_US + 10 * self.scenario.world.peer_delay_us;
@@ -146,7 +147,7 @@ impl World {
             overshoot.held = held;
             if used[row] < limit[row] || fewer {
                 // A client that is moved to another node keeps its quota slot.
-                let peak = if self.ledger.moves_clients { overshoot.peak.max(used[row]) } else { used[row] };
+                let peak = if self.tracker.moves_clients { overshoot.peak.max(used[row]) } else { used[row] };
                 *overshoot = Overshoot {
                     below_at: self.now,
                     held: core::mem::take(&mut overshoot.held),
@@ -203,10 +204,10 @@ impl World {
         let per_node = usize::from(self.scenario.topology.shards);
         let tenants = 0..u32::from(self.scenario.topology.tenants);
         for (tenant, node) in tenants.flat_map(|t| shards.chunks(per_node).map(move |node| (t, node))) {
-            for ledger in node.iter().filter_map(|s| s.ledger(TenantId(tenant))) {
+            for tracker in node.iter().filter_map(|s| s.quota_usage(TenantId(tenant))) {
                 let usage = usage_of(node.iter().copied(), tenant as usize);
                 let own = COUNTED.map(|row| usage.of(row).unwrap_or(0));
-                for (row, (held, own)) in ledger.into_iter().zip(own).enumerate() {
+                for (row, (held, own)) in tracker.into_iter().zip(own).enumerate() {
                     if held.is_some_and(|held| held != own) {
                         let name = COUNTED[row].name();
                         violation = Some(format!(

@@ -1,7 +1,7 @@
 //! A simulated TCP connection between a client and a node, with delays, a bounded socket buffer and a separate close in each
 //! direction.
 
-use mast_core::conn::handshake::{AuthQuestion, Handshake};
+use mast_core::conn::handshake::{CredentialCheck, Handshake};
 use mast_core::ids::ConnId;
 use std::collections::VecDeque;
 
@@ -53,7 +53,7 @@ pub struct Link {
     /// The server's FIN has arrived, but unread bytes precede it.
     pub fin_unread: bool,
     /// The handshake's pending authentication request.
-    pub auth_request: Option<AuthQuestion>,
+    pub auth_request: Option<CredentialCheck>,
     /// Challenges since CONNECT, or since the client asked for re-authentication.
     pub challenges: u8,
     /// The server closes once its output is written.

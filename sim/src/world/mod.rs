@@ -33,11 +33,11 @@ use crate::client::{Client, METHOD};
 use crate::draw::{Draw, Stream};
 use crate::facts::Fact;
 use crate::hash::RunHash;
-use crate::ledger::DeliveryTracker;
 use crate::marks::Marks;
 use crate::oracles::Oracles;
-use crate::rights::Rights;
+use crate::permissions::AccessModel;
 use crate::scenario::{Fault, Scenario, TimedFault, Topology};
+use crate::tracker::DeliveryTracker;
 use event::{Event, EventQueue};
 pub use joint::scripted::{Measurements, run_measured};
 use link::Link;
@@ -121,7 +121,7 @@ struct World {
     joint: Option<joint::Joint>,
     links: Vec<Link>,
     clients: Vec<Client>,
-    ledger: DeliveryTracker,
+    tracker: DeliveryTracker,
     judges: Oracles,
     confirmed: receipts::Confirmed,
     facts: Vec<(u64, Fact)>,
@@ -215,7 +215,7 @@ impl World {
                 .map(|knobs| joint::Joint::new(scenario.seed, knobs, scenario.topology.nodes.into())),
             links: Vec::new(),
             clients: clients.map(|(i, spec)| Client::new(i, spec, scenario.world.foreign)).collect(),
-            ledger: DeliveryTracker::new(&scenario.topology.clients),
+            tracker: DeliveryTracker::new(&scenario.topology.clients),
             judges: Oracles::default(),
             confirmed: receipts::Confirmed::new(),
             facts: Vec::new(),
@@ -246,20 +246,20 @@ impl World {
             world.schedule(world.now + fault.at_ms * 1000, Event::Fault(i));
         }
         world.schedule(world.now + scenario.calm_at_ms * 1000, Event::BeginRecovery);
-        for rules in scenario.rights.iter().skip(1) {
+        for rules in scenario.permissions.iter().skip(1) {
             world.schedule(world.now + rules.at_ms * 1000, Event::ChangeRules);
         }
         for limits in scenario.limits.iter().filter(|l| l.at_ms > 0) {
             world.schedule(world.now + limits.at_ms * 1000, Event::ChangeLimits);
         }
-        world.ledger.rights = Rights::new(&scenario.rights, world.now, scenario.seed);
-        world.ledger.clustered = scenario.topology.nodes > 1;
+        world.tracker.permissions = AccessModel::new(&scenario.permissions, world.now, scenario.seed);
+        world.tracker.clustered = scenario.topology.nodes > 1;
         let moves_clients = |timed: &TimedFault| matches!(timed.fault, Fault::SendAway { .. });
-        world.ledger.moves_clients = scenario.faults.iter().any(moves_clients);
-        world.ledger.max_inflight_out = scenario.knobs.max_inflight_out;
-        world.ledger.quiet = scenario.quiet;
-        world.ledger.keeps_qos0 = scenario.knobs.keep_qos0;
-        world.ledger.offline_limited = scenario.knobs.offline_messages < 1_000;
+        world.tracker.moves_clients = scenario.faults.iter().any(moves_clients);
+        world.tracker.max_inflight_out = scenario.knobs.max_inflight_out;
+        world.tracker.quiet = scenario.quiet;
+        world.tracker.keeps_qos0 = scenario.knobs.keep_qos0;
+        world.tracker.offline_limited = scenario.knobs.offline_messages < 1_000;
         world
     }
 
@@ -277,7 +277,7 @@ impl World {
             && let Some((at, event)) = self.catch_panic(World::next_event).flatten()
         {
             self.now = self.now.max(at);
-            self.ledger.now = self.now;
+            self.tracker.now = self.now;
             self.hash.number(self.now);
             if self.verbose {
                 self.print_new_facts();
@@ -303,7 +303,7 @@ impl World {
             hash: self.hash.value(),
             marks: std::mem::take(&mut self.marks),
             events,
-            publications: self.ledger.publications.len(),
+            publications: self.tracker.publications.len(),
             deliveries,
         }
     }
@@ -418,9 +418,9 @@ impl World {
 
     /// Records a fact and passes it to the delivery tracker, then to the oracles.
     fn record(&mut self, fact: Fact) {
-        self.ledger.now = self.now;
-        self.ledger.take(&fact);
-        self.judges.take(&fact, &self.ledger);
+        self.tracker.now = self.now;
+        self.tracker.take(&fact);
+        self.judges.take(&fact, &self.tracker);
         self.facts.push((self.now, fact));
     }
 

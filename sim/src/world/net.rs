@@ -118,8 +118,8 @@ impl World {
         self.flush(link);
         match progress {
             Progress::More => {}
-            Progress::Ask(question) => {
-                self.links[link].auth_request = Some(question);
+            Progress::Authenticate(credential_check) => {
+                self.links[link].auth_request = Some(credential_check);
                 let at = self.now + self.draw.delay(self.scenario.world.auth_us);
                 self.schedule(at, Event::Authenticated { link });
             }
@@ -371,11 +371,11 @@ impl World {
         index: usize,
         f: impl FnOnce(&mut crate::client::Client, &mut Ctx<'_>) -> R,
     ) -> R {
-        self.ledger.now = self.now;
+        self.tracker.now = self.now;
         let mut ctx = Ctx {
             facts: &mut self.facts,
             judges: &mut self.judges,
-            ledger: &mut self.ledger,
+            tracker: &mut self.tracker,
             out: Vec::new(),
             broken: None,
             close: false,

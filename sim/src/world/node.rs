@@ -13,8 +13,8 @@ use mast_core::config::ShardIdentity;
 use mast_core::effect::{Effect, LogEvent};
 use mast_core::ids::{ConnId, NodeId, ShardIx};
 use mast_core::peer::PeerMsg;
-use mast_core::peer::cast::Cast;
-use mast_core::peer::sequenced::Letter;
+use mast_core::peer::broadcast::Broadcast;
+use mast_core::peer::sequenced::SequencedMessage;
 use mast_core::recording::Recorded;
 use mast_core::shard::input::{Input, Outbox, Step};
 use mast_core::store::port::{Restored, Write};
@@ -302,7 +302,7 @@ impl World {
     fn execute(&mut self, shard: u16, effect: Effect) {
         self.trace_effect(shard, &effect);
         match effect {
-            Effect::Cast(_) | Effect::Letter { .. } | Effect::Commit { .. } | Effect::Read { .. }
+            Effect::Broadcast(_) | Effect::Sequenced { .. } | Effect::Commit { .. } | Effect::Read { .. }
                 if self.joint.is_some() =>
             {
                 self.execute_on_store(shard, effect);
@@ -330,9 +330,9 @@ impl World {
                 let first = shard / per_node * per_node;
                 self.send_to_peer(first, shard - first, to.0, msg);
             }
-            Effect::Cast(cast) => self.broadcast(shard, &cast),
-            Effect::Letter { to, shard: receiver, letter } => {
-                self.send_sequenced(shard, (to, receiver), letter)
+            Effect::Broadcast(broadcast_message) => self.broadcast(shard, &broadcast_message),
+            Effect::Sequenced { to, shard: receiver, sequenced } => {
+                self.send_sequenced(shard, (to, receiver), sequenced)
             }
             Effect::Commit { op, writes, class } => {
                 self.store.submit(shard, op, writes, class);
@@ -354,12 +354,12 @@ impl World {
                 let life = self.life_of(shard);
                 self.schedule(at, Event::ExecuteRead { life, shard, op, read: Box::new(read) });
             }
-            Effect::Auth { op, conn, question } => {
+            Effect::Auth { op, conn, credential_check } => {
                 if let Some(link) = self.link_of(shard, conn) {
-                    self.reauthenticate(shard, op, link, &question);
+                    self.reauthenticate(shard, op, link, &credential_check);
                 }
             }
-            Effect::Authorize { op, conn, request } => self.ask_service(shard, op, conn, request),
+            Effect::Authorize { op, conn, request } => self.query_service(shard, op, conn, request),
             Effect::CheckOwner(check) => self.check_owner(shard, &check),
             Effect::Floor { tenant, floor } => {
                 let keeps = self.scenario.world.keeps_unneeded;
@@ -381,10 +381,10 @@ impl World {
                     self.store.report_needs(shard, shards, needs);
                 }
             }
-            Effect::Answer { token, answer } => match &mut self.joint {
-                Some(joint) => joint.respond(token, answer),
-                None if token >= super::operator::FIRST_TOKEN => self.change_done(shard, token, &answer),
-                None => self.deletion_step_done(token, answer),
+            Effect::AdminResponse { token, response } => match &mut self.joint {
+                Some(joint) => joint.respond(token, response),
+                None if token >= super::operator::FIRST_TOKEN => self.change_done(shard, token, &response),
+                None => self.deletion_step_done(token, response),
             },
             Effect::Log(event) => self.handle_log_event(&event),
         }
@@ -414,7 +414,7 @@ impl World {
                     self.remark(format!("shard {shard} reads {op:?}: {read:?}"));
                 }
             }
-            Effect::Letter { to, shard: receiver, letter: Letter { msg: Some(msg), .. } }
+            Effect::Sequenced { to, shard: receiver, sequenced: SequencedMessage { msg: Some(msg), .. } }
                 if self.verbose && self.joint.is_some() =>
             {
                 self.remark(format!("shard {shard} to {to:?} {receiver:?}: {msg:?}"));
@@ -432,7 +432,7 @@ impl World {
             LogEvent::Violation { why, .. } => self.remark(format!("violation: {why}")),
             LogEvent::StoreTrouble { what, outcome } => {
                 // A missed deadline counts as a store failure too.
-                self.ledger.harm();
+                self.tracker.harm();
                 self.remark(format!("store trouble: {what}: {outcome}"));
             }
         }
@@ -449,7 +449,7 @@ impl World {
     }
 
     /// Sends a sequenced message to a shard of another node, unless that node is down or the message is randomly lost.
-    fn send_sequenced(&mut self, shard: u16, (to, receiver): (NodeId, ShardIx), letter: Letter) {
+    fn send_sequenced(&mut self, shard: u16, (to, receiver): (NodeId, ShardIx), sequenced: SequencedMessage) {
         if self.draw.chance(MESSAGE_LOSS_PERCENT) {
             self.marks.hit("a sequenced message was lost");
             return;
@@ -458,33 +458,36 @@ impl World {
         let Some(from) = self.locate(shard).map(|(node, _)| node.id) else { return };
         let node = self.nodes.iter().position(|n| n.as_ref().is_some_and(|n| n.id == to));
         let Some(first) = node.map(|node| node as u16 * per_node) else { return };
-        if let Some(msg) = &letter.msg {
+        if let Some(msg) = &sequenced.msg {
             self.marks.peer(msg);
         }
         if self.verbose
-            && let Some(msg) = &letter.msg
+            && let Some(msg) = &sequenced.msg
         {
             self.remark(format!(
                 "shard {shard} to {} as message {} of epoch {}, acknowledged {:?}: {msg:?}",
                 first + receiver.0,
-                letter.number,
-                letter.run,
-                letter.heard
+                sequenced.number,
+                sequenced.epoch,
+                sequenced.acknowledged
             ));
         }
-        let input = Input::Letter { from, shard: ShardIx(shard % per_node), letter };
+        let input = Input::Sequenced { from, shard: ShardIx(shard % per_node), sequenced };
         self.enqueue(InputQueue::Sequenced, first + receiver.0, input);
     }
 
     /// Broadcasts to every shard of all other running nodes.
-    fn broadcast(&mut self, shard: u16, cast: &Cast) {
+    fn broadcast(&mut self, shard: u16, broadcast_message: &Broadcast) {
         let per_node = self.scenario.topology.shards;
         let Some(from) = self.locate(shard).map(|(node, _)| node.id) else { return };
-        if self.verbose && matches!(cast, Cast::Claim { .. }) {
-            self.remark(format!("shard {shard} to all: {cast:?}"));
+        if self.verbose && matches!(broadcast_message, Broadcast::Claim { .. }) {
+            self.remark(format!("shard {shard} to all: {broadcast_message:?}"));
         }
         for to in (0..self.shards()).filter(|to| to / per_node != shard / per_node) {
-            self.send_input(ShardInput { shard: to, input: Input::Cast { from, cast: cast.clone() } });
+            self.send_input(ShardInput {
+                shard: to,
+                input: Input::Broadcast { from, broadcast_message: broadcast_message.clone() },
+            });
         }
     }
 
@@ -506,7 +509,7 @@ impl World {
             took += std::mem::take(&mut self.store.faults.slow_sync);
         }
         if self.store.harmed > harmed {
-            self.ledger.harm();
+            self.tracker.harm();
         }
         let (at, life) = (self.now + took, self.store_life());
         self.schedule(at, Event::Applied { life, synced: sync });
@@ -543,7 +546,7 @@ const fn is_group_message(msg: &PeerMsg) -> bool {
             | PeerMsg::GroupDeliver { .. }
             | PeerMsg::GroupSettled { .. }
             | PeerMsg::GroupRecall { .. }
-            | PeerMsg::GroupAsk { .. }
+            | PeerMsg::GroupRequest { .. }
     )
 }
 

@@ -48,8 +48,8 @@ impl World {
             Op::Publish { topic, qos, retain, expiry_secs, pad, alias, count, clear } => {
                 for _ in 0..*count {
                     self.with_client(client, |client, ctx| {
-                        let uid = client.publication(ctx.ledger, topic, *qos, *retain, false);
-                        let publication = &mut ctx.ledger.publications[uid as usize];
+                        let uid = client.publication(ctx.tracker, topic, *qos, *retain, false);
+                        let publication = &mut ctx.tracker.publications[uid as usize];
                         publication.expiry_secs = if client.spec.v5 { *expiry_secs } else { 0 };
                         publication.clear = *clear;
                         client.publish(ctx, Queued { uid, pad: *pad, alias: *alias });
@@ -195,7 +195,7 @@ impl World {
     /// Applies new authorization rules. Each shard receives them after its own delay.
     pub(super) fn rules_changed(&mut self) {
         self.marks.hit("permissions changed");
-        self.marks.many("ordered rules changed", u64::from(self.ledger.rights.any_ordered()));
+        self.marks.many("ordered rules changed", u64::from(self.tracker.permissions.any_ordered()));
         self.reconfigure();
     }
 
@@ -255,7 +255,7 @@ impl World {
         }
         self.keep_recordings(node);
         for shard in self.shards_of(node) {
-            self.ledger.interventions.backlogs.shard_crashed(shard, self.now);
+            self.tracker.interventions.backlogs.shard_crashed(shard, self.now);
         }
         self.nodes[node] = None;
         self.lives[node] += 1;
@@ -272,7 +272,7 @@ impl World {
             }
             self.store.crash(power, &mut self.draw);
             // Acknowledged data may be lost if the durability class does not cover this kind of crash.
-            self.ledger.crash_may_lose_data |= match self.scenario.knobs.durability {
+            self.tracker.crash_may_lose_data |= match self.scenario.knobs.durability {
                 0 => true,
                 1 => power,
                 _ => false,

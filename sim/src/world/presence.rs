@@ -40,9 +40,9 @@ impl World {
                 .nth(1)
                 .and_then(|rest| rest.split(',').next()?.parse::<u64>().ok());
             let is_early = since.is_some_and(|since| since + HANDOVER_MS > self.clock().wall.0)
-                && self.ledger.clock_back == 0;
+                && self.tracker.clock_back == 0;
             let is_handover = payload.contains("session_taken_over") || payload.contains("moved");
-            if is_handover && is_early && !self.ledger.store_failed && self.ledger.clock_forward == 0 {
+            if is_handover && is_early && !self.tracker.store_failed && self.tracker.clock_forward == 0 {
                 self.fail("presence", &format!("a handover shows client {client} as offline: {payload}"));
             }
         }
@@ -51,7 +51,7 @@ impl World {
     /// Checks that every model client of tenant 0 is shown as online, or that none is.
     pub(super) fn check_presence(&mut self, are_connected: bool) {
         // Such a crash can undo a part of what was stored.
-        if !self.scenario.shows_presence() || self.ledger.crash_may_lose_data && self.ledger.crashes > 0 {
+        if !self.scenario.shows_presence() || self.tracker.crash_may_lose_data && self.tracker.crashes > 0 {
             return;
         }
         let retained = self.store.state.retained.iter().filter(|((tenant, _), _)| tenant.0 == 0);

@@ -26,7 +26,7 @@ impl World {
         for write in writes {
             if let Write::Append(append) = write
                 && let Some(name) = append.message.topic().strip_prefix(PREFIX)
-                && has_receipts(&self.ledger.clients)
+                && has_receipts(&self.tracker.clients)
                 && let Err(problem) = self.check_receipt(name, &append.message)
             {
                 let payload = String::from_utf8_lossy(append.message.payload());
@@ -38,7 +38,7 @@ impl World {
     fn check_receipt(&mut self, name: &str, message: &Message) -> Result<(), &'static str> {
         let receipt: Receipt = serde_json::from_slice(message.payload()).or(Err("malformed"))?;
         let uid: Uid = receipt.id.parse().or(Err("an altered ID"))?;
-        let client = self.ledger.clients.iter().position(|spec| spec.tenant == 0 && spec.name == name);
+        let client = self.tracker.clients.iter().position(|spec| spec.tenant == 0 && spec.name == name);
         let client = client.ok_or("an unknown client")?;
         if message.tenant.0 != 0 || !self.is_command(uid) {
             return Err("not a command");
@@ -46,7 +46,7 @@ impl World {
         match receipt.status.as_str() {
             "delivered" => {
                 // An empty payload has no UID, so only its topic identifies it.
-                let sent = &self.ledger.publications[uid as usize];
+                let sent = &self.tracker.publications[uid as usize];
                 let is_same =
                     |got: &Delivery| got.uid.map_or(sent.clear && got.topic == sent.topic, |own| own == uid);
                 if !self.deliveries_at_qos_1().any(|got| got.client == client && is_same(got)) {
@@ -55,7 +55,7 @@ impl World {
                 self.confirmed.insert((client, uid));
                 self.marks.hit("receipt: delivered");
             }
-            "expired" if self.ledger.publications[uid as usize].expiry_secs > 0 => {
+            "expired" if self.tracker.publications[uid as usize].expiry_secs > 0 => {
                 self.marks.hit("receipt: expired")
             }
             "dropped" => self.marks.hit("receipt: dropped"),
@@ -65,8 +65,8 @@ impl World {
     }
 
     fn is_command(&self, uid: Uid) -> bool {
-        self.ledger.publications.get(uid as usize).is_some_and(|sent| {
-            sent.tenant == 0 && sent.qos == 1 && !sent.will && self.ledger.clients[sent.client].v5
+        self.tracker.publications.get(uid as usize).is_some_and(|sent| {
+            sent.tenant == 0 && sent.qos == 1 && !sent.will && self.tracker.clients[sent.client].v5
         })
     }
 
@@ -80,13 +80,13 @@ impl World {
 
     /// The PUBACKs of an earlier connection may have been lost, and the deliveries of groups have no receipts.
     pub(super) fn check_commands_are_confirmed(&mut self) {
-        if !has_receipts(&self.ledger.clients) {
+        if !has_receipts(&self.tracker.clients) {
             return;
         }
         let unconfirmed = self.deliveries_at_qos_1().find(|got| {
             got.uid.is_some_and(|uid| self.is_command(uid) && !self.confirmed.contains(&(got.client, uid)))
                 && self.clients[got.client].wire.as_ref().is_some_and(|wire| wire.link == got.link)
-                && self.ledger.worker_filters(got.client).is_empty()
+                && self.tracker.worker_filters(got.client).is_empty()
         });
         if let Some(how) = unconfirmed.map(|got| format!("no receipt for {got:?}")) {
             self.fail("receipts", &how);

@@ -17,13 +17,13 @@ impl World {
         let Some(link) = self.clients[client].wire.as_ref().map(|wire| wire.link) else { return };
         self.marks.hit("a node stalled");
         // A stalled node learns neither of new rules nor of the clients that other nodes accept.
-        self.ledger.rights.allow_stall_delay(ms * 1000 + INPUT_LAG_US);
+        self.tracker.permissions.allow_stall_delay(ms * 1000 + INPUT_LAG_US);
         self.suspend_limit_check();
         let until = self.now + ms * 1000;
         if ms > LEASE_MS / 2 {
             // The other nodes may declare it dead, which it learns only later.
             self.marks.hit("a node stalled for longer than its lease");
-            self.ledger.died(&[self.now, until]);
+            self.tracker.died(&[self.now, until]);
         }
         self.stalled = Some((self.links[link].node, until));
     }

@@ -3,7 +3,7 @@
 use super::World;
 use super::event::Event;
 use super::store::ShardInput;
-use mast_core::ask::Answer;
+use mast_core::admin_request::AdminResponse;
 use mast_core::ids::TenantId;
 use mast_core::shard::input::Input;
 use mast_core::tenant::registry::Registry;
@@ -60,8 +60,8 @@ impl World {
             return;
         }
         let outcome = match deletion.next_action() {
-            Some(Action::QueryShard(shard, ask)) => {
-                let input = Input::Ask { token: u64::from(tenant), ask };
+            Some(Action::QueryShard(shard, request)) => {
+                let input = Input::AdminRequest { token: u64::from(tenant), request };
                 return self.send_input(ShardInput { shard: shard.0, input });
             }
             Some(Action::RemoveKeys) => {
@@ -86,11 +86,11 @@ impl World {
     }
 
     /// Advances a deletion when a shard responds. The token is the tenant's number.
-    pub(super) fn deletion_step_done(&mut self, token: u64, answer: Answer) {
-        if !matches!(answer, Answer::Left { .. } | Answer::Done | Answer::Failed(_)) {
-            return self.fail("tenant deletion", &format!("a shard responded with {answer:?}"));
+    pub(super) fn deletion_step_done(&mut self, token: u64, response: AdminResponse) {
+        if !matches!(response, AdminResponse::Left { .. } | AdminResponse::Done | AdminResponse::Failed(_)) {
+            return self.fail("tenant deletion", &format!("a shard responded with {response:?}"));
         }
-        self.report_to_deletion(token as u8, Outcome::Shard(answer));
+        self.report_to_deletion(token as u8, Outcome::Shard(response));
     }
 
     fn report_to_deletion(&mut self, tenant: u8, outcome: Outcome) {

@@ -203,7 +203,7 @@ impl ClientHost {
     /// Handles a connection that the broker closed, or that ended because the broker crashed.
     fn on_closed(&mut self) {
         let opened_at = self.conn.as_ref().map_or(0, |conn| conn.opened_at);
-        let crashed = self.book.borrow().ledger.crashed_at.last().is_some_and(|at| *at >= opened_at);
+        let crashed = self.book.borrow().tracker.crashed_at.last().is_some_and(|at| *at >= opened_at);
         self.close_connection(if crashed { End::Crash } else { End::ByServer });
     }
 
@@ -252,8 +252,8 @@ impl ClientHost {
             Op::Publish { topic, qos, retain, expiry_secs, pad, alias, count, clear } => {
                 for _ in 0..count {
                     self.with_client(|client, ctx| {
-                        let uid = client.publication(ctx.ledger, &topic, qos, retain, false);
-                        let publication = &mut ctx.ledger.publications[uid as usize];
+                        let uid = client.publication(ctx.tracker, &topic, qos, retain, false);
+                        let publication = &mut ctx.tracker.publications[uid as usize];
                         publication.expiry_secs = if client.spec.v5 { expiry_secs } else { 0 };
                         publication.clear = clear;
                         client.publish(ctx, Queued { uid, pad, alias });

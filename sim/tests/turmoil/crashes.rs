@@ -29,7 +29,7 @@ fn a_client_resumes_its_session_after_its_machine_crashes() {
         run.settle();
         let resumed = run.count(|fact| matches!(fact, Fact::Connected { client: 0, present: true, .. }));
         assert_eq!(resumed, 3);
-        assert_eq!(run.book.borrow().ledger.sessions[0].received.len(), 120);
+        assert_eq!(run.book.borrow().tracker.sessions[0].received.len(), 120);
         run.finish()
     });
 }
@@ -68,7 +68,7 @@ fn a_broker_without_synced_durability_restarts_after_crashes_and_power_failures(
         let class = ["memory", "stored"][seed as usize % 2];
         let mut run = Run::new(seed, &format!("[store]\ndurability = \"{class}\""), &mixed_clients(4));
         // With these durability classes, a power failure may lose acknowledged messages.
-        run.book.borrow_mut().ledger.crash_may_lose_data = true;
+        run.book.borrow_mut().tracker.crash_may_lose_data = true;
         connect_and_subscribe_all(&mut run);
         for power in [false, true, false, true] {
             publish_bursts(&mut run, 5);

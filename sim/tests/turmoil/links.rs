@@ -53,7 +53,7 @@ fn keep_alive_detects_a_dead_link_and_the_will_is_published_once() {
         run.sim.repair(host(1), "broker");
         run.settle();
         assert_eq!(run.count(wills), 1);
-        assert_eq!(run.book.borrow().ledger.sessions[1].received.len(), 100);
+        assert_eq!(run.book.borrow().tracker.sessions[1].received.len(), 100);
         run.finish()
     });
 }

@@ -64,7 +64,7 @@ fn a_client_gets_its_own_message() {
         run.advance(500);
         run.command(0, publish("a/b", 1, 1));
         run.settle();
-        assert_eq!(run.book.borrow().ledger.sessions[0].received.len(), 1);
+        assert_eq!(run.book.borrow().tracker.sessions[0].received.len(), 1);
         run.finish()
     });
 }
@@ -105,7 +105,7 @@ fn a_slow_reader_does_not_block_other_clients_and_catches_up_from_the_log() {
         run.advance(10_000);
         {
             let book = run.book.borrow();
-            let got = |client: usize| book.ledger.sessions[client].received.len();
+            let got = |client: usize| book.tracker.sessions[client].received.len();
             assert!(book.clients[2].idle(), "the publisher is blocked: {}", book.tail());
             assert_eq!(got(1), MESSAGES as usize);
             assert!(got(SLOW) < MESSAGES as usize / 2, "the slow client must still be behind");
@@ -113,7 +113,7 @@ fn a_slow_reader_does_not_block_other_clients_and_catches_up_from_the_log() {
         run.settle();
         // The slow client's backlog came from the log, not from the shard's memory.
         assert!(run.metric("mast_replayed_total") > u64::from(MESSAGES) / 2);
-        assert_eq!(run.book.borrow().ledger.sessions[SLOW].received.len(), MESSAGES as usize);
+        assert_eq!(run.book.borrow().tracker.sessions[SLOW].received.len(), MESSAGES as usize);
         run.finish()
     });
 }

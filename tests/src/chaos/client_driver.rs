@@ -251,7 +251,7 @@ impl Driver<'_> {
         let by_proxy = conn.proxy.as_ref().is_some_and(|proxy| proxy.abort_kind().is_some());
         let crashed = {
             let log = self.state.log.lock();
-            log.book.ledger.crashed_at.last().is_some_and(|at| *at >= conn.opened_at)
+            log.book.tracker.crashed_at.last().is_some_and(|at| *at >= conn.opened_at)
         };
         self.end_connection(match (by_proxy, crashed) {
             // The proxy aborted the connection, so to the broker it looks as if the client went away.
@@ -399,8 +399,8 @@ impl Driver<'_> {
             Op::Publish { topic, qos, retain, expiry_secs, pad, alias, count, clear } => {
                 self.run_client(|client, ctx| {
                     for _ in 0..count {
-                        let uid = client.publication(ctx.ledger, &topic, qos, retain, false);
-                        let publication = &mut ctx.ledger.publications[uid as usize];
+                        let uid = client.publication(ctx.tracker, &topic, qos, retain, false);
+                        let publication = &mut ctx.tracker.publications[uid as usize];
                         publication.expiry_secs = if client.spec.v5 { expiry_secs } else { 0 };
                         publication.clear = clear;
                         let body = if clear { 0 } else { mast_sim::facts::payload(publication, pad).len() };

@@ -2,7 +2,7 @@
 //! the order of its entries is the order of the events.
 //!
 //! The log wraps the simulator's `ClientHarness` (`book`), which holds the model clients and the facts: everything that
-//! they sent and received. The harness derives the expected broker state from the facts (`book.ledger`), and its
+//! they sent and received. The harness derives the expected broker state from the facts (`book.tracker`), and its
 //! oracles (`book.judges`) check each fact against that state. New facts are copied to the history file, so that the
 //! run can be checked again from the file alone.
 //!
@@ -42,7 +42,7 @@ impl SharedLog {
     /// Creates the history file at `path`, with `setup` as its first entry.
     pub fn new(path: &Path, setup: Setup) -> SharedLog {
         let mut book = ClientHarness::new(&setup.clients);
-        book.ledger.clustered = setup.clustered;
+        book.tracker.clustered = setup.clustered;
         let file = File::create(path).expect("a history can be written here");
         let file = BufWriter::with_capacity(BUFFER_BYTES, file);
         let mut log = Log { book, file, written: (0, 0), began: Instant::now(), failed: false };
@@ -102,7 +102,7 @@ impl Log {
     /// Records a fault that may make the store refuse commits or time out, such as a full disk. From then on, the
     /// oracles accept the outcomes that a store failure can cause.
     pub fn trouble(&mut self, why: String) {
-        self.book.ledger.store_failed = true;
+        self.book.tracker.store_failed = true;
         let now = self.now();
         self.write(now, Entry::StoreTrouble(why));
     }
@@ -119,7 +119,7 @@ impl Log {
     /// `last` attempt.
     pub fn at_rest(&mut self, drops: BTreeMap<String, u64>, last: bool) -> Option<String> {
         let now = self.now();
-        self.book.ledger.now = now;
+        self.book.tracker.now = now;
         let rest = self.book.observed_final_state(&drops);
         self.book.at_rest(&rest);
         // Take the failure out of the oracles, so that a later attempt can still pass.
@@ -139,9 +139,9 @@ impl Log {
     /// violation. Publications come first, because facts refer to them.
     fn write_new_entries(&mut self, now: u64) {
         let (publications_written, facts_written) = self.written;
-        self.written = (self.book.ledger.publications.len(), self.book.facts.len());
+        self.written = (self.book.tracker.publications.len(), self.book.facts.len());
         for at in publications_written..self.written.0 {
-            let publication = self.book.ledger.publications[at].clone();
+            let publication = self.book.tracker.publications[at].clone();
             self.write(now, Entry::Publication(publication));
         }
         for at in facts_written..self.written.1 {

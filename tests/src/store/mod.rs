@@ -124,9 +124,9 @@ impl StoreUnderTest for Threaded {
 
     fn trim(&mut self) {
         // Wait for two maintenance rounds, because the first may have started before this call.
-        let rounds = self.client.stats().keeper_rounds + 2;
-        while self.client.stats().keeper_rounds < rounds {
-            self.client.wake_keeper();
+        let rounds = self.client.stats().maintenance_rounds + 2;
+        while self.client.stats().maintenance_rounds < rounds {
+            self.client.wake_maintenance();
             std::thread::yield_now();
         }
     }

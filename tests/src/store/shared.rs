@@ -55,7 +55,7 @@ pub fn options(servers: &Servers, root: &str, node: &str) -> NatsOptions {
     options.root = root.to_owned();
     options.replicas = urls.len() as u8;
     options.max_bytes = 64 << 20;
-    options.start_patience = Duration::from_secs(60);
+    options.start_timeout = Duration::from_secs(60);
     options
 }
 

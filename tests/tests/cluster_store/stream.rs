@@ -83,7 +83,7 @@ fn opening_the_store_raises_the_replica_count_but_never_lowers_it() {
 #[test]
 fn opening_the_store_reports_a_server_without_jetstream() {
     let servers = Servers::without_jetstream();
-    let options = NatsOptions { start_patience: Duration::from_secs(3), ..options(&servers, "mast", "a") };
+    let options = NatsOptions { start_timeout: Duration::from_secs(3), ..options(&servers, "mast", "a") };
     let sinks = EventCollector::default().sinks();
     let opened = NatsStore::open(options, log_settings(), &mut |_| Ok(Registry::default()), sinks);
     let Err(error) = opened else { panic!("the store opened") };

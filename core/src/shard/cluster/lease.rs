@@ -12,7 +12,7 @@ use crate::codec::Reason;
 use crate::ids::{ConnId, NodeId, ShardIx};
 use crate::invariant::DebugExpect;
 use crate::peer::PeerMsg;
-use crate::peer::sequenced::Letter;
+use crate::peer::sequenced::SequencedMessage;
 use crate::pending::ops::Op;
 use crate::pending::timer::Timer;
 use crate::quota::nodes;
@@ -43,14 +43,16 @@ const GROUP_LEASE_MS: u64 = 5000;
 impl Shard {
     /// Handles a sequenced message from a shard of another node. If that shard has restarted the link, the
     /// group memberships that used it are renewed first.
-    pub(crate) fn link_message(&mut self, from: NodeId, shard: ShardIx, letter: Letter) {
+    pub(crate) fn link_message(&mut self, from: NodeId, shard: ShardIx, sequenced: SequencedMessage) {
         let now = self.cx.clients.now.mono;
-        match self.cx.links.check_epoch((from, shard), &letter, now) {
+        match self.cx.links.check_epoch((from, shard), &sequenced, now) {
             Epoch::Current => {}
             Epoch::Contested => return,
             Epoch::Replaced(former) => self.groups.link_reset(&mut self.cx, &self.quotas, former),
         }
-        if let Some((sender, msg)) = self.cx.links.receive((from, shard), letter, now, &mut self.cx.effects) {
+        if let Some((sender, msg)) =
+            self.cx.links.receive((from, shard), sequenced, now, &mut self.cx.effects)
+        {
             self.handle_peer(sender, msg);
         }
     }

@@ -27,7 +27,7 @@ use crate::delivery::sharing;
 use crate::effect::{Effect, LogEvent};
 use crate::ids::{ConnId, NodeId, SessionId, SessionUid, TenantId};
 use crate::peer::GroupRef;
-use crate::peer::cast::Cast;
+use crate::peer::broadcast::Broadcast;
 use crate::peer::delivery::Outcome;
 use crate::pending::ops::Op;
 use crate::session::ClientKey;
@@ -179,7 +179,7 @@ impl Shard {
     pub(crate) fn review_directory(&mut self) {
         let Some(cluster) = self.cluster.as_mut() else { return };
         let now = self.cx.clients.now.mono;
-        let keep_ms = 2 * self.cx.clients.settings.gate_deadline_ms;
+        let keep_ms = 2 * self.cx.clients.settings.store_deadline_ms;
         cluster.remote_sessions.retain(|client, session| {
             now < session.seen.after_millis(keep_ms) || self.groups.has_orphans(client)
         });
@@ -394,7 +394,7 @@ impl Shard {
         let principal = session.principal().map(Box::from);
         // Other nodes may exist even if their leases are not visible yet.
         if self.cx.is_clustered() {
-            self.cx.effects.push(Effect::Cast(Cast::Claim { tenant, client, principal, at }));
+            self.cx.effects.push(Effect::Broadcast(Broadcast::Claim { tenant, client, principal, at }));
         }
     }
 
@@ -411,11 +411,11 @@ impl Shard {
     }
 
     /// Handles a broadcast from another node.
-    pub(crate) fn handle_broadcast(&mut self, from: NodeId, cast: Cast) {
-        match cast {
-            Cast::Route(message) => self.handle_routed(message),
-            Cast::Used(usage) => self.quotas.usage_reported(&mut self.cx, from, &usage),
-            Cast::Claim { tenant, client, principal, at } => {
+    pub(crate) fn handle_broadcast(&mut self, from: NodeId, broadcast_message: Broadcast) {
+        match broadcast_message {
+            Broadcast::Route(message) => self.handle_routed(message),
+            Broadcast::Used(usage) => self.quotas.usage_reported(&mut self.cx, from, &usage),
+            Broadcast::Claim { tenant, client, principal, at } => {
                 let Some(id) = self.cx.tenants.session_of(&(tenant, client)) else { return };
                 let Some(me) = self.cx.node() else { return };
                 let Some(session) = self.cx.clients.session(id) else { return };

@@ -13,7 +13,7 @@ use crate::conn::owner::OwnerStatus;
 use crate::effect::{Effect, LogEvent};
 use crate::ids::{ConnId, NodeId, SessionId, TenantId};
 use crate::invariant::DebugExpect;
-use crate::peer::cast::Cast;
+use crate::peer::broadcast::Broadcast;
 use crate::pending::ops::Op;
 use crate::pending::timer::Timer;
 use crate::persistence::cursor_pages::copy_from_page;
@@ -92,7 +92,7 @@ impl Shard {
             self.continue_connect(id, &admission);
         } else if let Some(cluster) = self.cluster.as_mut() {
             cluster.lookups_until =
-                self.cx.clients.now.mono.after_millis(2 * self.cx.clients.settings.gate_deadline_ms);
+                self.cx.clients.now.mono.after_millis(2 * self.cx.clients.settings.store_deadline_ms);
             self.cx.read(
                 Op::ConnectBarrier { conn: id, admission },
                 Read::Session { tenant: client.0, client: client.1 },
@@ -301,7 +301,7 @@ impl Shard {
         if takeover.awaits_owner {
             self.cx.arm_retry();
             let (tenant, client) = client.clone();
-            self.cx.effects.push(Effect::Cast(Cast::Claim {
+            self.cx.effects.push(Effect::Broadcast(Broadcast::Claim {
                 tenant,
                 client,
                 principal: record.principal.clone(),
@@ -590,7 +590,8 @@ impl Shard {
                     conn.quota_mut().set_moved(moves);
                 }
                 if let Some(id) = id {
-                    let at = self.cx.clients.now.mono.after_millis(self.cx.clients.settings.gate_deadline_ms);
+                    let at =
+                        self.cx.clients.now.mono.after_millis(self.cx.clients.settings.store_deadline_ms);
                     self.cx.set_timer(at, Timer::LoadedSession(id));
                 }
                 self.continue_connect(conn, &admission);

@@ -226,7 +226,7 @@ impl Shard {
             self.announce_restored();
         }
         self.delete_in_portions(orphans);
-        self.quotas.answer_early_requests(&mut self.cx);
+        self.quotas.respond_to_early_requests(&mut self.cx);
         assembled
     }
 

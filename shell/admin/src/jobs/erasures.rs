@@ -11,7 +11,7 @@ use mast_base::model::problem::Problem;
 use mast_base::model::records::Object;
 use mast_base::sync::lock;
 use mast_base::task;
-use mast_core::ask::{Answer, Ask};
+use mast_core::admin_request::{AdminRequest, AdminResponse};
 use mast_core::erasure::{Erasure, is_covered, retained_deletion};
 use mast_core::ids::TenantId;
 use mast_core::store::port::{Append, CommitResult, Refusal};
@@ -161,8 +161,9 @@ async fn delete_topic(
         if admin.control.is_unloaded(name) {
             return true;
         }
-        let read = Ask::Retained { tenant, cursor: Box::new(RetainedCursor::new(topic)), max: 1 };
-        let Ok((Answer::Retained { messages, .. }, _)) = admin.shard_rpc().request_home(tenant, read).await
+        let read = AdminRequest::Retained { tenant, cursor: Box::new(RetainedCursor::new(topic)), max: 1 };
+        let Ok((AdminResponse::Retained { messages, .. }, _)) =
+            admin.shard_rpc().request_home(tenant, read).await
         else {
             return false;
         };
@@ -259,7 +260,7 @@ impl Resource for ErasureObject {
         {
             store.log().clear_cache();
         }
-        admin.apply_shard_options().await?;
+        admin.apply_tenant_policies().await?;
         for name in changed {
             let object = ErasureObject::table(&admin.state()).get(&name).map(|stored| stored.value.clone());
             if let Some(object @ ErasureObject { tenant, client, filter, finished: None, .. }) = &object

@@ -3,7 +3,7 @@
 
 use crate::Admin;
 use mast_cluster::members::Members;
-use mast_core::ask::{Answer, Ask};
+use mast_core::admin_request::{AdminRequest, AdminResponse};
 use mast_core::cluster::node_key;
 use mast_core::ids::NodeId;
 use mast_core::store::port::{CommitResult, Expect, Write};
@@ -47,9 +47,10 @@ pub async fn recover(admin: &Admin, members: &Members) {
         }
     }
     let has_orphans = async || {
-        let counts = admin.shard_rpc().request_all(&Ask::Orphans).await;
-        counts
-            .is_ok_and(|counts| counts.iter().any(|response| matches!(response, Answer::Left { count: 1.. })))
+        let counts = admin.shard_rpc().request_all(&AdminRequest::Orphans).await;
+        counts.is_ok_and(|counts| {
+            counts.iter().any(|response| matches!(response, AdminResponse::Left { count: 1.. }))
+        })
     };
     if others.is_empty() && !has_orphans().await {
         return;

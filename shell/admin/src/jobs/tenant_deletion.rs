@@ -10,7 +10,7 @@ use mast_base::model::records::TenantObject;
 use mast_base::sync::lock;
 use mast_base::task;
 use mast_cluster::members::{DeletionStep, Question, Recipients, Reply, token_of};
-use mast_core::ask::Answer;
+use mast_core::admin_request::AdminResponse;
 use mast_core::ids::{NodeId, TenantId};
 use mast_core::store::port::{CommitResult, Expect, Write};
 use mast_core::store::position::Seq;
@@ -110,7 +110,7 @@ async fn perform(admin: &Arc<Admin>, name: &str, action: Action) -> Result<Outco
     match action {
         Action::QueryShard(shard, ask) => {
             return match admin.shard_rpc().request(shard, ask).await.map_err(|_| Problem::slow())?.0 {
-                Answer::Failed(result) => Err(Problem::not_stored(&result)),
+                AdminResponse::Failed(result) => Err(Problem::not_stored(&result)),
                 response => Ok(Outcome::Shard(response)),
             };
         }

@@ -2,7 +2,7 @@
 
 use super::shard_rpc::TimedOut;
 use crate::Admin;
-use mast_core::ask::{Answer, Ask, SessionFilter};
+use mast_core::admin_request::{AdminRequest, AdminResponse, SessionFilter};
 use mast_core::codec::Reason;
 use mast_core::identity::CONNECTOR_PREFIX;
 use mast_core::ids::{ShardIx, TenantId};
@@ -28,8 +28,8 @@ pub async fn evict(admin: &Arc<Admin>, bans: &Bans, of: Option<&str>) -> Result<
         let Some(tenant) = admin.control.tenant(&name) else { continue };
         for shard in 0..admin.shard_rpc().shards() {
             for client in banned_on(admin, bans, (&name, tenant), ShardIx(shard)).await? {
-                let ask = Ask::Disconnect { tenant, client, reason: Reason::ADMINISTRATIVE_ACTION };
-                if matches!(admin.shard_rpc().request(ShardIx(shard), ask).await?.0, Answer::Done) {
+                let ask = AdminRequest::Disconnect { tenant, client, reason: Reason::ADMINISTRATIVE_ACTION };
+                if matches!(admin.shard_rpc().request(ShardIx(shard), ask).await?.0, AdminResponse::Done) {
                     disconnected += 1;
                 }
             }
@@ -49,8 +49,9 @@ async fn banned_on(
     let mut from = Some(0);
     while let Some(at) = from {
         let filter = SessionFilter { connected: Some(true), ..SessionFilter::default() };
-        let ask = Ask::Sessions { tenant, from: at, max: SESSIONS_PER_REQUEST, filter };
-        let (Answer::Sessions { sessions, next }, peers) = admin.shard_rpc().request(shard, ask).await?
+        let ask = AdminRequest::Sessions { tenant, from: at, max: SESSIONS_PER_REQUEST, filter };
+        let (AdminResponse::Sessions { sessions, next }, peers) =
+            admin.shard_rpc().request(shard, ask).await?
         else {
             break;
         };

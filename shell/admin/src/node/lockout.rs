@@ -6,8 +6,8 @@ use crate::Admin;
 use crate::objects::bans::REVOCATION_PREFIX;
 use mast_base::model::records::UserObject;
 use mast_config::bans::{Ban, Banned};
-use mast_core::ask::lockout::{Lockout, LockoutAction};
-use mast_core::ask::{Answer, Ask, SessionFilter};
+use mast_core::admin_request::lockout::{Lockout, LockoutAction};
+use mast_core::admin_request::{AdminRequest, AdminResponse, SessionFilter};
 use mast_core::identity::publisher_of;
 use mast_core::ids::ShardIx;
 use std::collections::{BTreeMap, BTreeSet};
@@ -75,8 +75,9 @@ async fn lock_out(admin: &Admin, tenants: BTreeMap<String, Targets>) -> Result<(
     for _ in 0..MAX_ATTEMPTS {
         let mut unfinished = Vec::new();
         for (shard, request) in requests {
-            let (response, _) = admin.shard_rpc().request(shard, Ask::Lockout(request.clone())).await?;
-            if matches!(response, Answer::Busy) {
+            let (response, _) =
+                admin.shard_rpc().request(shard, AdminRequest::Lockout(request.clone())).await?;
+            if matches!(response, AdminResponse::Busy) {
                 unfinished.push((shard, request));
             }
         }
@@ -105,8 +106,14 @@ async fn requests_for(
         let shard = ShardIx(shard);
         let mut from = Some(0);
         while let Some(at) = from {
-            let ask = Ask::Sessions { tenant, from: at, max: SESSIONS_PER_REQUEST, filter: filter.clone() };
-            let (Answer::Sessions { sessions, next }, _) = admin.shard_rpc().request(shard, ask).await?
+            let ask = AdminRequest::Sessions {
+                tenant,
+                from: at,
+                max: SESSIONS_PER_REQUEST,
+                filter: filter.clone(),
+            };
+            let (AdminResponse::Sessions { sessions, next }, _) =
+                admin.shard_rpc().request(shard, ask).await?
             else {
                 break;
             };

@@ -14,6 +14,6 @@ mod plan_policies;
 pub(crate) mod policies;
 pub mod request_pools;
 pub mod session_owners;
-pub mod shard_options;
+pub mod shard_config;
 pub mod shard_rpc;
 pub(crate) mod traces;

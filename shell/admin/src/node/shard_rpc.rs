@@ -1,6 +1,6 @@
 //! The RPC client through which admin code sends requests to this node's shards and awaits their responses.
 
-use mast_core::ask::{Answer, Ask};
+use mast_core::admin_request::{AdminRequest, AdminResponse};
 use mast_core::conn::handshake::shard_of;
 use mast_core::ids::{NodeId, ShardIx, TenantId};
 use mast_core::store::port::Restored;
@@ -15,7 +15,7 @@ use tokio::sync::oneshot;
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// A shard's response, and the peer address of each session in it.
-pub type ShardResponse = (Answer, Vec<Box<str>>);
+pub type ShardResponse = (AdminResponse, Vec<Box<str>>);
 
 /// Requests that await a shard's response.
 #[derive(Debug, Default)]
@@ -38,7 +38,7 @@ impl PendingRequests {
     }
 
     /// Completes the request `token` with a shard's response.
-    pub fn complete(&self, token: u64, response: Answer, peers: Vec<Box<str>>) {
+    pub fn complete(&self, token: u64, response: AdminResponse, peers: Vec<Box<str>>) {
         let reply = self.open.lock().unwrap_or_else(PoisonError::into_inner).1.remove(&token);
         if let Some(reply) = reply {
             // The requester may have timed out.
@@ -69,10 +69,10 @@ impl ShardRpc {
     }
 
     /// Sends a request to one shard and waits for the response.
-    pub async fn request(&self, shard: ShardIx, request: Ask) -> Result<ShardResponse, TimedOut> {
+    pub async fn request(&self, shard: ShardIx, request: AdminRequest) -> Result<ShardResponse, TimedOut> {
         let mailbox = self.mailboxes.get(usize::from(shard.0)).ok_or(TimedOut)?;
         let (token, response) = self.pending.begin();
-        mailbox.push(ShardMessage::Ask(token, request));
+        mailbox.push(ShardMessage::AdminRequest(token, request));
         let response = tokio::time::timeout(REQUEST_TIMEOUT, response).await;
         self.pending.forget(token);
         response.map_err(|_| TimedOut)?.map_err(|_| TimedOut)
@@ -83,13 +83,17 @@ impl ShardRpc {
         &self,
         (tenant, spread): (TenantId, bool),
         client: &str,
-        request: Ask,
+        request: AdminRequest,
     ) -> Result<ShardResponse, TimedOut> {
         self.request(shard_of(tenant, client, self.shards(), spread), request).await
     }
 
     /// Sends a request to a tenant's home shard, which holds its retained messages.
-    pub async fn request_home(&self, tenant: TenantId, request: Ask) -> Result<ShardResponse, TimedOut> {
+    pub async fn request_home(
+        &self,
+        tenant: TenantId,
+        request: AdminRequest,
+    ) -> Result<ShardResponse, TimedOut> {
         self.request(shard_of(tenant, "", self.shards(), false), request).await
     }
 
@@ -122,20 +126,23 @@ impl ShardRpc {
     /// # Errors
     /// A shard did not respond in time.
     pub async fn connections(&self) -> Result<u64, TimedOut> {
-        let responses = self.request_all(&Ask::Connections).await?;
-        Ok(responses.iter().map(|response| if let Answer::Connections(n) = response { *n } else { 0 }).sum())
+        let responses = self.request_all(&AdminRequest::Connections).await?;
+        Ok(responses
+            .iter()
+            .map(|response| if let AdminResponse::Connections(n) = response { *n } else { 0 })
+            .sum())
     }
 
     /// This edge's ID, and the IDs of all edges with a lease. It fails on a single node.
     pub(crate) async fn leases(&self) -> Result<(NodeId, Vec<NodeId>), TimedOut> {
-        match self.request(ShardIx(0), Ask::Nodes).await?.0 {
-            Answer::Nodes { own, there: leased } => Ok((own, leased)),
+        match self.request(ShardIx(0), AdminRequest::Nodes).await?.0 {
+            AdminResponse::Nodes { own, there: leased } => Ok((own, leased)),
             _ => Err(TimedOut),
         }
     }
 
     /// Sends a request to each shard in turn, and returns all responses.
-    pub async fn request_all(&self, request: &Ask) -> Result<Vec<Answer>, TimedOut> {
+    pub async fn request_all(&self, request: &AdminRequest) -> Result<Vec<AdminResponse>, TimedOut> {
         let mut responses = Vec::new();
         for shard in 0..self.shards() {
             responses.push(self.request(ShardIx(shard), request.clone()).await?.0);

@@ -184,25 +184,25 @@ impl Declaration for StreamObject {
 
 impl Resource for GroupObject {
     async fn reconcile(admin: &Arc<Admin>, _: Cause<'_>) -> Result<(), Problem> {
-        admin.apply_shard_options().await
+        admin.apply_tenant_policies().await
     }
 }
 
 impl Resource for PresenceObject {
     async fn reconcile(admin: &Arc<Admin>, _: Cause<'_>) -> Result<(), Problem> {
-        admin.apply_shard_options().await
+        admin.apply_tenant_policies().await
     }
 }
 
 impl Resource for ReceiptsObject {
     async fn reconcile(admin: &Arc<Admin>, _: Cause<'_>) -> Result<(), Problem> {
-        admin.apply_shard_options().await
+        admin.apply_tenant_policies().await
     }
 }
 
 impl Resource for SparkplugObject {
     async fn reconcile(admin: &Arc<Admin>, _: Cause<'_>) -> Result<(), Problem> {
-        admin.apply_shard_options().await
+        admin.apply_tenant_policies().await
     }
 }
 
@@ -211,9 +211,9 @@ impl Resource for StreamObject {
         if cause.changes_state() {
             let streams = all_streams(&admin.state());
             admin.control.store().set_streams(&streams);
-            admin.shard_options.note_streams_changed();
+            admin.shard_config.note_streams_changed();
         }
-        admin.apply_shard_options().await
+        admin.apply_tenant_policies().await
     }
 }
 
@@ -359,7 +359,7 @@ pub async fn maintain(admin: Arc<Admin>) {
             );
         }
     }
-    let mut changes = admin.shard_options.watch_streams();
+    let mut changes = admin.shard_config.watch_streams();
     loop {
         if admin.state().streams.is_empty() && changes.changed().await.is_err() {
             return;

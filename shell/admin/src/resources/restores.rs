@@ -15,7 +15,7 @@ impl Resource for RestoreObject {
             admin.control.close_for_restore(name);
         }
         // An edge takes the restored sessions over now.
-        admin.apply_shard_options().await?;
+        admin.apply_tenant_policies().await?;
         let mut has_opened = false;
         for name in admin.control.closed_for_restore() {
             // The lock keeps another restore's marker from arriving in between.

@@ -88,7 +88,7 @@ impl Admin {
             // With invalid settings, every request fails.
             let cache_ttl =
                 self.control.auth.identities().authorization(tenant).map(|service| service.cache_ttl());
-            self.shard_options
+            self.shard_config
                 .set_service(tenant, revision.map(|revision| (revision, cache_ttl.unwrap_or_default())));
         }
     }
@@ -119,7 +119,7 @@ impl Resource for IdentityObject {
             }
         };
         task::spawn_blocking(apply).await.map_err(|_| Problem::slow())?;
-        if has_service { admin.apply_shard_options().await } else { Ok(()) }
+        if has_service { admin.apply_tenant_policies().await } else { Ok(()) }
     }
 }
 

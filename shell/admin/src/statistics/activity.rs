@@ -4,8 +4,8 @@ use crate::Admin;
 use crate::changes::scheduling::Requester;
 use mast_base::model::problem::Problem;
 use mast_base::ticks::until_tick;
-use mast_core::ask::inspect::{Inspected, Inspection};
-use mast_core::ask::{Answer, Ask};
+use mast_core::admin_request::inspect::{Inspected, Inspection};
+use mast_core::admin_request::{AdminRequest, AdminResponse};
 use mast_core::ids::{ShardIx, TenantId};
 use mast_obs::activity::Tables;
 use std::collections::HashMap;
@@ -38,8 +38,12 @@ async fn collect(admin: &Admin) -> Result<(), Problem> {
         let mut next = Some(0);
         while let Some(from) = next.take() {
             // Any request makes a shard report its events.
-            let request = if is_due { Ask::Inspect(Inspection::CollectTraffic { from }) } else { Ask::Fence };
-            if let Answer::Inspected(Inspected::Meters(_, rest)) =
+            let request = if is_due {
+                AdminRequest::Inspect(Inspection::CollectTraffic { from })
+            } else {
+                AdminRequest::Fence
+            };
+            if let AdminResponse::Inspected(Inspected::Meters(_, rest)) =
                 admin.shard_rpc().request(shard, request).await.map_err(|_| Problem::slow())?.0
             {
                 next = rest;

@@ -8,7 +8,7 @@ use futures_util::StreamExt;
 use mast_base::model::problem::Problem;
 use mast_base::sync::lock;
 use mast_base::task;
-use mast_core::ask::{Answer, Ask, SessionFilter, SessionInfo};
+use mast_core::admin_request::{AdminRequest, AdminResponse, SessionFilter, SessionInfo};
 use mast_core::ids::{ShardIx, TenantId};
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::{Arc, Mutex};
@@ -52,9 +52,12 @@ pub async fn each_session(
     for shard in (0..admin.shard_rpc().shards()).map(ShardIx) {
         let mut slot = Some(0);
         while let Some(from) = slot {
-            let Ok((Answer::Sessions { sessions, next }, peers)) = admin
+            let Ok((AdminResponse::Sessions { sessions, next }, peers)) = admin
                 .shard_rpc()
-                .request(shard, Ask::Sessions { tenant, from, max: u32::MAX, filter: filter.clone() })
+                .request(
+                    shard,
+                    AdminRequest::Sessions { tenant, from, max: u32::MAX, filter: filter.clone() },
+                )
                 .await
             else {
                 return Err(Problem::slow());
@@ -77,8 +80,12 @@ async fn recount(admin: Arc<Admin>, tenant: TenantId, count: watch::Sender<Count
     count.send_modify(|count| count.logged.retain(|client, _| behind.contains(client)));
     // `ask_of` sends a request to the client's shard. In this response, `lag` counts only the session's own messages.
     let count_client = |client: Box<str>| async move {
-        if let Ok((Answer::Session(info), _)) = admin
-            .request_for_client(tenant, &client, Ask::SessionWithBacklog { tenant, client: client.clone() })
+        if let Ok((AdminResponse::Session(info), _)) = admin
+            .request_for_client(
+                tenant,
+                &client,
+                AdminRequest::SessionWithBacklog { tenant, client: client.clone() },
+            )
             .await
         {
             count.send_modify(|count| {

@@ -10,7 +10,7 @@ use crate::state::{Kind, State};
 use crate::{Admin, SELF};
 use mast_base::model::problem::Problem;
 use mast_base::sync::lock;
-use mast_core::ask::{Answer, Ask};
+use mast_core::admin_request::{AdminRequest, AdminResponse};
 use mast_core::ids::TenantId;
 use mast_core::sys::DROPS;
 use mast_core::sys::drops::TenantDrops;
@@ -169,8 +169,10 @@ pub async fn of(admin: &Admin, name: &str, tenant: TenantId) -> Result<DropsObje
 /// The tenants for which [`of`] may have entries. It costs as much as one call of that.
 pub async fn affected_tenants(admin: &Admin) -> Result<BTreeSet<String>, Problem> {
     let mut ids = Vec::from_iter(lock(&admin.drops.noted).keys().copied());
-    for response in admin.shard_rpc().request_all(&Ask::DropSums).await.map_err(|_| Problem::slow())? {
-        if let Answer::DropSums(sums) = response {
+    for response in
+        admin.shard_rpc().request_all(&AdminRequest::DropSums).await.map_err(|_| Problem::slow())?
+    {
+        if let AdminResponse::DropSums(sums) = response {
             ids.extend(sums.into_iter().filter(|(_, count)| *count > 0).map(|(tenant, _)| tenant));
         }
     }
@@ -195,9 +197,9 @@ async fn of_node(admin: &Admin, name: &str, tenant: TenantId) -> Result<DropsObj
         all.add_object(noted);
     }
     let responses =
-        admin.shard_rpc().request_all(&Ask::Drops { tenant }).await.map_err(|_| Problem::slow())?;
+        admin.shard_rpc().request_all(&AdminRequest::Drops { tenant }).await.map_err(|_| Problem::slow())?;
     for response in responses {
-        if let Answer::Drops(Some(drops)) = response {
+        if let AdminResponse::Drops(Some(drops)) = response {
             all.add(&drops);
         }
     }
@@ -220,8 +222,10 @@ struct SavedSums(Mutex<BTreeMap<TenantId, u64>>);
 impl SavedSums {
     async fn changed(&self, admin: &Admin) -> Result<Vec<Changed>, Problem> {
         let mut sums: BTreeMap<TenantId, u64> = BTreeMap::new();
-        for response in admin.shard_rpc().request_all(&Ask::DropSums).await.map_err(|_| Problem::slow())? {
-            if let Answer::DropSums(own) = response {
+        for response in
+            admin.shard_rpc().request_all(&AdminRequest::DropSums).await.map_err(|_| Problem::slow())?
+        {
+            if let AdminResponse::DropSums(own) = response {
                 for (tenant, count) in own {
                     *sums.entry(tenant).or_default() += count;
                 }

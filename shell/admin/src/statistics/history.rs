@@ -3,8 +3,8 @@
 use crate::Admin;
 use mast_base::model::problem::Problem;
 use mast_base::sync::lock;
-use mast_core::ask::inspect::{Inspected, Inspection};
-use mast_core::ask::{Answer, Ask};
+use mast_core::admin_request::inspect::{Inspected, Inspection};
+use mast_core::admin_request::{AdminRequest, AdminResponse};
 use mast_obs::metrics::Samples;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, VecDeque};
@@ -127,7 +127,7 @@ impl History {
 async fn measure(admin: &Admin) -> Result<BTreeMap<String, Sample>, Problem> {
     let responses = admin
         .shard_rpc()
-        .request_all(&Ask::Inspect(Inspection::Totals))
+        .request_all(&AdminRequest::Inspect(Inspection::Totals))
         .await
         .map_err(|_| Problem::slow())?;
     let (registry, mut samples) = (admin.control.registry(), BTreeMap::<String, Sample>::new());
@@ -138,11 +138,11 @@ async fn measure(admin: &Admin) -> Result<BTreeMap<String, Sample>, Problem> {
     };
     add(ALL, Sample::default());
     for response in responses {
-        let Answer::Inspected(Inspected::Totals(tenants)) = response else { continue };
+        let AdminResponse::Inspected(Inspected::Totals(tenants)) = response else { continue };
         for (name, totals) in
             tenants.into_iter().filter_map(|(id, totals)| Some((registry.name(id)?, totals)))
         {
-            let mast_core::ask::inspect::Totals {
+            let mast_core::admin_request::inspect::Totals {
                 connections,
                 sessions,
                 subscriptions,

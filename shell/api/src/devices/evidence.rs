@@ -9,8 +9,8 @@ use mast_admin::objects::bans::REVOCATION_PREFIX;
 use mast_admin::objects::drops::DropEntry;
 use mast_base::model::declared::StreamObject;
 use mast_base::model::problem::Problem;
-use mast_core::ask::inspect::{Inspected, Inspection};
-use mast_core::ask::{Answer, Ask};
+use mast_core::admin_request::inspect::{Inspected, Inspection};
+use mast_core::admin_request::{AdminRequest, AdminResponse};
 use mast_core::ids::TenantId;
 use mast_core::time::Wall;
 use mast_net::auth::BanCandidate;
@@ -168,12 +168,12 @@ fn ban_of(caller: &Caller, subject: &Subject<'_>) -> Option<DeviceBan> {
 }
 
 async fn denials_of(admin: &Admin, subject: &Subject<'_>) -> Result<Vec<DeviceDenial>, Problem> {
-    let request = Ask::Denials { tenant: subject.tenant_id };
+    let request = AdminRequest::Denials { tenant: subject.tenant_id };
     let (response, _) = admin
         .request_for_client(subject.tenant_id, subject.client, request)
         .await
         .map_err(|_| Problem::slow())?;
-    let Answer::Denials(all) = response else { return Ok(Vec::new()) };
+    let AdminResponse::Denials(all) = response else { return Ok(Vec::new()) };
     let own = all.iter().filter(|denied| *denied.client_id == *subject.client).map(|denied| DeviceDenial {
         action: denied.access.as_str().to_owned(),
         topic: denied.topic.to_string(),

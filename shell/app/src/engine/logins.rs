@@ -4,7 +4,7 @@ use arc_swap::ArcSwapOption;
 use mast_admin::Admin;
 use mast_admin::node::session_owners;
 use mast_base::clock::Clock;
-use mast_core::conn::handshake::AuthQuestion;
+use mast_core::conn::handshake::CredentialCheck;
 use mast_core::conn::owner::{OwnerCheck, OwnerStatus};
 use mast_core::conn::service::{Decision, ServiceRequest};
 use mast_core::ids::{OpId, TenantId};
@@ -41,7 +41,7 @@ impl ShardLogins {
 }
 
 impl TenantLogins for ShardLogins {
-    fn reauthenticate(&self, op: OpId, tenant: Option<TenantId>, question: AuthQuestion) {
+    fn reauthenticate(&self, op: OpId, tenant: Option<TenantId>, question: CredentialCheck) {
         let ShardLogins { authenticator, runtime, mailbox, clock, .. } = self.clone();
         runtime.spawn(async move {
             mailbox.push(ShardMessage::Auth(

@@ -74,7 +74,7 @@ pub(super) fn open_cluster_store(
         match result {
             // The store gives up earlier only on an error that waiting cannot fix.
             Err(error @ mast_nats::NatsError::NoJetStream(_))
-                if started.elapsed() >= clustered.stream.start_patience =>
+                if started.elapsed() >= clustered.stream.start_timeout =>
             {
                 mast_base::warn!("waiting for the cluster: {error}");
             }

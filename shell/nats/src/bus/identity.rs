@@ -5,10 +5,10 @@
 //! discards a message unless its own tenant has the same suffix, or both have none.
 
 use crate::shared::Shared;
-use mast_core::cluster::wire::Mail;
+use mast_core::cluster::wire::NodeMessage;
 use mast_core::ids::TenantId;
 use mast_core::peer::PeerMsg;
-use mast_core::peer::cast::Cast;
+use mast_core::peer::broadcast::Broadcast;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
 
@@ -28,14 +28,14 @@ impl Identities {
     }
 
     /// The suffix that a message must carry, which may be empty. `None` if its tenant has been removed.
-    fn suffix(&self, mail: &Mail) -> Option<&[u8]> {
-        let Some((tokens, tenant)) = self.tokens.as_ref().zip(owner(mail)) else { return Some(&[]) };
+    fn suffix(&self, node_message: &NodeMessage) -> Option<&[u8]> {
+        let Some((tokens, tenant)) = self.tokens.as_ref().zip(owner(node_message)) else { return Some(&[]) };
         Some(tokens.get(&tenant)?.split_once('=').map_or("", |(_, suffix)| suffix).as_bytes())
     }
 
-    /// Puts the header, if `mail` needs one, before its encoding. `None` if its tenant has been removed.
-    pub fn add_header(&self, mail: &Mail, encoded: Vec<u8>) -> Option<Vec<u8>> {
-        let suffix = self.suffix(mail)?;
+    /// Puts the header, if `node_message` needs one, before its encoding. `None` if its tenant has been removed.
+    pub fn add_header(&self, node_message: &NodeMessage, encoded: Vec<u8>) -> Option<Vec<u8>> {
+        let suffix = self.suffix(node_message)?;
         if suffix.is_empty() {
             return Some(encoded);
         }
@@ -44,8 +44,8 @@ impl Identities {
     }
 
     /// Whether a message that arrived with `suffix` belongs to the tenant for which it was decoded.
-    pub fn matches(&self, mail: &Mail, suffix: &[u8]) -> bool {
-        self.suffix(mail) == Some(suffix)
+    pub fn matches(&self, node_message: &NodeMessage, suffix: &[u8]) -> bool {
+        self.suffix(node_message) == Some(suffix)
     }
 }
 
@@ -58,11 +58,11 @@ pub(super) fn split_header(bytes: &[u8]) -> (&[u8], &[u8]) {
 }
 
 /// The tenant whose publishes a message carries or requests. Claims and usage do neither.
-pub(super) fn owner(mail: &Mail) -> Option<TenantId> {
-    match mail {
-        Mail::Cast(Cast::Route(message)) => Some(message.tenant),
-        Mail::Cast(Cast::Claim { .. } | Cast::Used(_)) => None,
-        Mail::Letter { letter, .. } => match letter.msg.as_deref()? {
+pub(super) fn owner(node_message: &NodeMessage) -> Option<TenantId> {
+    match node_message {
+        NodeMessage::Broadcast(Broadcast::Route(message)) => Some(message.tenant),
+        NodeMessage::Broadcast(Broadcast::Claim { .. } | Broadcast::Used(_)) => None,
+        NodeMessage::Sequenced { sequenced, .. } => match sequenced.msg.as_deref()? {
             PeerMsg::GroupJoin(join) => Some(join.tenant),
             PeerMsg::GroupDeliver { message, .. } => Some(message.tenant),
             _ => None,

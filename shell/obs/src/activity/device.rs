@@ -3,7 +3,7 @@
 use super::Recent;
 use super::table::Entry;
 use mast_core::activity::Counts;
-use mast_core::ask::Disconnected;
+use mast_core::admin_request::Disconnected;
 use mast_core::codec::Version;
 use mast_core::time::Wall;
 use std::net::IpAddr;

@@ -288,7 +288,7 @@ impl ActivityLog {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use mast_core::ask::Disconnected;
+    use mast_core::admin_request::Disconnected;
 
     #[test]
     fn a_flood_of_names_displaces_neither_another_tenant_nor_a_device_that_has_connected() {

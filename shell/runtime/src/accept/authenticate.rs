@@ -8,7 +8,7 @@ use mast_base::task;
 use mast_config::bans::{Ban, Banned};
 use mast_config::{Authenticator as Link, Config, Listener};
 use mast_core::codec::Reason;
-use mast_core::conn::handshake::{Admission, AuthAnswer, AuthQuestion, Claims, Identity};
+use mast_core::conn::handshake::{Admission, AuthOutcome, Claims, CredentialCheck, Identity};
 use mast_core::conn::service::{Decision, ServiceRequest};
 use mast_core::identity::{CONNECTOR_PREFIX, RESERVED_USER_REASON, is_reserved_user};
 use mast_core::ids::TenantId;
@@ -146,26 +146,26 @@ impl Authenticator {
 
     /// Runs one step of a client's authentication. `state` is the same for all steps of a connection. `ip` is `None` for
     /// Unix sockets.
-    pub(crate) async fn answer_step(
+    pub(crate) async fn respond_to_step(
         &self,
-        (question, state): (AuthQuestion, &mut LoginState),
+        (credential_check, state): (CredentialCheck, &mut LoginState),
         config: &Config,
         listener: &Listener,
         (certificate, tls): (Option<&ClientCertificate>, Option<&TlsPeer>),
         ip: Option<IpAddr>,
         now: Now,
-    ) -> AuthAnswer {
+    ) -> AuthOutcome {
         let LoginState { exchange, file_login, is_from_http_proxy, port } = state;
         let origin = Origin { listener, tls, is_from_http_proxy: *is_from_http_proxy };
         let (mut diagnostics, chain) = (LoginDiagnostics::default(), self.state.chain(listener));
-        let (client_id, user, mut answer) = match question {
-            AuthQuestion::Password { client_id, .. } | AuthQuestion::Step { client_id, .. }
+        let (client_id, user, mut response) = match credential_check {
+            CredentialCheck::Password { client_id, .. } | CredentialCheck::Step { client_id, .. }
                 if client_id.starts_with(CONNECTOR_PREFIX) =>
             {
                 diagnostics.record("client_id", "it is reserved for connectors");
                 (client_id, None, refuse(Reason::CLIENT_IDENTIFIER_NOT_VALID))
             }
-            AuthQuestion::Step { client_id, method, data } if &*method == scram::METHOD => {
+            CredentialCheck::Step { client_id, method, data } if &*method == scram::METHOD => {
                 let login: Option<Box<str>> =
                     exchange.as_ref().map(|exchange| exchange.login.as_str().into());
                 let logins = self.state.logins_at(&listener.name).filter(|_| chain.contains(&Link::Password));
@@ -176,13 +176,13 @@ impl Authenticator {
                     data,
                     ip,
                 };
-                let answer = self.scram_step(step, exchange, now, &mut diagnostics);
-                if let (AuthAnswer::Accept { .. }, Some(logins), Some(name)) = (&answer, &logins, &login) {
+                let response = self.scram_step(step, exchange, now, &mut diagnostics);
+                if let (AuthOutcome::Accept { .. }, Some(logins), Some(name)) = (&response, &logins, &login) {
                     *file_login = FileLogin::find(logins, listener.tenant.as_deref(), name);
                 }
-                (client_id, login, answer)
+                (client_id, login, response)
             }
-            AuthQuestion::Password { client_id, username, password, version, clean_start } => {
+            CredentialCheck::Password { client_id, username, password, version, clean_start } => {
                 let given = Credentials {
                     user: username.as_deref(),
                     password: password.as_deref(),
@@ -201,17 +201,17 @@ impl Authenticator {
                     },
                 };
                 let certified = || certificate_user(config, &chain, certificate, tls);
-                let answer = self.login(given, origin, certified, now, &mut diagnostics, file_login).await;
-                (client_id, username, answer)
+                let response = self.login(given, origin, certified, now, &mut diagnostics, file_login).await;
+                (client_id, username, response)
             }
-            AuthQuestion::Step { client_id, method, data } => {
+            CredentialCheck::Step { client_id, method, data } => {
                 let token = data.as_deref();
-                let answer =
+                let response =
                     self.token_step(listener, &client_id, (&method, token), ip, now, &mut diagnostics).await;
-                (client_id, None, answer)
+                (client_id, None, response)
             }
         };
-        if let AuthAnswer::Accept { identity, .. } = &mut answer {
+        if let AuthOutcome::Accept { identity, .. } = &mut response {
             let own_list = listener.acl_file.is_some().then_some(&*listener.name);
             let clients = config.listener(&listener.name).map(|listener| &listener.clients);
             let mount_point = clients.and_then(|clients| clients.mount_point.as_deref());
@@ -223,9 +223,9 @@ impl Authenticator {
                     .insert(name.into(), value.into());
             }
         }
-        let answer = self.confine(answer, origin, &mut diagnostics);
-        let answer = self.ban_if_flapping(config, &client_id, answer, now, &mut diagnostics);
-        if matches!(answer, AuthAnswer::Refuse { .. }) {
+        let response = self.confine(response, origin, &mut diagnostics);
+        let response = self.ban_if_flapping(config, &client_id, response, now, &mut diagnostics);
+        if matches!(response, AuthOutcome::Refuse { .. }) {
             self.record_for_tenant(
                 origin,
                 Attempt::new(&client_id, user.as_deref(), ip, diagnostics.reasons),
@@ -233,7 +233,7 @@ impl Authenticator {
                 now,
             );
         }
-        answer
+        response
     }
 
     /// Determines the tenant of a refused login and records it for that tenant's admins. Recording runs in a separate task,
@@ -308,7 +308,7 @@ impl Authenticator {
         now: Now,
         diagnostics: &mut LoginDiagnostics,
         file_login: &mut Option<FileLogin>,
-    ) -> AuthAnswer {
+    ) -> AuthOutcome {
         let (client_id, ip) = (given.circumstances.client_id, given.source);
         // Check bans first, so that a banned client costs no password hash. The claimed user name counts only if every
         // authenticator in the chain would verify that same name.
@@ -356,7 +356,7 @@ impl Authenticator {
         ip: Option<IpAddr>,
         now: Now,
         diagnostics: &mut LoginDiagnostics,
-    ) -> AuthAnswer {
+    ) -> AuthOutcome {
         let by_tenant = self.issuing_tenant(listener, token.unwrap_or_default()).is_some();
         if method != JWT || !(by_tenant || self.state.chain(listener).contains(&Link::Jwt)) {
             let has_issuer =
@@ -385,12 +385,12 @@ impl Authenticator {
     pub async fn reauthenticate(
         &self,
         tenant: Option<TenantId>,
-        question: AuthQuestion,
+        credential_check: CredentialCheck,
         now: Now,
-    ) -> AuthAnswer {
+    ) -> AuthOutcome {
         let registry = self.registry.load_full();
         let tenant = tenant.and_then(|id| registry.name(id));
-        let AuthQuestion::Step { client_id, method, data } = question else {
+        let CredentialCheck::Step { client_id, method, data } = credential_check else {
             return refuse(Reason::BAD_AUTHENTICATION_METHOD);
         };
         if &*method == scram::METHOD {
@@ -473,18 +473,18 @@ impl Authenticator {
         &self,
         config: &Config,
         client_id: &str,
-        answer: AuthAnswer,
+        response: AuthOutcome,
         now: Now,
         diagnostics: &mut LoginDiagnostics,
-    ) -> AuthAnswer {
-        let AuthAnswer::Accept { identity, .. } = &answer else { return answer };
+    ) -> AuthOutcome {
+        let AuthOutcome::Accept { identity, .. } = &response else { return response };
         let registry = self.registry.load();
         let Some(tenant) = registry.name(identity.tenant).filter(|_| !client_id.is_empty()) else {
-            return answer;
+            return response;
         };
         let at = Duration::from_micros(now.mono.0);
         if !self.state.flapping.connected(&config.flapping, tenant, client_id, at) {
-            return answer;
+            return response;
         }
         let length = u64::try_from(config.flapping.ban.as_millis()).unwrap_or(u64::MAX);
         let ban = Ban {
@@ -516,7 +516,7 @@ impl Authenticator {
         ip: Option<IpAddr>,
         now: Now,
         diagnostics: &mut LoginDiagnostics,
-    ) -> AuthAnswer {
+    ) -> AuthOutcome {
         let proven = user.as_ref().and_then(|u| u.tenant.as_deref());
         let name = match (proven, listener_tenant) {
             // A tenant's listener refuses the users of other tenants, even with valid credentials.
@@ -546,7 +546,7 @@ impl Authenticator {
         }
         let mut identity = Identity::new(tenant, None);
         identity.claims.source = ip;
-        let Some(user) = user else { return AuthAnswer::Accept { identity, data: None } };
+        let Some(user) = user else { return AuthOutcome::Accept { identity, data: None } };
         if is_reserved_user(&user.name) || self.state.services().is_impersonated_by(&user.name) {
             diagnostics.record("user", RESERVED_USER_REASON);
             return refuse(Reason::NOT_AUTHORIZED);
@@ -562,7 +562,7 @@ impl Authenticator {
         identity.principal = Some(user.name.into_boxed_str());
         identity.expires = user.expires;
         identity.claims = Claims { source: ip, ..user.claims };
-        AuthAnswer::Accept { identity, data: None }
+        AuthOutcome::Accept { identity, data: None }
     }
 }
 
@@ -595,12 +595,12 @@ pub(super) const fn reason(denial: Denial) -> Reason {
     }
 }
 
-fn banned(diagnostics: &mut LoginDiagnostics) -> AuthAnswer {
+fn banned(diagnostics: &mut LoginDiagnostics) -> AuthOutcome {
     diagnostics.record("ban", "the client is banned");
     refuse(reason(Denial::Banned))
 }
 
 /// A refusal with this reason.
-pub(super) const fn refuse(reason: Reason) -> AuthAnswer {
-    AuthAnswer::Refuse { reason }
+pub(super) const fn refuse(reason: Reason) -> AuthOutcome {
+    AuthOutcome::Refuse { reason }
 }

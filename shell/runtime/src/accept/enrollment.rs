@@ -3,7 +3,7 @@
 use super::authenticate::{Authenticator, reason, refuse};
 use super::tenant_login::Origin;
 use mast_core::codec::Reason;
-use mast_core::conn::handshake::AuthAnswer;
+use mast_core::conn::handshake::AuthOutcome;
 use mast_core::time::Now;
 use mast_net::auth::enrollment::EnrollmentLogin;
 use mast_net::auth::{Credentials, Denial, LoginDiagnostics, User};
@@ -17,15 +17,15 @@ impl Authenticator {
         origin: Origin<'_>,
         now: Now,
         diagnostics: &mut LoginDiagnostics,
-    ) -> AuthAnswer {
+    ) -> AuthOutcome {
         let client_id = given.circumstances.client_id;
         let admits = |user: User, diagnostics: &mut LoginDiagnostics| -> Result<(), Denial> {
-            let answer = self.identify(given.tenant, Some(user), client_id, given.source, now, diagnostics);
-            match self.confine(answer, origin, diagnostics) {
-                AuthAnswer::Accept { .. } => Ok(()),
-                AuthAnswer::Refuse { reason: Reason::BANNED } => Err(Denial::Banned),
-                AuthAnswer::Refuse { reason: Reason::SERVER_UNAVAILABLE } => Err(Denial::Unavailable),
-                AuthAnswer::Refuse { .. } | AuthAnswer::Continue { .. } => Err(Denial::NotAuthorized),
+            let response = self.identify(given.tenant, Some(user), client_id, given.source, now, diagnostics);
+            match self.confine(response, origin, diagnostics) {
+                AuthOutcome::Accept { .. } => Ok(()),
+                AuthOutcome::Refuse { reason: Reason::BANNED } => Err(Denial::Banned),
+                AuthOutcome::Refuse { reason: Reason::SERVER_UNAVAILABLE } => Err(Denial::Unavailable),
+                AuthOutcome::Refuse { .. } | AuthOutcome::Continue { .. } => Err(Denial::NotAuthorized),
             }
         };
         let login = EnrollmentLogin {

@@ -12,7 +12,7 @@ use crate::accept::{Accepted, Acceptor, ActiveConfig};
 use futures_util::future::poll_immediate;
 use mast_config::{Config, Listener};
 use mast_core::codec::{Reason, Violation};
-use mast_core::conn::handshake::{Admission, AuthAnswer, AuthQuestion, Handshake, Progress, shard_of};
+use mast_core::conn::handshake::{Admission, AuthOutcome, CredentialCheck, Handshake, Progress, shard_of};
 use mast_core::rng::Rng;
 use mast_core::tenant::memory::OVER_SHARE;
 use mast_mailbox::{Arrival, FinalCheck, Permit};
@@ -69,7 +69,7 @@ struct PendingConnection {
     known_tenants: u32,
     admitted: Admitted,
     listener: Arc<Listener>,
-    in_force: Arc<ActiveConfig>,
+    active: Arc<ActiveConfig>,
 }
 
 impl Handshaker {
@@ -101,12 +101,12 @@ impl Handshaker {
         accepted: Accepted,
         mut admitted: Admitted,
         listener: Arc<Listener>,
-        in_force: Arc<ActiveConfig>,
+        active: Arc<ActiveConfig>,
     ) {
         let peer = accepted.peer.clone();
         let evicted = admitted.start_handshake();
         let result = tokio::select! {
-            done = self.try_run(accepted, admitted, listener, in_force) => done,
+            done = self.try_run(accepted, admitted, listener, active) => done,
             limit = evicted => Err(HandshakeError::Limit(limit)),
         };
         if let Err(error) = result {
@@ -160,7 +160,7 @@ impl Handshaker {
         accepted: Accepted,
         admitted: Admitted,
         listener: Arc<Listener>,
-        in_force: Arc<ActiveConfig>,
+        active: Arc<ActiveConfig>,
     ) -> Result<(), HandshakeError> {
         let Accepted { socket, ip, port, peer } = accepted;
         let mut pending = PendingConnection {
@@ -177,9 +177,9 @@ impl Handshaker {
             known_tenants: self.acceptor.authenticator.tenants().numbers(),
             admitted,
             listener,
-            in_force,
+            active,
         };
-        let limits = &pending.in_force.config.limits;
+        let limits = &pending.active.config.limits;
         let (step, connect_timeout) = (limits.handshake_timeout, limits.connect_timeout);
         let mut early = Vec::new();
         if pending.listener.proxy.is_some() {
@@ -195,7 +195,7 @@ impl Handshaker {
             timed("the WebSocket upgrade", step, Box::pin(self.upgrade(&mut pending, &mut early))).await?;
         }
         let clients =
-            pending.in_force.config.listener(&pending.listener.name).map(|listener| &listener.clients);
+            pending.active.config.listener(&pending.listener.name).map(|listener| &listener.clients);
         if let Some(prefix) = clients.and_then(|clients| clients.mount_point.as_ref()) {
             pending.transport.set_mount_point(prefix, &mut pending.mqtt)?;
         }
@@ -220,7 +220,7 @@ impl Handshaker {
         deadline: Instant,
     ) -> Result<Box<Admission>, HandshakeError> {
         let acceptor = &self.acceptor;
-        let mut machine = Handshake::new(Arc::clone(&pending.in_force.handshake), acceptor.clock.mono());
+        let mut machine = Handshake::new(Arc::clone(&pending.active.handshake), acceptor.clock.mono());
         let mut rng = Rng::new(mast_base::entropy::entropy()?);
         let mut mqtt = std::mem::take(&mut pending.mqtt);
         let mut raw = early;
@@ -242,29 +242,29 @@ impl Handshaker {
                             Box::pin(self.close_gracefully(pending)).await?;
                             return Err(HandshakeError::Violation(violation));
                         }
-                        Progress::Ask(question) => {
-                            if let Some(answer) = self.answer_service(&question, pending) {
-                                progress = machine.authenticated(answer, &mut out);
+                        Progress::Authenticate(credential_check) => {
+                            if let Some(response) = self.respond_to_service(&credential_check, pending) {
+                                progress = machine.authenticated(response, &mut out);
                                 continue;
                             }
-                            let (AuthQuestion::Password { client_id, .. }
-                            | AuthQuestion::Step { client_id, .. }) = &question;
+                            let (CredentialCheck::Password { client_id, .. }
+                            | CredentialCheck::Step { client_id, .. }) = &credential_check;
                             let client_id = client_id.clone();
                             let now = acceptor.clock.now();
                             let certificate = (pending.certificate.as_deref(), pending.tls_peer.as_deref());
                             // Boxed, so that sockets that never send a CONNECT do not pay for this future.
-                            let answer = Box::pin(acceptor.authenticator.answer_step(
-                                (question, &mut pending.login),
-                                &pending.in_force.config,
+                            let response = Box::pin(acceptor.authenticator.respond_to_step(
+                                (credential_check, &mut pending.login),
+                                &pending.active.config,
                                 &pending.listener,
                                 certificate,
                                 pending.ip,
                                 now,
                             ))
                             .await;
-                            progress = match self.exceeded_limit(&answer, pending, &client_id) {
+                            progress = match self.exceeded_limit(&response, pending, &client_id) {
                                 Some((reason, limit)) => machine.refuse_because(reason, limit, &mut out),
-                                None => machine.authenticated(answer, &mut out),
+                                None => machine.authenticated(response, &mut out),
                             };
                         }
                     }
@@ -282,12 +282,21 @@ impl Handshaker {
     }
 
     /// `None` unless the client claims to be a service.
-    fn answer_service(&self, question: &AuthQuestion, pending: &mut PendingConnection) -> Option<AuthAnswer> {
+    fn respond_to_service(
+        &self,
+        credential_check: &CredentialCheck,
+        pending: &mut PendingConnection,
+    ) -> Option<AuthOutcome> {
         let Acceptor { authenticator, clock, .. } = &*self.acceptor;
-        let (answer, login) =
-            authenticator.service_login(question, &pending.in_force.config, &self.name, pending.ip, clock)?;
+        let (response, login) = authenticator.service_login(
+            credential_check,
+            &pending.active.config,
+            &self.name,
+            pending.ip,
+            clock,
+        )?;
         pending.service = login;
-        Some(answer)
+        Some(response)
     }
 
     fn hand_over_service(
@@ -296,11 +305,9 @@ impl Handshaker {
         admission: Box<Admission>,
         login: ServiceLogin,
     ) -> Result<(), HandshakeError> {
-        let PendingConnection { socket, transport, peer, admitted, in_force, .. } = pending;
-        let peer = format!(
-            "{peer} ({})",
-            ClientText::new(&admission.client_id, in_force.config.limits.max_log_text)
-        );
+        let PendingConnection { socket, transport, peer, admitted, active, .. } = pending;
+        let peer =
+            format!("{peer} ({})", ClientText::new(&admission.client_id, active.config.limits.max_log_text));
         self.acceptor.authenticator.state.services().hand_over(ServiceConnection {
             login,
             listener: Arc::clone(&self.name),
@@ -316,17 +323,17 @@ impl Handshaker {
     /// Charges an accepted client to its tenant. Returns the reason code and Reason String if a limit refuses the client.
     fn exceeded_limit(
         &self,
-        answer: &AuthAnswer,
+        response: &AuthOutcome,
         pending: &mut PendingConnection,
         client_id: &str,
     ) -> Option<(Reason, &'static str)> {
         let Acceptor { authenticator, clock, .. } = &*self.acceptor;
-        match answer {
+        match response {
             // Its listener, certificate or login may be of a deleted tenant with the same name.
-            AuthAnswer::Accept { identity, .. } if identity.tenant.0 >= pending.known_tenants => {
+            AuthOutcome::Accept { identity, .. } if identity.tenant.0 >= pending.known_tenants => {
                 Some((Reason::NOT_AUTHORIZED, "the tenant was created after this connection"))
             }
-            AuthAnswer::Accept { identity, .. } => {
+            AuthOutcome::Accept { identity, .. } => {
                 if let Err(refusal) = pending.admitted.check_memory_of(identity.tenant) {
                     self.acceptor.log_refusal(&pending.peer, refusal);
                     authenticator.record_overload(identity, client_id, refusal.reason(), clock.now());
@@ -338,10 +345,10 @@ impl Handshaker {
                 authenticator.record_overload(identity, client_id, CONNECTION_SHARE_USED, clock.now());
                 Some((Reason::QUOTA_EXCEEDED, CONNECTION_SHARE_USED))
             }
-            AuthAnswer::Refuse { reason: Reason::QUOTA_EXCEEDED } => {
+            AuthOutcome::Refuse { reason: Reason::QUOTA_EXCEEDED } => {
                 Some((Reason::QUOTA_EXCEEDED, LOGINS_QUEUED))
             }
-            AuthAnswer::Refuse { .. } | AuthAnswer::Continue { .. } => None,
+            AuthOutcome::Refuse { .. } | AuthOutcome::Continue { .. } => None,
         }
     }
 
@@ -382,14 +389,14 @@ impl Handshaker {
     }
 
     fn hand_over(&self, pending: PendingConnection, admission: Box<Admission>) -> Result<(), HandshakeError> {
-        let PendingConnection { socket, transport, peer, admitted, in_force, presented, login, .. } = pending;
+        let PendingConnection { socket, transport, peer, admitted, active, presented, login, .. } = pending;
         let login_basis = if admission.identity.principal.is_none() {
             Some(Arc::clone(&self.anonymous))
         } else {
             let listener = Arc::clone(&self.name);
             login.file_login.map(|line| Arc::new(LoginBasis { listener, file_login: Some(line) }))
         };
-        let client = ClientText::new(&admission.client_id, in_force.config.limits.max_log_text);
+        let client = ClientText::new(&admission.client_id, active.config.limits.max_log_text);
         let peer = format!("{peer} ({client})");
         let permit = Permit(admitted.into_permit());
         let shards = &self.shards;

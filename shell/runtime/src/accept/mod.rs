@@ -50,7 +50,7 @@ pub struct ActiveConfig {
 /// The state that all listeners share.
 pub struct Acceptor {
     /// The configuration in use.
-    pub in_force: ArcSwap<ActiveConfig>,
+    pub active: ArcSwap<ActiveConfig>,
     /// Authenticates clients.
     pub authenticator: Arc<Authenticator>,
     /// Enforces the connection limits.
@@ -87,7 +87,7 @@ impl Acceptor {
     /// A socket cannot listen, or the runtime cannot register it.
     pub fn listen(self: &Arc<Self>, open: OpenListener) -> io::Result<Vec<JoinHandle<()>>> {
         let OpenListener { settings, sockets, tls } = open;
-        let backlog = self.in_force.load().config.limits.backlog;
+        let backlog = self.active.load().config.limits.backlog;
         bind::listen(&settings, &sockets, backlog).map_err(io::Error::other)?;
         if let Some(tls) = &tls {
             task::spawn(Arc::clone(tls).watch());
@@ -171,21 +171,21 @@ impl Acceptor {
     }
 
     /// Applies a configuration to new connections.
-    pub fn reconfigure(&self, in_force: ActiveConfig) {
-        self.admission.reconfigure(&in_force.config.limits);
-        self.authenticator.chains.reconfigure(&in_force.config.limits);
-        self.in_force.store(Arc::new(in_force));
+    pub fn reconfigure(&self, active: ActiveConfig) {
+        self.admission.reconfigure(&active.config.limits);
+        self.authenticator.chains.reconfigure(&active.config.limits);
+        self.active.store(Arc::new(active));
     }
 
     /// Starts the handshake of a connection, or closes it if a limit refuses it.
     fn admit(&self, handshaker: &Arc<Handshaker>, accepted: Accepted) {
         let now = Duration::from_micros(self.clock.mono().0);
-        let in_force = self.in_force.load_full();
-        let listener = handshaker.listener(&in_force.config);
+        let active = self.active.load_full();
+        let listener = handshaker.listener(&active.config);
         // A trusted proxy is exempt from per-source limits. They apply to each client once the proxy has named it.
         let behind_proxy = |ip: &IpAddr| {
             listener.proxy.as_ref().is_some_and(|proxy| proxy.trusts(*ip))
-                || listener.ws.is_some() && in_force.config.auth.trusts_proxy(*ip)
+                || listener.ws.is_some() && active.config.auth.trusts_proxy(*ip)
         };
         let source = accepted.ip.filter(|ip| !behind_proxy(ip));
         match self.admission.admit(&handshaker.name, listener.max_connections, source, now) {
@@ -193,7 +193,7 @@ impl Acceptor {
                 // The large future is created when it runs, so a burst of handshakes that finish at once reuses its memory.
                 let handshaker = Arc::clone(handshaker);
                 task::spawn(
-                    async move { Box::pin(handshaker.run(accepted, admitted, listener, in_force)).await },
+                    async move { Box::pin(handshaker.run(accepted, admitted, listener, active)).await },
                 );
             }
             Err(refusal) => self.log_refusal(&accepted.peer, refusal),

@@ -3,7 +3,7 @@
 use super::authenticate::{Authenticator, reason, refuse};
 use bytes::Bytes;
 use mast_core::codec::Reason;
-use mast_core::conn::handshake::AuthAnswer;
+use mast_core::conn::handshake::AuthOutcome;
 use mast_core::time::{Mono, Now};
 use mast_net::auth::scram::{Exchange, METHOD};
 use mast_net::auth::{LoginDiagnostics, Logins};
@@ -39,7 +39,7 @@ impl Authenticator {
         exchange: &mut Option<Box<Exchange>>,
         now: Now,
         diagnostics: &mut LoginDiagnostics,
-    ) -> AuthAnswer {
+    ) -> AuthOutcome {
         let ScramStep { logins, tenant, client_id, data, ip } = step;
         let data = data.unwrap_or_default();
         let Some(logins) = logins else {
@@ -55,7 +55,7 @@ impl Authenticator {
                 return refuse(Reason::NOT_AUTHORIZED);
             };
             *exchange = Some(Box::new(started));
-            return AuthAnswer::Continue { data: challenge.into() };
+            return AuthOutcome::Continue { data: challenge.into() };
         };
         match self.chains.scram(
             &self.state,
@@ -66,8 +66,8 @@ impl Authenticator {
             diagnostics,
         ) {
             Ok((user, proof)) => match self.identify(tenant, Some(user), client_id, ip, now, diagnostics) {
-                AuthAnswer::Accept { identity, .. } => {
-                    AuthAnswer::Accept { identity, data: Some(proof.into()) }
+                AuthOutcome::Accept { identity, .. } => {
+                    AuthOutcome::Accept { identity, data: Some(proof.into()) }
                 }
                 refused => refused,
             },
@@ -83,7 +83,7 @@ impl Authenticator {
         client_id: Box<str>,
         data: Option<Bytes>,
         now: Now,
-    ) -> AuthAnswer {
+    ) -> AuthOutcome {
         let mut renewals = self.renewals.0.lock().unwrap_or_else(PoisonError::into_inner);
         if renewals.len() == renewals.capacity() {
             renewals.retain(|_, (_, deadline)| now.mono < *deadline);
@@ -97,9 +97,9 @@ impl Authenticator {
             .map(|(exchange, _)| exchange);
         let logins = self.state.passwords().map(|verifier| verifier.logins());
         let step = ScramStep { logins, tenant, client_id: &key.1, data, ip: None };
-        let answer = self.scram_step(step, &mut exchange, now, &mut LoginDiagnostics::default());
+        let response = self.scram_step(step, &mut exchange, now, &mut LoginDiagnostics::default());
         renewals
             .extend(exchange.map(|exchange| (key, (exchange, now.mono.after_millis(RENEWAL_TIMEOUT_MS)))));
-        answer
+        response
     }
 }

@@ -3,7 +3,7 @@
 use super::authenticate::{Authenticator, reason, refuse};
 use mast_base::clock::Clock;
 use mast_config::Config;
-use mast_core::conn::handshake::{AuthAnswer, AuthQuestion, Identity};
+use mast_core::conn::handshake::{AuthOutcome, CredentialCheck, Identity};
 use mast_core::ids::TenantId;
 use mast_net::auth::services::{LOGIN_PREFIX, STEP, ServiceLogin};
 use mast_net::auth::{Attempt, BanCandidate, Denial, LoginDiagnostics};
@@ -16,13 +16,15 @@ impl Authenticator {
     /// `None` if the client does not claim to be a service. Otherwise the response, with the login if that is accepted.
     pub(super) fn service_login(
         &self,
-        question: &AuthQuestion,
+        credential_check: &CredentialCheck,
         config: &Config,
         listener: &str,
         ip: Option<IpAddr>,
         clock: &Clock,
-    ) -> Option<(AuthAnswer, Option<ServiceLogin>)> {
-        let AuthQuestion::Password { client_id, username, password, .. } = question else { return None };
+    ) -> Option<(AuthOutcome, Option<ServiceLogin>)> {
+        let CredentialCheck::Password { client_id, username, password, .. } = credential_check else {
+            return None;
+        };
         let user = username.as_deref()?;
         let name = user.strip_prefix(LOGIN_PREFIX)?;
         let now = clock.now();
@@ -48,7 +50,7 @@ impl Authenticator {
             Ok(login) => {
                 let mut identity = Identity::new(NO_TENANT, Some(user.into()));
                 identity.claims.source = ip;
-                Some((AuthAnswer::Accept { identity, data: None }, Some(login)))
+                Some((AuthOutcome::Accept { identity, data: None }, Some(login)))
             }
             Err(denial) => {
                 self.record_refusal(None, Attempt::new(client_id, Some(user), ip, diagnostics.reasons), now);

@@ -3,7 +3,7 @@
 use super::authenticate::{Authenticator, refuse};
 use mast_config::{Authenticator as Link, Listener};
 use mast_core::codec::Reason;
-use mast_core::conn::handshake::AuthAnswer;
+use mast_core::conn::handshake::AuthOutcome;
 use mast_core::time::Now;
 use mast_net::auth::http::tenant::TenantHttp;
 use mast_net::auth::login_basis::FileLogin;
@@ -213,18 +213,18 @@ impl Authenticator {
     /// Refuses a client that was accepted into another tenant than that of its host name.
     pub(super) fn confine(
         &self,
-        answer: AuthAnswer,
+        response: AuthOutcome,
         origin: Origin<'_>,
         diagnostics: &mut LoginDiagnostics,
-    ) -> AuthAnswer {
-        match (&answer, origin.host_tenant()) {
-            (AuthAnswer::Accept { identity, .. }, Some(tenant))
+    ) -> AuthOutcome {
+        match (&response, origin.host_tenant()) {
+            (AuthOutcome::Accept { identity, .. }, Some(tenant))
                 if self.registry.load().id(tenant) != Some(identity.tenant) =>
             {
                 diagnostics.record("host", "the host name belongs to another tenant");
                 refuse(Reason::NOT_AUTHORIZED)
             }
-            _ => answer,
+            _ => response,
         }
     }
 

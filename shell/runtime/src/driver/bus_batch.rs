@@ -1,9 +1,9 @@
 //! Collects one turn's QoS 0 messages for other nodes. The bus sends whatever it has when it wakes, so messages that were
 //! handed over one by one would travel in many small packs. A turn grows with the load, and so do the packs.
 
-use mast_core::cluster::wire::Mail;
+use mast_core::cluster::wire::NodeMessage;
 use mast_core::ids::NodeId;
-use mast_core::peer::cast::Cast;
+use mast_core::peer::broadcast::Broadcast;
 use mast_nats::bus::Bus;
 
 /// A batch with this many messages or bytes does not wait for the end of the turn.
@@ -12,7 +12,7 @@ const MAX_BYTES: usize = 256 << 10;
 
 #[derive(Default)]
 pub(super) struct BusBatch {
-    messages: Vec<(Option<NodeId>, Mail)>,
+    messages: Vec<(Option<NodeId>, NodeMessage)>,
     bytes: usize,
 }
 
@@ -22,14 +22,14 @@ impl BusBatch {
     }
 
     /// Adds a message for one node, or for all others. Anything but a QoS 0 publish is sent at once, after those before it.
-    pub fn push(&mut self, bus: &Bus, to: Option<NodeId>, mail: Mail) {
-        let Mail::Cast(Cast::Route(message)) = &mail else {
-            self.messages.push((to, mail));
+    pub fn push(&mut self, bus: &Bus, to: Option<NodeId>, node_message: NodeMessage) {
+        let NodeMessage::Broadcast(Broadcast::Route(message)) = &node_message else {
+            self.messages.push((to, node_message));
             self.send(bus);
             return;
         };
         self.bytes += message.stored_size();
-        self.messages.push((to, mail));
+        self.messages.push((to, node_message));
         if self.messages.len() >= MAX_MESSAGES || self.bytes >= MAX_BYTES {
             self.send(bus);
         }

@@ -2,7 +2,7 @@
 
 use crate::driver::Driver;
 use crate::store_handle::StoreHandle;
-use mast_core::ask::{Answer, SessionInfo};
+use mast_core::admin_request::{AdminResponse, SessionInfo};
 use mast_core::cluster::wire;
 use mast_core::effect::{Effect, LogEvent};
 use mast_core::ids::OpId;
@@ -51,7 +51,7 @@ impl Driver {
         drop(rest);
         self.outbox.effects = effects;
         // The flusher task sends the messages for other shards and nodes.
-        if !self.bus_batch.is_empty() || self.outgoing.iter().any(|mail| !mail.is_empty()) {
+        if !self.bus_batch.is_empty() || self.outgoing.iter().any(|node_message| !node_message.is_empty()) {
             self.wake_flusher();
         }
     }
@@ -61,12 +61,12 @@ impl Driver {
         if let Some(bus) = &self.setup.bus {
             self.bus_batch.send(bus);
         }
-        for (to, mail) in self.outgoing.iter_mut().enumerate() {
-            if mail.is_empty() {
+        for (to, node_message) in self.outgoing.iter_mut().enumerate() {
+            if node_message.is_empty() {
                 continue;
             }
             if let Some(mailbox) = self.setup.mailboxes.get(to) {
-                mailbox.push_all(mail.drain(..));
+                mailbox.push_all(node_message.drain(..));
             }
         }
     }
@@ -93,20 +93,21 @@ impl Driver {
                 }
             }
             Effect::Peer { to, msg } => {
-                if let Some(mail) = self.outgoing.get_mut(to.0 as usize) {
-                    mail.push(ShardMessage::Peer(self.setup.shard, msg));
+                if let Some(node_message) = self.outgoing.get_mut(to.0 as usize) {
+                    node_message.push(ShardMessage::Peer(self.setup.shard, msg));
                 }
             }
             // A cast is a broadcast to the shards of all other nodes.
-            Effect::Cast(cast) => {
+            Effect::Broadcast(broadcast_message) => {
                 if let Some(bus) = &self.setup.bus {
-                    self.bus_batch.push(bus, None, wire::Mail::Cast(cast));
+                    self.bus_batch.push(bus, None, wire::NodeMessage::Broadcast(broadcast_message));
                 }
             }
-            Effect::Letter { to, shard, letter } => {
+            Effect::Sequenced { to, shard, sequenced } => {
                 if let Some(bus) = &self.setup.bus {
-                    let mail = wire::Mail::Letter { from: self.setup.shard, to: shard, letter };
-                    self.bus_batch.push(bus, Some(to), mail);
+                    let node_message =
+                        wire::NodeMessage::Sequenced { from: self.setup.shard, to: shard, sequenced };
+                    self.bus_batch.push(bus, Some(to), node_message);
                 }
             }
             Effect::Commit { op, writes, class } => {
@@ -131,9 +132,9 @@ impl Driver {
                 }
             }
             Effect::Read { op, read } => self.read(op, read),
-            Effect::Auth { op, conn, question } => {
+            Effect::Auth { op, conn, credential_check } => {
                 let tenant = self.slot(conn).map(|io| io.tenant);
-                self.setup.logins.reauthenticate(op, tenant, question);
+                self.setup.logins.reauthenticate(op, tenant, credential_check);
             }
             Effect::Authorize { op, conn, request } => {
                 let tenant = self.slot(conn).map(|io| io.tenant);
@@ -159,15 +160,15 @@ impl Driver {
                     store.report_needs(self.setup.shard, needs);
                 }
             }
-            Effect::Answer { token, answer } => {
+            Effect::AdminResponse { token, response } => {
                 // So much activity means that the request has collected the connections' traffic.
                 if self.shard.activity().pending() > super::ACTIVITY_BATCH {
                     self.leftovers.note_sweep();
                 }
                 // The requester may read the activity next.
                 self.report_activity(0);
-                let peers = self.peers_of(&answer);
-                (self.setup.answer)(token, answer, peers);
+                let peers = self.peers_of(&response);
+                (self.setup.response)(token, response, peers);
             }
             Effect::Log(event) => {
                 let is_quota = matches!(
@@ -206,30 +207,30 @@ impl Driver {
     }
 
     /// The client addresses of the sessions in an admin response, in order.
-    fn peers_of(&mut self, answer: &Answer) -> Vec<Box<str>> {
+    fn peers_of(&mut self, response: &AdminResponse) -> Vec<Box<str>> {
         let mut peer = |session: &SessionInfo| {
             let conn = session.connection.as_ref().map(|c| c.id);
             conn.and_then(|id| self.slot(id)).map(|io| io.peer.clone()).unwrap_or_default()
         };
-        match answer {
-            Answer::Sessions { sessions, .. } => sessions.iter().map(peer).collect(),
-            Answer::Session(session) => vec![peer(session)],
-            Answer::Done
-            | Answer::Missing
-            | Answer::Connections(_)
-            | Answer::Nodes { .. }
-            | Answer::Busy
-            | Answer::Failed(_)
-            | Answer::ReadFailed
-            | Answer::Subscriptions { .. }
-            | Answer::Retained { .. }
-            | Answer::Usage(_)
-            | Answer::Limits(_)
-            | Answer::Denials(_)
-            | Answer::Inspected(_)
-            | Answer::Drops(_)
-            | Answer::DropSums(_)
-            | Answer::Left { .. } => Vec::new(),
+        match response {
+            AdminResponse::Sessions { sessions, .. } => sessions.iter().map(peer).collect(),
+            AdminResponse::Session(session) => vec![peer(session)],
+            AdminResponse::Done
+            | AdminResponse::Missing
+            | AdminResponse::Connections(_)
+            | AdminResponse::Nodes { .. }
+            | AdminResponse::Busy
+            | AdminResponse::Failed(_)
+            | AdminResponse::ReadFailed
+            | AdminResponse::Subscriptions { .. }
+            | AdminResponse::Retained { .. }
+            | AdminResponse::Usage(_)
+            | AdminResponse::Limits(_)
+            | AdminResponse::Denials(_)
+            | AdminResponse::Inspected(_)
+            | AdminResponse::Drops(_)
+            | AdminResponse::DropSums(_)
+            | AdminResponse::Left { .. } => Vec::new(),
         }
     }
 

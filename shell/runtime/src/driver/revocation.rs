@@ -2,8 +2,8 @@
 
 use super::Driver;
 use super::conn::Closing;
-use mast_core::ask::Ask;
-use mast_core::ask::lockout::{Lockout, LockoutAction};
+use mast_core::admin_request::AdminRequest;
+use mast_core::admin_request::lockout::{Lockout, LockoutAction};
 use mast_core::codec::Reason;
 use mast_core::ids::ConnId;
 use mast_core::shard::input::Input;
@@ -88,15 +88,18 @@ impl Driver {
             action: LockoutAction::RefuseConnect(applicant.conn),
         }));
         for request in requests {
-            self.shard.handle(now, Input::Ask { token: NO_RESPONSE, ask: Ask::Lockout(request) });
+            self.shard.handle(
+                now,
+                Input::AdminRequest { token: NO_RESPONSE, request: AdminRequest::Lockout(request) },
+            );
         }
     }
 
     fn close_as_unauthorized(&mut self, id: ConnId) {
         // A connection that is waiting to take a session over has none yet, and the client ID is still another's.
         if let Some((tenant, client)) = self.shard.client_on(id) {
-            let ask = Ask::Disconnect { tenant, client, reason: Reason::NOT_AUTHORIZED };
-            self.feed(Input::Ask { token: NO_RESPONSE, ask });
+            let request = AdminRequest::Disconnect { tenant, client, reason: Reason::NOT_AUTHORIZED };
+            self.feed(Input::AdminRequest { token: NO_RESPONSE, request });
         }
         self.start_close(id);
     }

@@ -8,9 +8,9 @@ use crate::store_handle::StoreHandle;
 use mast_base::clock::Clock;
 use mast_base::shares::Shares;
 use mast_base::ticks::until_tick;
-use mast_core::ask::Answer;
+use mast_core::admin_request::AdminResponse;
 use mast_core::config::{ShardConfig, ShardIdentity};
-use mast_core::conn::handshake::AuthQuestion;
+use mast_core::conn::handshake::CredentialCheck;
 use mast_core::conn::owner::{OwnerCheck, OwnerStatus};
 use mast_core::conn::service::ServiceRequest;
 use mast_core::ids::{ConnId, OpId, ShardIx, TenantId};
@@ -44,14 +44,14 @@ const MESSAGES_PER_TURN: usize = 256;
 const RESTORED_PER_TURN: usize = 1024;
 
 /// Receives the response to an admin request: its token, the response and the client addresses in it.
-pub type AdminResponder = Box<dyn Fn(u64, Answer, Vec<Box<str>>) + Send + Sync>;
+pub type AdminResponder = Box<dyn Fn(u64, AdminResponse, Vec<Box<str>>) + Send + Sync>;
 /// Calls the given logging function, unless log lines with this cause are being rate limited.
 pub type RateLimitedLog = Box<dyn Fn(&'static str, &dyn Fn()) + Send + Sync>;
 
 /// Authentication services for connections whose tenant is known.
 pub trait TenantLogins: Send + Sync {
     /// Starts a re-authentication. The response arrives in the shard's mailbox.
-    fn reauthenticate(&self, op: OpId, tenant: Option<TenantId>, question: AuthQuestion);
+    fn reauthenticate(&self, op: OpId, tenant: Option<TenantId>, credential_check: CredentialCheck);
     /// Asks the tenant's authorization service. Unless the decision arrives in the shard's mailbox in time, it has failed.
     fn authorize(
         &self,
@@ -97,7 +97,7 @@ pub struct ShardSetup {
     /// The process's clock.
     pub clock: Clock,
     /// Receives the responses to admin requests.
-    pub answer: AdminResponder,
+    pub response: AdminResponder,
     /// The shard's heartbeat: when its periodic task last ran, in microseconds of `clock`.
     pub beat: AtomicU64,
     /// Rate-limited logging.
@@ -402,21 +402,21 @@ async fn publish_task(driver: Shared, setup: Arc<ShardSetup>) {
 
 /// Handles the shard's mailbox, and starts a task for each connection that arrives.
 fn spawn_mailbox_reader(tasks: &Arc<Tasks>, driver: Shared, mailbox: Arc<Mailbox>) {
-    let (own, mut mail) = (Arc::clone(tasks), Vec::new());
+    let (own, mut node_message) = (Arc::clone(tasks), Vec::new());
     tasks.spawn(tasks.home(), move |cx, place| {
         let mut locked = driver.lock();
         let is_busy = locked.leaves_mailbox();
         if is_busy {
             cx.waker().wake_by_ref();
         } else {
-            mailbox.take_and_listen(&mut mail, cx.waker());
+            mailbox.take_and_listen(&mut node_message, cx.waker());
         }
         mailbox.set_guest(!own.is_home(place));
         locked.peers.iter().for_each(|peer| peer.pass_wakeup());
         if is_busy {
             return Poll::Pending;
         }
-        spawn_connections(&own, place, &driver, handle_messages(&mut locked, &mut mail));
+        spawn_connections(&own, place, &driver, handle_messages(&mut locked, &mut node_message));
         if !locked.dirty.is_empty() {
             locked.wake_flusher();
         }
@@ -433,11 +433,11 @@ fn spawn_connections(tasks: &Arc<Tasks>, place: Place, driver: &Shared, connecti
 }
 
 /// Handles the messages in bounded batches. Returns the new connections.
-fn handle_messages(driver: &mut Driver, mail: &mut Vec<ShardMessage>) -> Vec<ConnId> {
+fn handle_messages(driver: &mut Driver, node_message: &mut Vec<ShardMessage>) -> Vec<ConnId> {
     let mut arrived = Vec::new();
     let mut left = MESSAGES_PER_TURN;
     let mut now = driver.now();
-    for message in mail.drain(..) {
+    for message in node_message.drain(..) {
         arrived.extend(handle_message(driver, now, message));
         left -= 1;
         if left == 0 {
@@ -454,8 +454,8 @@ fn handle_messages(driver: &mut Driver, mail: &mut Vec<ShardMessage>) -> Vec<Con
     arrived
 }
 
-fn handle_message(driver: &mut Driver, now: Now, mail: ShardMessage) -> Option<ConnId> {
-    match mail {
+fn handle_message(driver: &mut Driver, now: Now, node_message: ShardMessage) -> Option<ConnId> {
+    match node_message {
         ShardMessage::Arrival(arrival) => return driver.admit_or_hold(*arrival),
         ShardMessage::Store(Event::Committed(batch)) => driver.feed_batched(now, Input::Committed(batch)),
         ShardMessage::Store(Event::CommitDone { op, result }) => {
@@ -471,24 +471,26 @@ fn handle_message(driver: &mut Driver, now: Now, mail: ShardMessage) -> Option<C
         ShardMessage::Decided(op, decision) => driver.feed_batched(now, Input::Decided { op, decision }),
         ShardMessage::Restored(records) => driver.shard.restore_all(now, &records),
         ShardMessage::Peer(from, msg) => driver.feed_batched(now, Input::Peer { from, msg }),
-        ShardMessage::Cast(from, cast) => driver.feed_batched(now, Input::Cast { from, cast }),
-        ShardMessage::Letter(from, shard, letter) => {
-            driver.feed_batched(now, Input::Letter { from, shard, letter })
+        ShardMessage::Broadcast(from, broadcast_message) => {
+            driver.feed_batched(now, Input::Broadcast { from, broadcast_message })
         }
-        ShardMessage::Auth(op, answer) => driver.feed_batched(now, Input::AuthDone { op, answer }),
+        ShardMessage::Sequenced(from, shard, sequenced) => {
+            driver.feed_batched(now, Input::Sequenced { from, shard, sequenced })
+        }
+        ShardMessage::Auth(op, response) => driver.feed_batched(now, Input::AuthDone { op, response }),
         ShardMessage::Reconfigure(config) => {
             driver.rounds.set_tenants(&config.tenancy.registry);
             driver.feed_batched(now, Input::Reconfigure(config));
             driver.close_withdrawn_logins();
         }
-        ShardMessage::Ask(token, ask) => {
+        ShardMessage::AdminRequest(token, request) => {
             driver.refuse_banned_applicants(now);
-            driver.feed_batched(now, Input::Ask { token, ask });
+            driver.feed_batched(now, Input::AdminRequest { token, request });
         }
-        ShardMessage::Relieve { cut } => {
+        ShardMessage::ShedLoad { cut } => {
             if cut {
                 driver.apply_restrictions();
-                driver.feed_batched(now, Input::Relieve);
+                driver.feed_batched(now, Input::ShedLoad);
             }
             release_free_memory();
         }

@@ -3,7 +3,7 @@
 use super::store::{Kind, Store};
 use super::{SHARDS, Tenants};
 use crate::jobs::cluster::REQUEST_TIMEOUT;
-use mast_core::ask::{Answer, Ask};
+use mast_core::admin_request::{AdminRequest, AdminResponse};
 use mast_core::ids::TenantId;
 use mast_core::store::position::Seq;
 use mast_jobs::tenant_deletion::{self, Action, Deletion, Milestone, Outcome};
@@ -57,11 +57,11 @@ impl Tenants {
             self.nodes[node].deletions.remove(&tenant);
             return;
         };
-        if !matches!(action, Action::QueryShard(_, Ask::Nodes)) {
+        if !matches!(action, Action::QueryShard(_, AdminRequest::Nodes)) {
             self.cluster.trace(node, format_args!("{name} {tenant:?}: {action:?}"));
         }
         match action {
-            Action::QueryShard(shard, ask) => self.ask_shard(task, shard.0, &ask),
+            Action::QueryShard(shard, request) => self.query_shard(task, shard.0, &request),
             Action::SaveUsage | Action::ClearAlarms => self.request(task, |_| Outcome::Done),
             Action::TrimLog(_) => self.purge(task, Kind::Message, Outcome::Remaining),
             Action::RemoveKeys => self.purge(task, Kind::Key, Outcome::Remaining),
@@ -71,7 +71,7 @@ impl Tenants {
                 self.cluster.marks.many("a deletion waited for an erasure", u64::from(count > 0));
                 self.report(task, Outcome::Remaining(count as u64));
             }
-            Action::QueryEdges(milestone) => self.ask_edges(task, milestone),
+            Action::QueryEdges(milestone) => self.query_edges(task, milestone),
             Action::CatchUp => {
                 self.cluster.request(
                     node,
@@ -121,38 +121,39 @@ impl Tenants {
         }
     }
 
-    fn ask_shard(&mut self, task: Task, shard: u16, ask: &Ask) {
+    fn query_shard(&mut self, task: Task, shard: u16, request: &AdminRequest) {
         let key = (task.tenant, shard);
         let sessions = &mut self.nodes[task.node].sessions;
-        let answer = match ask {
+        let response = match request {
             // A shard commits something, after its clients' writes. A single node's home shard also deletes retained messages.
-            Ask::EndTenant { .. } => {
+            AdminRequest::EndTenant { .. } => {
                 let count = sessions.get_mut(&key).map_or(0, |count| {
                     *count = count.saturating_sub(1);
                     *count
                 });
-                let left = move |_| Outcome::Shard(Answer::Left { count });
+                let left = move |_| Outcome::Shard(AdminResponse::Left { count });
                 if self.cluster.is_single_node() && shard == 0 {
                     return self.purge(task, Kind::Retained, left);
                 }
                 return self.request(task, move |_| left(0));
             }
-            Ask::ForgetTenant { .. } => {
+            AdminRequest::ForgetTenant { .. } => {
                 if sessions.remove(&key).is_some_and(|count| count > 0) {
                     self.cluster
                         .fail("jobs finish", format!("a shard forgot {:?} with its sessions", task.tenant));
                 }
-                Answer::Done
+                AdminResponse::Done
             }
-            Ask::Nodes => {
-                Answer::Nodes { own: self.cluster.id(task.node), there: self.cluster.leased(task.node) }
-            }
+            AdminRequest::Nodes => AdminResponse::Nodes {
+                own: self.cluster.id(task.node),
+                there: self.cluster.leased(task.node),
+            },
             other => unreachable!("a deletion does not send {other:?}"),
         };
-        self.report(task, Outcome::Shard(answer));
+        self.report(task, Outcome::Shard(response));
     }
 
-    fn ask_edges(&mut self, task: Task, milestone: Milestone) {
+    fn query_edges(&mut self, task: Task, milestone: Milestone) {
         let mut confirmed = BTreeMap::new();
         let mut time = self.cluster.draw.delay(400);
         for other in (0..self.cluster.size()).filter(|other| *other != task.node) {

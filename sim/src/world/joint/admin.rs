@@ -9,7 +9,7 @@ use super::{Output, Outputs, lock};
 use crate::jetstream::Model;
 use arc_swap::ArcSwap;
 use mast_base::model::records::{TenantObject, decode, encode, key, tenant_of};
-use mast_core::ask::{Answer, Ask};
+use mast_core::admin_request::{AdminRequest, AdminResponse};
 use mast_core::ids::{OpId, ShardIx, TenantId};
 use mast_core::store::port::{Durability, Expect, Write};
 use mast_core::store::position::Seq;
@@ -254,9 +254,9 @@ impl Admin {
         self.store.get().expect("the edge has started")
     }
 
-    async fn ask(&self, shard: u16, ask: Ask) -> Option<Answer> {
+    async fn request(&self, shard: u16, request: AdminRequest) -> Option<AdminResponse> {
         let (sender, response) = oneshot::channel();
-        self.outputs.push(self.node, self.life, Output::Ask(shard, ask, sender));
+        self.outputs.push(self.node, self.life, Output::AdminRequest(shard, request, sender));
         response.await.ok()
     }
 

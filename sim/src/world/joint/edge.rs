@@ -11,7 +11,7 @@ use crate::world::event::Event;
 use crate::world::node::LEASE_MS;
 use crate::world::store::ShardInput;
 use futures_util::FutureExt as _;
-use mast_core::ask::{Answer, Ask};
+use mast_core::admin_request::{AdminRequest, AdminResponse};
 use mast_core::cluster::FilterReport;
 use mast_core::cluster::wire;
 use mast_core::effect::Effect;
@@ -185,9 +185,12 @@ impl World {
         let (edge, local) = self.edge_of(shard);
         let (store, bus) = edge.running.as_ref().expect("shards run on an open store");
         let failed = match effect {
-            Effect::Cast(cast) => return bus.send(None, &wire::Mail::Cast(cast)),
-            Effect::Letter { to, shard, letter } => {
-                return bus.send(Some(to), &wire::Mail::Letter { from: local, to: shard, letter });
+            Effect::Broadcast(broadcast_message) => {
+                return bus.send(None, &wire::NodeMessage::Broadcast(broadcast_message));
+            }
+            Effect::Sequenced { to, shard, sequenced } => {
+                return bus
+                    .send(Some(to), &wire::NodeMessage::Sequenced { from: local, to: shard, sequenced });
             }
             Effect::Commit { op, writes, class } => {
                 edge.pending.insert(
@@ -210,28 +213,28 @@ impl World {
         failed.into_iter().for_each(|event| self.store_event(shard, event));
     }
 
-    pub(super) fn take_mail(&mut self, node: usize) {
+    pub(super) fn take_messages(&mut self, node: usize) {
         let Some(edge) = self.joint().edges[node].as_ref().filter(|edge| edge.running.is_some()) else {
             return;
         };
         let mut all = Vec::new();
         for (local, mailbox) in edge.mailboxes.iter().enumerate().filter(|(_, mailbox)| !mailbox.is_empty()) {
-            let mut mail = Vec::new();
-            mailbox.take(&mut mail);
-            all.extend(mail.into_iter().map(|mail| (local as u16, mail)));
+            let mut node_message = Vec::new();
+            mailbox.take(&mut node_message);
+            all.extend(node_message.into_iter().map(|node_message| (local as u16, node_message)));
         }
-        for (local, mail) in all {
+        for (local, node_message) in all {
             let shard = node as u16 * self.scenario.topology.shards + local;
-            match mail {
+            match node_message {
                 ShardMessage::Store(event) => self.store_event(shard, event),
-                ShardMessage::Cast(from, cast) => {
-                    self.send_input(ShardInput { shard, input: Input::Cast { from, cast } })
+                ShardMessage::Broadcast(from, broadcast_message) => {
+                    self.send_input(ShardInput { shard, input: Input::Broadcast { from, broadcast_message } })
                 }
-                ShardMessage::Letter(from, sender, letter) => {
-                    letter.msg.iter().for_each(|message| self.marks.peer(message));
+                ShardMessage::Sequenced(from, sender, sequenced) => {
+                    sequenced.msg.iter().for_each(|message| self.marks.peer(message));
                     self.send_input(ShardInput {
                         shard,
-                        input: Input::Letter { from, shard: sender, letter },
+                        input: Input::Sequenced { from, shard: sender, sequenced },
                     });
                 }
                 other => unreachable!("neither the store nor the bus sends {other:?}"),
@@ -260,7 +263,7 @@ impl World {
                         );
                         self.store.harmed += 1;
                         self.store.harmed_deletes += u64::from(deletes == Some(true));
-                        self.ledger.harm();
+                        self.tracker.harm();
                     }
                 }
                 Input::CommitDone { op, result }
@@ -284,14 +287,20 @@ impl World {
         joint.read_from_queues.extend(uids);
     }
 
-    pub(super) fn ask_shard(&mut self, node: usize, local: u16, ask: Ask, response: oneshot::Sender<Answer>) {
+    pub(super) fn query_shard(
+        &mut self,
+        node: usize,
+        local: u16,
+        request: AdminRequest,
+        response: oneshot::Sender<AdminResponse>,
+    ) {
         let joint = self.joint();
         joint.last_token += 1;
         let token = joint.last_token;
         joint.requests.insert(token, response);
         self.send_input(ShardInput {
             shard: node as u16 * self.scenario.topology.shards + local,
-            input: Input::Ask { token, ask },
+            input: Input::AdminRequest { token, request },
         });
     }
 }

@@ -164,7 +164,7 @@ impl World {
         });
         let until = self.now + ms * 1000;
         if fault != LinkFault::Disconnect {
-            self.ledger.links_delayed_until = self.ledger.links_delayed_until.max(until);
+            self.tracker.links_delayed_until = self.tracker.links_delayed_until.max(until);
         }
         self.joint().faults.links[node] = Some((fault, until));
         self.disturb(ms);
@@ -182,7 +182,7 @@ impl World {
     /// A fault has begun or ended. Until then, edges may not have known of each other.
     pub(in crate::world) fn fault_changed(&mut self) {
         self.apply_faults();
-        self.ledger.harm();
+        self.tracker.harm();
         self.suspend_limit_check();
     }
 
@@ -213,7 +213,7 @@ impl World {
             server.set_link(LinkId(node), state);
         }
         if now < active.over_at {
-            self.ledger.harm();
+            self.tracker.harm();
         }
     }
 
@@ -238,14 +238,14 @@ impl World {
                 self.marks.hit("several cursors shared a write");
                 self.trigger_pending_crash(self.scenario.world.store_delay_us);
             }
-            Write::Eviction => self.ledger.log_was_cut = true,
+            Write::Eviction => self.tracker.log_was_cut = true,
             Write::ReaderRemoved => {
                 self.marks.hit("the log was trimmed without an edge");
-                self.ledger.log_was_cut = true;
+                self.tracker.log_was_cut = true;
             }
             Write::LeaseDeleted => {
                 self.remark(format!("edge {node} has deleted an expired lease"));
-                self.ledger.died(&[self.now]);
+                self.tracker.died(&[self.now]);
             }
             Write::TrimStep | Write::Purge => self.trim_step(node, write),
         }

@@ -20,7 +20,7 @@ use crate::scenario::JointKnobs;
 use admin::Script;
 use edge::Edge;
 pub(super) use liveness::RECOVERY;
-use mast_core::ask::{Answer, Ask};
+use mast_core::admin_request::{AdminRequest, AdminResponse};
 use mast_core::store::port::Restored;
 use mast_core::tenant::registry::Registry;
 use mast_core::time::Wall;
@@ -41,7 +41,7 @@ enum Output {
     /// An edge's tenants have changed.
     Reconfigure,
     /// An edge's administration sends a request to one of its shards.
-    Ask(u16, Ask, oneshot::Sender<Answer>),
+    AdminRequest(u16, AdminRequest, oneshot::Sender<AdminResponse>),
     /// The model has seen a write of an edge.
     Wrote(faults::Write),
 }
@@ -80,7 +80,7 @@ pub(super) struct Joint {
     faults: faults::Active,
     wall_shift: Arc<Mutex<i64>>,
     /// Admin requests that wait for a shard, by token.
-    requests: BTreeMap<u64, oneshot::Sender<Answer>>,
+    requests: BTreeMap<u64, oneshot::Sender<AdminResponse>>,
     last_token: u64,
     /// Publications that a shard read after the log had lost them.
     read_from_queues: BTreeSet<u32>,
@@ -161,8 +161,8 @@ impl Joint {
     }
 
     /// Passes a shard's response to the admin request with this token.
-    pub(super) fn respond(&mut self, token: u64, answer: Answer) {
-        drop(self.requests.remove(&token).map(|request| request.send(answer)));
+    pub(super) fn respond(&mut self, token: u64, response: AdminResponse) {
+        drop(self.requests.remove(&token).map(|request| request.send(response)));
     }
 
     /// The tenants whose clients a running edge accepts.
@@ -205,7 +205,7 @@ impl World {
     /// Handles everything that the store has produced.
     pub(super) fn take_store_output(&mut self) {
         // Mailboxes come first, and all at once: the store announces a commit to every shard before any of them can react.
-        (0..self.nodes.len()).for_each(|node| self.take_mail(node));
+        (0..self.nodes.len()).for_each(|node| self.take_messages(node));
         let outputs = std::mem::take(&mut *lock(&self.joint().outputs.queue));
         for (node, life, output) in outputs {
             match output {
@@ -213,7 +213,9 @@ impl World {
                 _ if life != self.joint().faults.life_of(node) => {}
                 Output::Opened(result) => self.store_opened(node, result),
                 Output::Reconfigure => self.reconfigure_node(node),
-                Output::Ask(shard, ask, response) => self.ask_shard(node, shard, ask, response),
+                Output::AdminRequest(shard, request, response) => {
+                    self.query_shard(node, shard, request, response)
+                }
             }
         }
     }

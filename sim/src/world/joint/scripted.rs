@@ -63,7 +63,7 @@ impl World {
         let server = joint.model.read();
         joint.measurements = Some(Measurements {
             facts: self.facts.clone(),
-            publications: self.ledger.publications.clone(),
+            publications: self.tracker.publications.clone(),
             links: (0..joint.edges.len()).map(|node| server.link_stats(LinkId(node))).collect(),
             bytes_written: server.bytes_written(),
         });

@@ -5,8 +5,8 @@ use crate::interventions::backlogs::Kind;
 use crate::scenario::declared::FILTER;
 use crate::world::World;
 use crate::world::store::ShardInput;
-use mast_core::ask::inspect::{GroupAction, Inspected, Inspection};
-use mast_core::ask::{Answer, Ask};
+use mast_core::admin_request::inspect::{GroupAction, Inspected, Inspection};
+use mast_core::admin_request::{AdminRequest, AdminResponse};
 use mast_core::shard::input::Input;
 use mast_core::time::Wall;
 
@@ -41,19 +41,22 @@ impl World {
         if running.is_empty() {
             return;
         }
-        let index = self.ledger.interventions.backlogs.begin(kind, receiver, running.clone(), self.now);
+        let index = self.tracker.interventions.backlogs.begin(kind, receiver, running.clone(), self.now);
         for shard in running {
-            let input = Input::Ask { token: FIRST_TOKEN + index as u64, ask: Ask::Inspect(request.clone()) };
+            let input = Input::AdminRequest {
+                token: FIRST_TOKEN + index as u64,
+                request: AdminRequest::Inspect(request.clone()),
+            };
             self.send_input(ShardInput { shard, input });
         }
     }
 
-    pub(in crate::world) fn change_done(&mut self, shard: u16, token: u64, answer: &Answer) {
-        let change = self.ledger.interventions.backlogs.get_mut((token - FIRST_TOKEN) as usize);
+    pub(in crate::world) fn change_done(&mut self, shard: u16, token: u64, response: &AdminResponse) {
+        let change = self.tracker.interventions.backlogs.get_mut((token - FIRST_TOKEN) as usize);
         change.stop_waiting_for(shard, self.now);
-        match answer {
-            Answer::Done => self.marks.hit("a group was rewound"),
-            Answer::Inspected(Inspected::Count(count)) => {
+        match response {
+            AdminResponse::Done => self.marks.hit("a group was rewound"),
+            AdminResponse::Inspected(Inspected::Count(count)) => {
                 change.purged += count;
                 if self.scenario.groups().any(|group| group == change.receiver) {
                     self.marks.many("a group's message was purged", *count);

@@ -13,8 +13,8 @@ use std::collections::BTreeSet;
 impl World {
     pub(super) fn begin_erasure(&mut self, client: Option<&str>, filter: Option<&str>, ms: u64) {
         let publisher =
-            self.ledger.clients.iter().position(|spec| spec.tenant == TENANT && Some(&*spec.name) == client);
-        let index = self.ledger.interventions.erasures.begin(publisher, filter.map(str::to_owned), self.now);
+            self.tracker.clients.iter().position(|spec| spec.tenant == TENANT && Some(&*spec.name) == client);
+        let index = self.tracker.interventions.erasures.begin(publisher, filter.map(str::to_owned), self.now);
         self.operator.erasure_number += 1;
         let boundary = Boundary::Number(self.operator.erasure_number);
         self.operator.erasures.insert(index, Erasure::new(client, filter, boundary));
@@ -25,7 +25,7 @@ impl World {
 
     pub(in crate::world) fn erasure_applied(&mut self, index: usize) {
         let in_transit = self.deliveries_in_transit();
-        self.ledger.interventions.erasures.applied(index, in_transit, self.now);
+        self.tracker.interventions.erasures.applied(index, in_transit, self.now);
     }
 
     pub(in crate::world) fn end_erasure(&mut self, index: usize) {

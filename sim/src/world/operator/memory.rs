@@ -2,8 +2,8 @@
 
 use super::TENANT_ID;
 use crate::interventions::TENANT;
-use crate::ledger::Known;
 use crate::scenario::operated::RestrictionSpec;
+use crate::tracker::Known;
 use crate::world::World;
 use mast_core::shard::input::Input;
 use mast_core::tenant::memory::{Restriction, Restrictions};
@@ -18,7 +18,7 @@ impl World {
         if self.scenario.knobs.out_high_water > 128 {
             restrictions.qos0.bytes = 8 * self.scenario.knobs.out_high_water;
         }
-        if let Some(spec) = self.ledger.interventions.memory.current() {
+        if let Some(spec) = self.tracker.interventions.memory.current() {
             let mut restriction = Restriction::default();
             restriction.subscriptions = spec.subscriptions;
             restriction.retained = spec.retained;
@@ -31,7 +31,7 @@ impl World {
     }
 
     pub(in crate::world) fn restrict(&mut self, restriction: Option<RestrictionSpec>) {
-        self.ledger.interventions.memory.set(restriction, self.now);
+        self.tracker.interventions.memory.set(restriction, self.now);
         for shard in 0..self.shards() {
             self.feed(shard, Input::Restrict(self.restrictions()));
         }
@@ -40,12 +40,12 @@ impl World {
     fn is_sheddable(&mut self, link: usize) -> Known {
         let client = self.links[link].client;
         let has_much_output = self.output_len(link) >= LARGE_BYTES;
-        let restriction = match self.ledger.interventions.memory.current() {
+        let restriction = match self.tracker.interventions.memory.current() {
             None => RestrictionSpec { shed_qos0: true, ..RestrictionSpec::default() },
             Some(restriction) if self.clients[client].spec.tenant == TENANT => restriction,
             Some(_) => RestrictionSpec::default(),
         };
-        let has_only_qos0 = self.ledger.sessions[client].ever_qos.values().all(|qos| *qos == 0);
+        let has_only_qos0 = self.tracker.sessions[client].ever_qos.values().all(|qos| *qos == 0);
         if has_much_output && (restriction.shed_consumers || restriction.shed_qos0 && has_only_qos0) {
             Known::Yes
         } else if restriction.shed_consumers {
@@ -65,7 +65,7 @@ impl World {
         let mut links = Vec::from_iter(node.slots[local].iter().filter_map(|slot| slot.link));
         links.retain(|link| !self.links[*link].closing);
         let verdicts = Vec::from_iter(links.iter().map(|link| self.is_sheddable(*link)));
-        self.feed(shard, Input::Relieve);
+        self.feed(shard, Input::ShedLoad);
         let mut closed = 0;
         for (link, verdict) in links.into_iter().zip(&verdicts) {
             if self.links[link].closing {

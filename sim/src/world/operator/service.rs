@@ -14,10 +14,10 @@ impl World {
         self.operator.service = Some(spec);
         self.operator.service_revision += 1;
         let applied = self.send_policies();
-        self.ledger.interventions.service.changed(applied);
+        self.tracker.interventions.service.changed(applied);
     }
 
-    pub(in crate::world) fn ask_service(
+    pub(in crate::world) fn query_service(
         &mut self,
         shard: u16,
         op: OpId,
@@ -57,7 +57,7 @@ impl World {
             }
             let valid_until = self.now + spec.cache_ttl_ms * 1000;
             let response = Response { client, link, operation: request.operation, decision, valid_until };
-            self.ledger.interventions.service.responded(response);
+            self.tracker.interventions.service.responded(response);
         }
         self.feed(shard, Input::Decided { op, decision });
     }

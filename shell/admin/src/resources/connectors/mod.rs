@@ -21,7 +21,7 @@ use crate::Admin;
 use crate::changes::reconcile::{Cause, Resource};
 use crate::node::control::Control;
 use crate::node::internal_client::connector_identity;
-use crate::node::shard_options::ConnectorNeeds;
+use crate::node::shard_config::ConnectorNeeds;
 use crate::objects::connector_name::ConnectorName;
 use crate::objects::connectors::ConnectorObject;
 use mast_base::model::problem::Problem;
@@ -137,11 +137,9 @@ async fn apply_shard_inputs(admin: &Admin) -> Result<(), Problem> {
             filters.extend(own.map(|filter| (target.tenant.clone(), filter.to_owned())));
         }
     }
-    if admin
-        .shard_options
-        .set_connector_needs(ConnectorNeeds { qos0_filters: filters, client_events: events })
+    if admin.shard_config.set_connector_needs(ConnectorNeeds { qos0_filters: filters, client_events: events })
     {
-        admin.apply_shard_options().await
+        admin.apply_tenant_policies().await
     } else {
         Ok(())
     }
@@ -154,7 +152,7 @@ impl Resource for ConnectorObject {
         admin.connectors.apply(admin, is_own, wanted(admin), !matches!(cause, Cause::Remote(_)));
         apply_shard_inputs(admin).await?;
         // A reload can change the other options, and give a connector's tenant its ID.
-        admin.apply_shard_options().await
+        admin.apply_tenant_policies().await
     }
 }
 

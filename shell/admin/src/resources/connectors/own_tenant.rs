@@ -7,7 +7,7 @@ use crate::objects::connector_name::ConnectorName;
 use crate::objects::drops::DropEntry;
 use futures_util::future::BoxFuture;
 use mast_connector::{OwnTenant, Target};
-use mast_core::ask::{Answer, Ask};
+use mast_core::admin_request::{AdminRequest, AdminResponse};
 use mast_core::identity::{ClientType, ConnectorOwner};
 use mast_core::ids::{SessionUid, TenantId};
 use mast_core::message::Message;
@@ -146,9 +146,9 @@ impl OwnTenant for TenantAccess {
             if !self.admin.control.store().catch_up(tenant, topic).await {
                 return Err(unreadable());
             }
-            let ask = Ask::Retained { tenant, cursor: Box::new(RetainedCursor::new(topic)), max: 1 };
+            let ask = AdminRequest::Retained { tenant, cursor: Box::new(RetainedCursor::new(topic)), max: 1 };
             match self.admin.shard_rpc().request_home(tenant, ask).await {
-                Ok((Answer::Retained { messages, .. }, _)) => Ok(messages.into_iter().next()),
+                Ok((AdminResponse::Retained { messages, .. }, _)) => Ok(messages.into_iter().next()),
                 _ => Err(unreadable()),
             }
         })

@@ -20,7 +20,7 @@ const MAX_WINDOW: u16 = 256;
 
 /// Makes a running connector accept rewound messages once its tenant has a stream.
 pub(super) async fn prepare(admin: &Admin, tenant: &str, link: &Link) {
-    let mut changes = admin.shard_options.watch_streams();
+    let mut changes = admin.shard_config.watch_streams();
     while admin.state().of_tenant::<StreamObject>(tenant).next().is_none() {
         if changes.changed().await.is_err() {
             return;

@@ -10,7 +10,7 @@ use futures_util::FutureExt;
 use mast_base::sync::lock;
 use mast_config::connector::Connector;
 use mast_connector::{Link, LinkError, Member, Status, Target};
-use mast_core::ask::{Answer, Ask};
+use mast_core::admin_request::{AdminRequest, AdminResponse};
 use mast_core::codec::Reason;
 use mast_core::connector::{
     CONNECTOR_PREFIX, DeadLetter, EVENT_TOPIC, Session, SessionError, SessionOptions,
@@ -124,7 +124,7 @@ pub(super) fn connect(
 ) -> io::Result<(Link, local::MemorySocket)> {
     let Connector { name, keys, .. } = &*target.connector;
     let acceptor = admin.control.acceptor();
-    let broker = Arc::clone(&acceptor.in_force.load().handshake.settings);
+    let broker = Arc::clone(&acceptor.active.load().handshake.settings);
     let options =
         SessionOptions { window: keys.window, dead_letter_topic: keys.dead_letter_topic.clone(), broker };
     let (mut session, connect) = Session::paused(client, options, admin.clock.mono());
@@ -194,9 +194,10 @@ async fn subscribe(
     let Connector { name, routes, events, kind, .. } = &*target.connector;
     let client = client_id(name);
     link.wait(|session| session.is_ready().then_some(())).await;
-    let ask = Ask::Subscriptions { tenant, client: client.as_str().into(), after: None, max: u32::MAX };
+    let ask =
+        AdminRequest::Subscriptions { tenant, client: client.as_str().into(), after: None, max: u32::MAX };
     // `ask_of` sends the request to the shard that serves this client.
-    let Ok((Answer::Subscriptions { subscriptions, .. }, _)) =
+    let Ok((AdminResponse::Subscriptions { subscriptions, .. }, _)) =
         admin.request_for_client(tenant, &client, ask).await
     else {
         return Err(LinkError::Io(io::Error::other("its subscriptions cannot be read")));
@@ -282,8 +283,9 @@ async fn retire(admin: &Admin, (tenant, client): (TenantId, &str), link: &Link, 
     poll.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     loop {
         poll.tick().await;
-        if let Ok((Answer::Session(info), _)) =
-            admin.request_for_client(tenant, client, Ask::Session { tenant, client: client.into() }).await
+        if let Ok((AdminResponse::Session(info), _)) = admin
+            .request_for_client(tenant, client, AdminRequest::Session { tenant, client: client.into() })
+            .await
             && info.lag.is_none()
             && info.queued == 0
         {
@@ -301,11 +303,15 @@ pub async fn backlog(admin: &Admin, tenant: TenantId, name: &str) -> Option<u64>
 pub async fn session_backlog(admin: &Admin, tenant: TenantId, client: &str) -> Option<u64> {
     // `ask_of` sends the request to the shard that serves this client.
     match admin
-        .request_for_client(tenant, client, Ask::SessionWithBacklog { tenant, client: client.into() })
+        .request_for_client(
+            tenant,
+            client,
+            AdminRequest::SessionWithBacklog { tenant, client: client.into() },
+        )
         .await
     {
         // `queued` includes `lag`, unless the count has failed.
-        Ok((Answer::Session(info), _)) if info.lag.is_none_or(|lag| lag <= info.queued.into()) => {
+        Ok((AdminResponse::Session(info), _)) if info.lag.is_none_or(|lag| lag <= info.queued.into()) => {
             Some(u64::from(info.queued) + u64::from(info.inflight))
         }
         _ => None,

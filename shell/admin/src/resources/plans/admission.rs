@@ -76,7 +76,7 @@ impl Admin {
         }
         let tenants = Vec::from_iter(ready.iter().map(|(tenant, _)| tenant.clone()));
         if self.apply_plans_of(&tenants) {
-            self.apply_shard_options().await?;
+            self.apply_tenant_policies().await?;
         }
         shared::apply(self, Some(&BTreeSet::from_iter(tenants)), false).await?;
         self.settle().await?;
@@ -102,7 +102,7 @@ impl Admin {
         }
         if let Some(streams) = streams {
             self.control.store().set_streams(&streams);
-            self.shard_options.note_streams_changed();
+            self.shard_config.note_streams_changed();
         }
         self.control.update_shards();
         has_options

@@ -237,7 +237,7 @@ async fn set_up(admin: &Arc<Admin>, tenants: &[String]) -> Result<(), Problem> {
         return Ok(());
     }
     // The shards learn of a new tenant's groups only now that it has an ID.
-    admin.apply_shard_options().await?;
+    admin.apply_tenant_policies().await?;
     let mut started = Vec::new();
     let mut result = Ok(());
     for outcome in join_all(starts).await {

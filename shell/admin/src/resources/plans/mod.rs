@@ -25,7 +25,7 @@ impl Resource for PlanObject {
         admin.control.follow_plans(&admin.state(), &tenants);
         admin.apply_share_limits();
         admin.control.update_shards();
-        admin.apply_shard_options().await?;
+        admin.apply_tenant_policies().await?;
         admin.settle().await
     }
 }
@@ -57,7 +57,7 @@ impl Resource for AssignmentObject {
         }
         admin.apply_share_limits();
         admin.control.update_shards();
-        admin.apply_shard_options().await?;
+        admin.apply_tenant_policies().await?;
         admin.settle().await
     }
 }

@@ -193,7 +193,7 @@ fn start(
         nonce: mast_base::entropy::entropy()?,
         grants: service.grants(),
         ack_timeout_ms: service.ack_timeout_ms,
-        settings: Arc::clone(&admin.control.acceptor().in_force.load().handshake.settings),
+        settings: Arc::clone(&admin.control.acceptor().active.load().handshake.settings),
     };
     let now = admin.clock.mono();
     let connect = admission.packet().map_err(io::Error::other)?;

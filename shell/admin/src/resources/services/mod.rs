@@ -63,7 +63,7 @@ impl Resource for ServiceObject {
         }
         apply_logins(admin);
         admin.control.note_change();
-        if cause.changed::<Self>().is_empty() { Ok(()) } else { admin.apply_shard_options().await }
+        if cause.changed::<Self>().is_empty() { Ok(()) } else { admin.apply_tenant_policies().await }
     }
 }
 
@@ -73,7 +73,7 @@ impl Resource for ServiceGroupObject {
             return Ok(());
         }
         admin.control.note_change();
-        admin.apply_shard_options().await
+        admin.apply_tenant_policies().await
     }
 }
 

@@ -4,8 +4,8 @@ use super::accounting::Reading;
 use crate::Admin;
 use crate::node::shard_rpc::TimedOut;
 use mast_base::model::usage::Counts;
-use mast_core::ask::inspect::{Inspected, Inspection, Meters};
-use mast_core::ask::{Answer, Ask};
+use mast_core::admin_request::inspect::{Inspected, Inspection, Meters};
+use mast_core::admin_request::{AdminRequest, AdminResponse};
 use mast_core::ids::{ShardIx, TenantId};
 use std::collections::BTreeMap;
 
@@ -29,8 +29,9 @@ pub(super) async fn read(admin: &Admin) -> Result<BTreeMap<TenantId, Reading>, T
         for step in steps {
             let mut next = Some(0);
             while let Some(from) = next {
-                let (response, _) = admin.shard_rpc().request(shard, Ask::Inspect(step(from))).await?;
-                let Answer::Inspected(Inspected::Meters(found, rest)) = response else {
+                let (response, _) =
+                    admin.shard_rpc().request(shard, AdminRequest::Inspect(step(from))).await?;
+                let AdminResponse::Inspected(Inspected::Meters(found, rest)) = response else {
                     return Err(TimedOut);
                 };
                 found.into_iter().for_each(|(id, meters)| readings.entry(id).or_default().add_shard(meters));

@@ -69,7 +69,7 @@ impl Handshaker {
             mqtt,
             admitted,
             listener,
-            in_force,
+            active,
             certificate: proxied,
             known_tenants,
             login,
@@ -79,7 +79,7 @@ impl Handshaker {
             return Err(HandshakeError::Refused("TLS on a unix socket".into()));
         };
         let now = self.acceptor.clock.now().wall;
-        let (progress, idle) = (Arc::new(Notify::new()), in_force.config.limits.handshake_timeout);
+        let (progress, idle) = (Arc::new(Notify::new()), active.config.limits.handshake_timeout);
         let stalled = async { while tokio::time::timeout(idle, progress.notified()).await.is_ok() {} };
         let stream = Prefixed::new(early, stream, Arc::clone(&progress));
         let (auth, mut tls_peer) = (&self.acceptor.authenticator.state, TlsPeer::default());
@@ -132,7 +132,7 @@ impl Handshaker {
         } else {
             tls.track(&session, now)
         };
-        if chain.is_some() && in_force.config.certificate_rules.iter().any(|rule| rule.issuer.is_some()) {
+        if chain.is_some() && active.config.certificate_rules.iter().any(|rule| rule.issuer.is_some()) {
             let unknown = || HandshakeError::Refused("client certificate: its CA has left client_ca".into());
             tls_peer.set_issuers(tracked.as_ref().and_then(|tracked| tracked.issuers()).ok_or_else(unknown)?);
         }
@@ -153,7 +153,7 @@ impl Handshaker {
             known_tenants,
             admitted,
             listener,
-            in_force,
+            active,
         })
     }
 
@@ -163,7 +163,7 @@ impl Handshaker {
         pending: &mut PendingConnection,
         request: &[u8],
     ) -> Result<(), HandshakeError> {
-        let is_trusted = |ip| pending.in_force.config.auth.trusts_proxy(ip);
+        let is_trusted = |ip| pending.active.config.auth.trusts_proxy(ip);
         let Some(proxy) = pending.ip.filter(|ip| is_trusted(*ip)) else { return Ok(()) };
         let client = forwarded::client_address(request, &is_trusted)
             .map_err(|cause| HandshakeError::Refused(cause.into()))?;
@@ -185,7 +185,7 @@ impl Handshaker {
     ) -> Result<(), HandshakeError> {
         let listener = Arc::clone(&pending.listener);
         let Some(settings) = &listener.ws else { return Ok(()) };
-        let max_header = pending.in_force.config.limits.max_http_header as usize;
+        let max_header = pending.active.config.limits.max_http_header as usize;
         let mut machine = WsHandshake::default();
         let mut received = Vec::new();
         decrypt(pending, early, &mut received)?;
@@ -198,7 +198,7 @@ impl Handshaker {
                     let mut out = Vec::new();
                     pending.transport.seal(&response, &mut out)?;
                     send(&mut pending.socket, &out).await?;
-                    let max_frame = u64::from(pending.in_force.handshake.settings.max_packet) + 64 * 1024;
+                    let max_frame = u64::from(pending.active.handshake.settings.max_packet) + 64 * 1024;
                     let mut codec = WsCodec::new(max_frame);
                     let mut out = Vec::new();
                     let rest = codec.decode(&received[length..], &mut pending.mqtt, &mut out);

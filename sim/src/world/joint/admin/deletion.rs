@@ -4,7 +4,7 @@ use super::{Admin, FIRST};
 use crate::jetstream::LinkId;
 use crate::world::joint::{Output, lock};
 use mast_base::model::records::key;
-use mast_core::ask::{Answer, Ask};
+use mast_core::admin_request::{AdminRequest, AdminResponse};
 use mast_core::ids::NodeId;
 use mast_core::store::port::{Expect, Write};
 use mast_jobs::tenant_deletion::{Action, Deletion, Milestone, Outcome, Store};
@@ -53,10 +53,12 @@ impl Admin {
     async fn perform(&self, action: Action) -> Option<Outcome> {
         let store = self.store();
         match action {
-            Action::QueryShard(shard, ask) => return self.ask(shard.0, ask).await.map(Outcome::Shard),
+            Action::QueryShard(shard, request) => {
+                return self.request(shard.0, request).await.map(Outcome::Shard);
+            }
             Action::SaveUsage | Action::ClearAlarms => {}
             Action::QueryEdges(milestone) => {
-                return Some(Outcome::Confirmed(self.ask_edges(milestone).await));
+                return Some(Outcome::Confirmed(self.query_edges(milestone).await));
             }
             Action::CatchUp => {
                 let position = store.barrier().await?;
@@ -85,7 +87,7 @@ impl Admin {
         Some(Outcome::Done)
     }
 
-    async fn ask_edges(&self, milestone: Milestone) -> BTreeMap<NodeId, String> {
+    async fn query_edges(&self, milestone: Milestone) -> BTreeMap<NodeId, String> {
         let mut confirmed = BTreeMap::new();
         let mut is_any_silent = false;
         let edges = lock(&self.script.edges).clone();
@@ -113,7 +115,9 @@ impl Admin {
         if self.with_deletion(|deletion| deletion.confirm(milestone)) != Some(true) {
             return None;
         }
-        let Answer::Nodes { own, .. } = self.ask(0, Ask::Nodes).await? else { return None };
+        let AdminResponse::Nodes { own, .. } = self.request(0, AdminRequest::Nodes).await? else {
+            return None;
+        };
         Some(own)
     }
 }

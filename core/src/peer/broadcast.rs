@@ -11,7 +11,7 @@ use alloc::vec::Vec;
 
 /// A broadcast to all other nodes. The driver passes it to each of their shards.
 #[derive(Clone, Debug)]
-pub enum Cast {
+pub enum Broadcast {
     /// An unlogged (QoS 0) message for all matching subscribers.
     Route(Arc<Message>),
     /// A client with an unstored session has connected to the sender. A node with an older session for it

@@ -2,8 +2,8 @@
 //! change reaches the shards after a delay, so a request near that time may be decided by either the old or the new
 //! rules.
 
-use crate::ledger::Known;
 use crate::scenario::{AboutSpec, GrantSpec, OrderedSpec, RuleSpec, TimedRules};
+use crate::tracker::Known;
 use mast_core::authz::{
     Access, Acl, Action, Conditions, Effect, Grant, OrderedRule, QosSet, Rule, RuleList, Subject, Template,
 };
@@ -22,7 +22,7 @@ pub const PROTECTED: [&str; 4] = ["p/0", "p/1", "p/c0/x", "p/c1/x"];
 
 /// All rule sets of a run.
 #[derive(Clone, Debug, Default)]
-pub struct Rights {
+pub struct AccessModel {
     /// Each rule set with the time from which it applies, µs, in ascending order.
     sets: Vec<(u64, TimedRules)>,
     /// A user who is exempt from tenant rules.
@@ -31,13 +31,17 @@ pub struct Rights {
     stall_delay_us: u64,
 }
 
-impl Rights {
+impl AccessModel {
     /// Creates the model for a scenario that starts at `start`, µs.
     #[must_use]
-    pub fn new(rules: &[TimedRules], start: u64, seed: u64) -> Rights {
+    pub fn new(rules: &[TimedRules], start: u64, seed: u64) -> AccessModel {
         let sets: Vec<_> = rules.iter().map(|r| (start + r.at_ms * 1000, r.clone())).collect();
         let ordered = sets.iter().any(|(_, set)| !set.ordered.is_empty());
-        Rights { superuser: (ordered && seed.is_multiple_of(4)).then_some("c2"), sets, stall_delay_us: 0 }
+        AccessModel {
+            superuser: (ordered && seed.is_multiple_of(4)).then_some("c2"),
+            sets,
+            stall_delay_us: 0,
+        }
     }
 
     /// The claims that authentication returns for a user.

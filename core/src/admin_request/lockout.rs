@@ -3,7 +3,7 @@
 use crate::ids::{ConnId, TenantId};
 use alloc::boxed::Box;
 
-/// A change to one session. Repeat it while the response is [`Answer::Busy`](super::Answer::Busy).
+/// A change to one session. Repeat it while the response is [`AdminResponse::Busy`](super::Answer::Busy).
 #[derive(Clone, Debug)]
 pub struct Lockout {
     /// The session's tenant.

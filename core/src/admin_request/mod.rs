@@ -1,7 +1,7 @@
 //! Admin queries and commands for a shard: sessions, subscriptions, retained messages and tenant deletion.
 //! Each request does a bounded amount of work; a longer task continues from the position in the response. A
-//! request names its tenant and never returns another tenant's data. Only [`Ask::DropSums`],
-//! [`Ask::Connections`] and [`Ask::Nodes`] cover all tenants; they return only numbers, for the admin layer's
+//! request names its tenant and never returns another tenant's data. Only [`AdminRequest::DropSums`],
+//! [`AdminRequest::Connections`] and [`AdminRequest::Nodes`] cover all tenants; they return only numbers, for the admin layer's
 //! own use.
 
 pub mod inspect;
@@ -36,19 +36,19 @@ pub struct SessionFilter {
 
 /// An admin query or command.
 #[derive(Clone, Debug)]
-pub enum Ask {
+pub enum AdminRequest {
     /// Examines or changes a queue, a group or the statistics.
     Inspect(inspect::Inspection),
     /// Changes the session of a client that can no longer log in.
     Lockout(lockout::Lockout),
     /// Does nothing. The response confirms that all earlier inputs have been handled.
     Fence,
-    /// Counts the connections of all tenants. Answered with [`Answer::Connections`].
+    /// Counts the connections of all tenants. Answered with [`AdminResponse::Connections`].
     Connections,
-    /// Lists the cluster's nodes. Answered with [`Answer::Nodes`], or with [`Answer::Missing`] on a single
+    /// Lists the cluster's nodes. Answered with [`AdminResponse::Nodes`], or with [`AdminResponse::Missing`] on a single
     /// node.
     Nodes,
-    /// Lists a page of sessions. Answered with [`Answer::Sessions`].
+    /// Lists a page of sessions. Answered with [`AdminResponse::Sessions`].
     Sessions {
         /// The tenant to query.
         tenant: TenantId,
@@ -59,7 +59,7 @@ pub enum Ask {
         /// The sessions to include.
         filter: SessionFilter,
     },
-    /// Like [`Ask::Session`], but counts the session's messages in the log: `lag` is their number, and `queued` and
+    /// Like [`AdminRequest::Session`], but counts the session's messages in the log: `lag` is their number, and `queued` and
     /// `queued_bytes` include them.
     SessionWithBacklog {
         /// The session's tenant.
@@ -67,16 +67,16 @@ pub enum Ask {
         /// The client ID.
         client: Box<str>,
     },
-    /// Counts the offline sessions that are not yet taken over from departed nodes. Answered with [`Answer::Left`].
+    /// Counts the offline sessions that are not yet taken over from departed nodes. Answered with [`AdminResponse::Left`].
     Orphans,
-    /// Describes one session. Answered with [`Answer::Session`].
+    /// Describes one session. Answered with [`AdminResponse::Session`].
     Session {
         /// The session's tenant.
         tenant: TenantId,
         /// The client ID.
         client: Box<str>,
     },
-    /// Lists a session's subscriptions in filter order. Answered with [`Answer::Subscriptions`].
+    /// Lists a session's subscriptions in filter order. Answered with [`AdminResponse::Subscriptions`].
     Subscriptions {
         /// The session's tenant.
         tenant: TenantId,
@@ -103,7 +103,7 @@ pub enum Ask {
         /// The client ID.
         client: Box<str>,
     },
-    /// Lists retained messages. Must be sent to the tenant's home shard. Answered with [`Answer::Retained`].
+    /// Lists retained messages. Must be sent to the tenant's home shard. Answered with [`AdminResponse::Retained`].
     Retained {
         /// The tenant to query.
         tenant: TenantId,
@@ -125,25 +125,25 @@ pub enum Ask {
         /// The tenant to query.
         tenant: TenantId,
     },
-    /// Reads the tenant's limits and its usage on this shard. Answered with [`Answer::Limits`].
+    /// Reads the tenant's limits and its usage on this shard. Answered with [`AdminResponse::Limits`].
     Limits {
         /// The tenant to query.
         tenant: TenantId,
     },
-    /// Lists the tenant's authorization denials on this shard. Answered with [`Answer::Denials`].
+    /// Lists the tenant's authorization denials on this shard. Answered with [`AdminResponse::Denials`].
     Denials {
         /// The tenant to query.
         tenant: TenantId,
     },
-    /// Reads the tenant's drop statistics on this shard. Answered with [`Answer::Drops`].
+    /// Reads the tenant's drop statistics on this shard. Answered with [`AdminResponse::Drops`].
     Drops {
         /// The tenant to query.
         tenant: TenantId,
     },
-    /// Counts each tenant's dropped messages on this shard. Answered with [`Answer::DropSums`].
+    /// Counts each tenant's dropped messages on this shard. Answered with [`AdminResponse::DropSums`].
     DropSums,
     /// Runs one step of a tenant's deletion: disconnects clients, ends sessions without their wills and
-    /// removes retained messages. Answered with [`Answer::Left`] once the step is stored.
+    /// removes retained messages. Answered with [`AdminResponse::Left`] once the step is stored.
     ///
     /// Send it only after the tenant's clients are being refused, and repeat it until nothing is left. When
     /// all shards are empty, send it to each once more: a client on one shard may have left a retained
@@ -161,9 +161,9 @@ pub enum Ask {
     },
 }
 
-/// The response to an [`Ask`].
+/// The response to an [`AdminRequest`].
 #[derive(Clone, Debug)]
-pub enum Answer {
+pub enum AdminResponse {
     /// The result of an inspection.
     Inspected(inspect::Inspected),
     /// The request succeeded.

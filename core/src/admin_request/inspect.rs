@@ -1,7 +1,7 @@
 //! Queries behind the console's views.
 #![allow(missing_docs, reason = "each type describes its fields")]
 
-use crate::ask::SubscriptionInfo;
+use crate::admin_request::SubscriptionInfo;
 use crate::ids::{SessionUid, TenantId};
 use crate::message::Message;
 use crate::store::position::Position;
@@ -28,7 +28,7 @@ pub enum Inspection {
     CollectTraffic { from: u32 },
     /// The meters of the tenants from the ID `from` on. Each starts a new connection peak.
     Meters { from: u32 },
-    /// Acts on a group. The response is `Answer::Missing` unless this shard leads it.
+    /// Acts on a group. The response is `AdminResponse::Missing` unless this shard leads it.
     Group { tenant: TenantId, name: Box<str>, filter: Box<str>, action: GroupAction },
     /// The sessions from slot `from` on that subscribe to this filter, which includes its `$share` prefix.
     Members { tenant: TenantId, filter: Box<str>, from: u32 },
@@ -48,7 +48,7 @@ pub enum GroupAction {
     Peek,
     /// Drops the messages that no member has, and counts them.
     Purge,
-    /// Delivers the messages since this time again. Answered with `Answer::Done`.
+    /// Delivers the messages since this time again. Answered with `AdminResponse::Done`.
     Rewind(Wall),
 }
 

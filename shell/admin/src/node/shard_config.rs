@@ -194,7 +194,7 @@ impl Admin {
     }
 
     /// Returns whether the result is new to the shards.
-    fn send_shard_options(&self, inputs: &Inputs) -> bool {
+    fn send_tenant_policies(&self, inputs: &Inputs) -> bool {
         let (config, registry) = (self.control.config(), self.control.registry());
         let state = self.state();
         let policies = inputs.build(&config, &registry, &state);
@@ -204,8 +204,8 @@ impl Admin {
     }
 
     /// Once this returns, all shards use the current settings.
-    pub(crate) async fn apply_shard_options(&self) -> Result<(), Problem> {
-        if !self.send_shard_options(&lock(&self.shard_options.inputs)) {
+    pub(crate) async fn apply_tenant_policies(&self) -> Result<(), Problem> {
+        if !self.send_tenant_policies(&lock(&self.shard_config.inputs)) {
             return Ok(());
         }
         self.settle().await
@@ -222,10 +222,10 @@ impl Admin {
                 .then(|| (stream.id.clone(), evicted))
         };
         let evicted = self.state().streams.values().filter_map(|stored| early(&stored.value)).collect();
-        let mut inputs = lock(&self.shard_options.inputs);
+        let mut inputs = lock(&self.shard_config.inputs);
         if inputs.evicted != evicted {
             inputs.evicted = evicted;
-            self.send_shard_options(&inputs);
+            self.send_tenant_policies(&inputs);
         }
     }
 }

@@ -11,7 +11,7 @@ pub use crate::subscription::{SubFacts, inner};
 
 use crate::facts::{AuthVerdict, Delivery, End, Fact, Publication};
 use crate::interventions::Interventions;
-use crate::rights::Rights;
+use crate::permissions::AccessModel;
 use crate::scenario::{ClientSpec, FilterSpec};
 use crate::session_facts::AbandonedOwner;
 use crate::subscription::is_shared;
@@ -68,7 +68,7 @@ pub struct DeliveryTracker {
     /// When the last injected stall or slowdown of an edge node's link to the cluster ends, in µs.
     pub links_delayed_until: u64,
     /// The authorization rules over time.
-    pub rights: Rights,
+    pub permissions: AccessModel,
     /// Erasures, purges, rewinds, memory restrictions and the authorization service's decisions.
     pub(crate) interventions: Interventions,
     /// The broker's limit on a session's unacknowledged deliveries.
@@ -107,7 +107,7 @@ impl DeliveryTracker {
             harmed_at: 0,
             log_was_cut: false,
             links_delayed_until: 0,
-            rights: Rights::default(),
+            permissions: AccessModel::default(),
             interventions: Interventions::default(),
             max_inflight_out: u16::MAX,
             clock_forward: 0,
