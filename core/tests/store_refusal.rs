@@ -1,6 +1,6 @@
 //! Publishes and wills that the store refuses.
 
-use crate::shard_support::{Node, WillSpec};
+use crate::shard_support::{Node, WillSpec, packet, text};
 use mast_core::codec::Version;
 use mast_core::settings::Settings;
 use mast_core::store::key::Space;
@@ -49,6 +49,29 @@ fn a_will_without_room_is_counted_and_does_not_keep_its_client_from_connecting()
         let device = node.try_connect(Version::V5, "device", expiry);
         assert_eq!(node.take(device)[0][3], 0, "CONNACK with delay {delay} and expiry {expiry}");
         assert_eq!(sessions_and_drops(&node), (sessions, 1));
+    }
+}
+
+#[test]
+fn a_qos_0_will_that_a_full_store_refuses_arrives_once_and_is_retained_later() {
+    for retains_will in [false, true] {
+        let mut node = Node::new(1, Settings::default());
+        let watcher = node.connect(Version::V5, "watcher", 0);
+        node.subscribe(watcher, "will", 0);
+        (node.will, node.retains_will) =
+            (Some(WillSpec { topic: "will".into(), qos: 0, delay: 0 }), retains_will);
+        let device = node.connect(Version::V5, "device", 100);
+        (node.will, node.message_refusal) = (None, Some(Refusal::Full));
+        node.drop_socket(device);
+        node.advance_ms(3000);
+        assert_eq!(node.messages(watcher), ["will"]);
+
+        node.message_refusal = None;
+        node.advance_ms(3000);
+        assert!(node.messages(watcher).is_empty(), "a second copy, with retain {retains_will}");
+        let late = node.connect(Version::V5, "late", 0);
+        node.send(late, &packet(0x82, &[&[0, 1, 0], &text("will"), &[0]]));
+        assert_eq!(node.messages(late).len(), usize::from(retains_will));
     }
 }
 

@@ -201,7 +201,7 @@ mod tests {
 
     fn session(persistent: bool) -> Bytes {
         let record = SessionRecord {
-            cursor_page: None.into(),
+            cursor_page: None,
             uid: UID,
             epoch: 1,
             owner: 0,

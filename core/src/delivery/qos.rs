@@ -220,7 +220,7 @@ pub(super) fn resend(cx: &mut Context, id: SessionId) {
         match entry.stage {
             Stage::Sent if entry.message.is_some() => {
                 // A restored entry had no body until now.
-                entry.is_command = entry.may_be_command().into();
+                entry.is_command = entry.may_be_command();
                 entry.sent = true;
                 sent += 1;
                 let before = session.window().inflight().len();

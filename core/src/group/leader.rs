@@ -194,7 +194,7 @@ impl Groups {
             // This join is from the session's previous location, so it is ignored.
             Some(present) if present.since > member.since => true,
             Some(present) => {
-                *present = Member { held: present.held, progress: present.progress.clone(), ..member };
+                *present = Member { held: present.held, progress: present.progress, ..member };
                 true
             }
             None if room => {
@@ -301,7 +301,7 @@ impl Groups {
             rewinds,
             confirmations: Default::default(),
             reservation: Default::default(),
-            key_lookup: key_lookup.into(),
+            key_lookup: key_lookup,
         };
         group.follow(&cx.policies, cx.hash_seed);
         if group.kind.is_managed() {

@@ -67,7 +67,7 @@ impl ImportedSession {
             Owner::Unknown => (None, Claims::default().unowned()),
         };
         let session = SessionRecord {
-            cursor_page: None.into(),
+            cursor_page: None,
             uid: self.uid,
             epoch: 1,
             owner: 0,

@@ -316,7 +316,7 @@ mod tests {
     #[test]
     fn session_records_round_trip_and_truncated_ones_are_rejected() {
         let session = SessionRecord {
-            cursor_page: None.into(),
+            cursor_page: None,
             uid: SessionUid(7),
             epoch: 3,
             owner: 1,

@@ -128,7 +128,7 @@ impl Rewinds {
     }
 
     pub(super) const fn from_parts(ranges: Vec<(Position, Wall)>, head: Position, reread: Reread) -> Rewinds {
-        Rewinds { ranges, head, reread: reread }
+        Rewinds { ranges, head, reread }
     }
 }
 

@@ -333,7 +333,7 @@ impl Session {
         now: Now,
     ) -> Session {
         let mut session = Session {
-            has_listed_owner: record.flags.has_listed_owner.into(),
+            has_listed_owner: record.flags.has_listed_owner,
             claims: record.claims,
             persistent: record.persistent,
             expiry_secs: record.expiry_secs,
@@ -361,7 +361,7 @@ impl Session {
             epoch: self.epoch,
             owner: owner.0,
             node,
-            cursor_page: None.into(),
+            cursor_page: None,
             persistent: self.persistent,
             expiry_secs: self.expiry_secs,
             away_since: self.away().map(|away| away.since),

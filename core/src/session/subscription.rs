@@ -83,15 +83,14 @@ impl Subscription {
             id,
             start,
             own_from,
-            downgrade: downgrade.into(),
+            downgrade: downgrade,
             group: existing.and_then(|e| e.state.group),
             received: existing.and_then(|e| e.state.received.clone()),
             serial,
-            is_in_order: existing.map(|e| e.state.is_in_order.clone()).unwrap_or_default(),
+            is_in_order: existing.map(|e| e.state.is_in_order).unwrap_or_default(),
             confirmed: !stored || existing.is_some_and(|e| e.state.confirmed),
             is_saved: existing
-                .is_some_and(|e| e.state.is_saved && e.state.options == options && e.state.id == id)
-                .into(),
+                .is_some_and(|e| e.state.is_saved && e.state.options == options && e.state.id == id),
             leaving: false,
             is_denied: Default::default(),
             doubtful: existing.is_some_and(|e| e.state.doubtful),
@@ -101,7 +100,7 @@ impl Subscription {
 
     pub fn restored(record: FilterRecord) -> Subscription {
         let FilterRecord { options, id, start, own_from, downgrade, .. } = record;
-        let downgrade = downgrade.map(Box::new).into();
+        let downgrade = downgrade.map(Box::new);
         let state = State {
             options,
             id,
@@ -113,7 +112,7 @@ impl Subscription {
             serial: 0,
             is_in_order: Default::default(),
             confirmed: true,
-            is_saved: true.into(),
+            is_saved: true,
             leaving: false,
             is_denied: Default::default(),
             doubtful: false,

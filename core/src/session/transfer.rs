@@ -531,7 +531,7 @@ impl Transfer {
         let uid = session.record.uid;
         let key = |space, parts: &[&[u8]]| Key::new(space, &self.tenant, parts);
         let record = SessionRecord {
-            cursor_page: None.into(),
+            cursor_page: None,
             owner: 0,
             node: node.unwrap_or_default(),
             // Restored sessions are divided among all edges.

@@ -272,7 +272,7 @@ mod tests {
             retain: false,
             sub_ids: SmallVec::new(),
             stage: Stage::Sent,
-            is_command: false.into(),
+            is_command: false,
             sent: true,
             needs: 0,
         }

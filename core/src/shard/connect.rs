@@ -302,7 +302,7 @@ impl Shard {
             self.quotas.session_persists(&mut self.cx, id, mount.tenant());
         }
         let admission = Box::new(admission.clone());
-        let fallback = Fallback::of(&writes).into();
+        let fallback = Fallback::of(&writes);
         let connecting =
             Connecting { conn: id, session: session_id, owes_event, present, admission, fallback, previous };
         if must_store {

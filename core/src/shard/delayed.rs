@@ -111,7 +111,7 @@ fn add_holder(
     publish.props.forwardable(&mut props);
     let will = Will {
         qos: publish.qos,
-        was_routed: false.into(),
+        was_routed: false,
         retain: publish.retain,
         // The end of the session publishes it, in the commit that deletes the record.
         delay_secs: u32::MAX,

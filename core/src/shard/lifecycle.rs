@@ -224,7 +224,7 @@ impl Shard {
             _ => None,
         });
         let durability = self.cx.durability();
-        Some(self.cx.commit(Op::End { fallback: Fallback::of(&writes).into(), will }, writes, durability))
+        Some(self.cx.commit(Op::End { fallback: Fallback::of(&writes), will }, writes, durability))
     }
 
     /// Counts the messages that a commit is about to be repeated without.

@@ -19,8 +19,7 @@ fn only_a_slow_target_without_set_limits_gets_larger_batches_and_a_wider_window(
         let mut now = Mono(0);
         let (mut session, _) = Session::paused("c", options, now);
         session.resume();
-        let mut policy = Policy::default();
-        policy.follows_latency = follows_latency;
+        let policy = Policy { follows_latency, ..Policy::default() };
         let dispatcher = session.dispatcher();
         dispatcher.set_policy(policy);
         dispatcher.connected(Channel::Lanes { count: 1, batch: sizes[0], fail_separately: false });

@@ -42,11 +42,8 @@ fn messages(rng: &mut Rng, last_fault_ms: u64) -> Vec<Published> {
 }
 
 fn policy(bug: Option<DeliveryBug>) -> Policy {
-    let mut policy = Policy::default();
-    policy.timeout_ms = TIMEOUT_MS;
-    (policy.retry_min_ms, policy.retry_max_ms) = RETRY_MS;
-    policy.bug = bug;
-    policy
+    let (retry_min_ms, retry_max_ms) = RETRY_MS;
+    Policy { timeout_ms: TIMEOUT_MS, retry_min_ms, retry_max_ms, bug, ..Policy::default() }
 }
 
 fn run(seed: u64, bug: Option<DeliveryBug>) -> Result<(), String> {

@@ -70,6 +70,8 @@ pub struct Node {
     pub claims: Claims,
     /// Will of clients that connect from now on.
     pub will: Option<WillSpec>,
+    /// Whether that will is retained.
+    pub retains_will: bool,
     log: Vec<CommittedEntry>,
     keys: BTreeMap<Key, (bytes::Bytes, u64)>,
     head: u64,
@@ -179,6 +181,7 @@ impl Node {
             user: None,
             claims: Claims::default(),
             will: None,
+            retains_will: false,
             log: Vec::new(),
             keys: BTreeMap::new(),
             head: 0,
@@ -540,7 +543,7 @@ impl Node {
         let mut flags = if expiry == 0 { 2 } else { 0 };
         let mut will = Vec::new();
         if let Some(WillSpec { topic, qos, delay }) = &self.will {
-            flags |= 4 | qos << 3;
+            flags |= 4 | qos << 3 | u8::from(self.retains_will) << 5;
             if v5 {
                 will = [&[5, 0x18][..], &delay.to_be_bytes()].concat();
             }

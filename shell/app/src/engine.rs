@@ -45,7 +45,6 @@ use mast_recording::directory::{RecordingDirectory, RecordingOptions, StartError
 use mast_recording::writer::RecordingWriter;
 use mast_runtime::accept::authenticate::Authenticator;
 use mast_runtime::accept::{Acceptor, ActiveConfig};
-use mast_runtime::driver::TenantLogins;
 use mast_runtime::driver::{ShardHandle, ShardSetup, Threads, spawn_among};
 use mast_runtime::platform::{Machine, Platform};
 use mast_runtime::store_handle::StoreHandle;

@@ -118,13 +118,15 @@ fn stream(layers: &mut Layers, tenant: &str, name: &str) -> Option<StreamObject>
     let built = StreamKeys::build(&layers.section(&path, StreamKeys::KEYS));
     let keys = built.map_err(|key| invalid(layers, &path, key, "invalid value for this key".into())).ok()?;
     check(layers, &path, &keys.filter);
-    let mut stream = StreamObject::default();
-    stream.tenant = tenant.to_owned();
-    stream.name = name.to_owned();
-    stream.filter = keys.filter;
-    stream.keep_ms = keys.keep.as_millis() as u64;
-    stream.max_bytes = keys.max_size;
-    stream.keep_qos0 = keys.keep_qos0;
+    let stream = StreamObject {
+        tenant: tenant.to_owned(),
+        name: name.to_owned(),
+        filter: keys.filter,
+        keep_ms: keys.keep.as_millis() as u64,
+        max_bytes: keys.max_size,
+        keep_qos0: keys.keep_qos0,
+        ..StreamObject::default()
+    };
     Some(stream)
 }
 

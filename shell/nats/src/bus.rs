@@ -495,7 +495,8 @@ mod tests {
         let registry = bus.registry.load_full();
         let shards = &bus.shards;
         let claim = Broadcast::Claim { tenant: TenantId(0), client: "c".into(), principal: None, at: Seq(1) };
-        let sequenced = SequencedMessage { epoch: 1, number: 0, acknowledged: (0, 0), places: Vec::new(), msg: None };
+        let sequenced =
+            SequencedMessage { epoch: 1, number: 0, acknowledged: (0, 0), places: Vec::new(), msg: None };
         let mails = [
             route(),
             wire::NodeMessage::Broadcast(claim),

@@ -261,7 +261,8 @@ mod tests {
     #[test]
     fn a_sequenced_message_is_repeated_only_after_it_has_had_time_to_arrive() {
         let (mut channels, now) = (Channels::new(NodeId(1), 1, 1 << 20), Instant::now());
-        let sequenced = SequencedMessage { epoch: 1, number: 1, acknowledged: (0, 0), places: Vec::new(), msg: None };
+        let sequenced =
+            SequencedMessage { epoch: 1, number: 1, acknowledged: (0, 0), places: Vec::new(), msg: None };
         let node_message = NodeMessage::Sequenced { from: ShardIx(0), to: ShardIx(0), sequenced };
         let copies = [0, 1, 2].map(|secs| {
             let now = now + Duration::from_secs(secs);

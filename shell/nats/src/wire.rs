@@ -197,7 +197,7 @@ mod tests {
 
         #[test]
         fn decoding_an_arbitrary_header_does_not_panic(head in "[0-9a-f -]{0,40}|.*") {
-            let _ = append_of(&head, TenantId(0), "t", b"");
+            drop(append_of(&head, TenantId(0), "t", b""));
         }
     }
 }

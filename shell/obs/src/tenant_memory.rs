@@ -196,14 +196,14 @@ fn restriction_of(footprint: &Footprint, measurement: Measurement, has_neighbour
     let Measurement { budget, level, paused_for, .. } = measurement;
     let is_cause =
         |bytes: u64| bytes >= footprint.total() / MAJOR_PART && (level > 1 || bytes >= budget / NOTABLE_PART);
-    let mut restriction = Restriction::default();
-    restriction.subscriptions = is_cause(footprint.subscriptions);
-    restriction.retained = is_cause(footprint.retained);
-    restriction.output = is_cause(footprint.output);
-    restriction.shed_input = is_cause(footprint.input) && (level == 3 || paused_for >= MAX_INPUT_PAUSE);
-    restriction.shed_qos0 = level == 3;
-    restriction.shed_consumers = level == 3 && has_neighbours;
-    restriction
+    Restriction {
+        subscriptions: is_cause(footprint.subscriptions),
+        retained: is_cause(footprint.retained),
+        output: is_cause(footprint.output),
+        shed_input: is_cause(footprint.input) && (level == 3 || paused_for >= MAX_INPUT_PAUSE),
+        shed_qos0: level == 3,
+        shed_consumers: level == 3 && has_neighbours,
+    }
 }
 
 #[cfg(test)]
@@ -217,8 +217,7 @@ mod tests {
     fn holding(mib: &[u64], second: Entitlement) -> TenantMemory {
         let memory = TenantMemory::default();
         let footprints = TENANTS.iter().zip(mib).map(|(tenant, mib)| {
-            let mut footprint = Footprint::default();
-            footprint.retained = mib * MIB;
+            let footprint = Footprint { retained: mib * MIB, ..Footprint::default() };
             (*tenant, footprint)
         });
         memory.report(ShardIx(0), footprints.collect());

@@ -338,9 +338,7 @@ mod tests {
         let mut parts = open_parts(options, Arc::new(files.clone()), &mut |_| Ok(registry.clone()), sinks)
             .expect("the store opens");
         let client = StoreClient::new(Arc::clone(&parts.shared));
-        let mut stream = StreamObject::default();
-        stream.tenant = "acme".into();
-        stream.filter = "m/#".into();
+        let stream = StreamObject { tenant: "acme".into(), filter: "m/#".into(), ..StreamObject::default() };
         client.set_streams(&[stream]);
 
         let writes = log.iter().copied().map(append).collect();

@@ -7,7 +7,7 @@ mod writer;
 pub(super) use writer::write_index_file;
 
 use super::record::{AppendView, Record};
-use super::segment::{SegmentHeader, Walked, walk};
+use super::segment::{SegmentHeader, Walked};
 use mast_core::ids::SessionUid;
 use mast_core::time::Wall;
 use std::collections::BTreeMap;

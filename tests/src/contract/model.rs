@@ -152,7 +152,6 @@ impl History {
             max_entries: 1 + self.rng.below(20) as u32,
             max_bytes: self.rng.below(2000) as u32,
             now: Wall(self.rng.below(2000)),
-            ..log_read(&[], 0)
         }
     }
 }

@@ -443,7 +443,7 @@ impl Shard {
                 retain: entry.retain,
                 sub_ids: SmallVec::from(&entry.sub_ids[..]),
                 stage: if entry.released { Stage::Released } else { Stage::Sent },
-                is_command: false.into(),
+                is_command: false,
                 sent: false,
                 needs: 0,
             });

@@ -19,12 +19,14 @@ impl World {
             restrictions.qos0.bytes = 8 * self.scenario.knobs.out_high_water;
         }
         if let Some(spec) = self.tracker.interventions.memory.current() {
-            let mut restriction = Restriction::default();
-            restriction.subscriptions = spec.subscriptions;
-            restriction.retained = spec.retained;
-            restriction.output = spec.output;
-            restriction.shed_qos0 = spec.shed_qos0;
-            restriction.shed_consumers = spec.shed_consumers;
+            let restriction = Restriction {
+                subscriptions: spec.subscriptions,
+                retained: spec.retained,
+                output: spec.output,
+                shed_qos0: spec.shed_qos0,
+                shed_consumers: spec.shed_consumers,
+                ..Restriction::default()
+            };
             restrictions.insert(TENANT_ID, restriction);
         }
         restrictions

@@ -61,9 +61,7 @@ export function EditTenant({ tenant }: { tenant: Schemas["TenantView"] }) {
   function save(form: FormValues) {
     const plan = form.optional("plan") ?? null;
     const description = form.text("description");
-    // During an upgrade, an edge of the previous release refuses the field `plan`.
-    const keepsPlan = plan === (tenant.plan ?? null);
-    const body = ofFile ? { plan } : { description, plan: keepsPlan ? undefined : plan };
+    const body = ofFile ? { plan } : { description, plan };
     return api
       .PATCH("/tenants/{tenant}", { params: { path: { tenant: tenant.name } }, headers: ifMatch(tenant), body })
       .catch(warnIfStarting);
