@@ -5,7 +5,7 @@
 
 #![allow(missing_docs, reason = "the name of each rule states it")]
 
-use super::{ACME, SHARDS, StoreDriver, StoreUnderTest, TENANTS, ZETA, log_read, put};
+use super::{ACME, SHARDS, StoreDriver, StoreUnderTest, TENANTS, ZETA, put};
 use crate::contract::seq_of;
 use mast_core::ids::{SessionUid, ShardIx, TenantId};
 use mast_core::message::{Message, MessageParts, QoS};
