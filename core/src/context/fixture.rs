@@ -1,11 +1,12 @@
 //! A context for the unit tests of components.
 
+use crate::cluster::ClusterConfig;
 use crate::codec::Version;
 use crate::config::{ShardConfig, ShardIdentity};
 use crate::conn::Conn;
 use crate::context::Context;
 use crate::identity::Claims;
-use crate::ids::{ConnId, SessionId, SessionUid, TenantId};
+use crate::ids::{ConnId, NodeId, SessionId, SessionUid, TenantId};
 use crate::message::{Message, MessageParts, QoS};
 use crate::peer::PeerMsg;
 use crate::session::{Login, Session};
@@ -22,12 +23,21 @@ pub const TENANT: TenantId = TenantId(0);
 
 /// The restored home shard of one tenant, on a node with `shards` shards.
 pub fn context(shards: u16) -> Context {
+    context_in(None, shards)
+}
+
+/// The only shard of a cluster's edge.
+pub fn edge_context() -> Context {
+    context_in(Some(ClusterConfig { node: NodeId(1), lease_ms: 4000, grace_ms: 10_000 }), 1)
+}
+
+fn context_in(cluster: Option<ClusterConfig>, shards: u16) -> Context {
     let tenancy = Tenancy {
         registry: Registry::placed(&[("acme", true)]).expect("a valid name"),
         ..Tenancy::default()
     };
     let shard = crate::conn::handshake::shard_of(TENANT, "", shards, false);
-    let identity = ShardIdentity { shard, shards, seed: 1, interest_seed: 1, cluster: None };
+    let identity = ShardIdentity { shard, shards, seed: 1, interest_seed: 1, cluster };
     let config = ShardConfig { tenancy, ..ShardConfig::default() };
     let mut cx = Context::new(identity, config, Now { mono: Mono(1), wall: Wall(1) });
     cx.restoring = false;

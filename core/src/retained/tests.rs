@@ -3,7 +3,7 @@
 use super::scan::{PageRequest, ScanRequest, Scans};
 use crate::codec::SubOptions;
 use crate::context::Context;
-use crate::context::fixture::{TENANT, connect, context, sent};
+use crate::context::fixture::{TENANT, connect, edge_context, sent};
 use crate::effect::Effect;
 use crate::ids::{SessionId, SessionUid};
 use crate::message::{Message, MessageParts, QoS};
@@ -32,7 +32,7 @@ struct Rig {
 
 impl Rig {
     fn subscribed(qos: QoS) -> Rig {
-        let (mut scans, mut cx) = (Scans::default(), context(1));
+        let (mut scans, mut cx) = (Scans::default(), edge_context());
         cx.clients.head.raise(LOG, Seq::through(LOG, 100));
         let session = connect(&mut cx, "c");
         let subscription = Subscription::new(SubOptions::new(qos), 0, 1, &cx.clients.head, None, false);
@@ -182,7 +182,7 @@ fn a_load_pauses_while_its_tenant_lacks_memory() {
 #[test]
 fn a_tenant_reads_a_limited_number_of_filters_at_once_and_all_of_them_in_the_end() {
     for (length, limit) in [(10, 512), (4000, 16)] {
-        let (mut cache, mut cx) = (super::cache::RetainedCache::default(), context(1));
+        let (mut cache, mut cx) = (super::cache::RetainedCache::default(), edge_context());
         cx.clients.head.raise(LOG, Seq::through(LOG, 100));
         let filters = Vec::from_iter((0..2000).map(|n| alloc::format!("{n:0length$}")));
         for filter in &filters {
