@@ -48,6 +48,7 @@ def parse_arguments() -> argparse.Namespace:
     parser = common_options(__doc__)
     parser.add_argument("--duration", type=positive, default=3600, help="seconds")
     parser.add_argument("--restart-every", type=positive, default=60, help="seconds between restarts")
+    parser.add_argument("--upgrade-from", type=program, help="the binary that each node runs until its first restart")
     return parser.parse_args()
 
 
@@ -81,6 +82,7 @@ def exercise(options: argparse.Namespace, nodes: list[Node], checker: subprocess
         if share < 0.5 and time.monotonic() >= next_restart:
             node = next(turns)
             print(f"{elapsed:5.0f} s  restarting {node.name} at a new address", file=sys.stderr)
+            node.program = options.mast
             node.replace()
             next_restart = time.monotonic() + options.restart_every
         time.sleep(min(10, options.duration / PERIODS / 10))
@@ -91,8 +93,9 @@ def soak(options: argparse.Namespace, directory: Path, stack: ExitStack) -> None
     network = Network(CORES + EDGES, options.delay / 1000, directory)
     token = directory / "token"
     token.touch(mode=0o600)
-    token.write_bytes(subprocess.check_output([options.mast, "cluster", "init", "--print", *CORES]))
-    command = [options.mast, *(["--nats-server", options.nats_server] if options.nats_server else [])]
+    first = options.upgrade_from or options.mast
+    token.write_bytes(subprocess.check_output([first, "cluster", "init", "--print", *CORES]))
+    command = [first, *(["--nats-server", options.nats_server] if options.nats_server else [])]
     nodes = []
     for name in CORES + EDGES:
         role = 'role = "core"\n' if name in CORES else f'role = "edge"\n{LISTENER}'
@@ -121,6 +124,8 @@ def soak(options: argparse.Namespace, directory: Path, stack: ExitStack) -> None
     if checker.returncode:
         reason = log.read_text().strip().rpartition("\n")[2]
         raise SoakError(f"mast soak exited with {checker.returncode}: {reason}")
+    if left := [node.name for node in nodes if node.program != options.mast]:
+        raise SoakError(f"not upgraded: {', '.join(left)}; raise --duration or lower --restart-every")
 
 
 def run(scenario: Callable[[argparse.Namespace, Path, ExitStack], None], options: argparse.Namespace) -> int:

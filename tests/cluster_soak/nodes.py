@@ -56,7 +56,7 @@ class Node:
         """Runs a command of mast on the node's host."""
         with self._network.inside(self.name):
             return subprocess.run(
-                [self._command[0], *arguments, "-c", self.config],
+                [self.program, *arguments, "-c", self.config],
                 input=stdin,
                 env=os.environ | {"MAST_TOKEN": admin_token},
                 capture_output=True,
@@ -94,6 +94,15 @@ class Node:
         self._network.assign_new_address(self.name)
         self.start()
         self.wait_ready()
+
+    @property
+    def program(self) -> str:
+        """The binary of the node's next start."""
+        return self._command[0]
+
+    @program.setter
+    def program(self, path: str) -> None:
+        self._command[0] = path
 
     def kill(self) -> None:
         if self._process and self._process.poll() is None:
