@@ -208,7 +208,7 @@ impl Clients {
                         retain: grant.retain,
                         sub_ids: grant.ids(),
                         stage: Stage::Sent,
-                        is_command: is_command,
+                        is_command,
                         sent: true,
                         needs: 0,
                     });
@@ -472,7 +472,7 @@ impl Clients {
                 retain: queued.retain,
                 sub_ids: queued.sub_ids,
                 stage,
-                is_command: is_command,
+                is_command,
                 sent: !reserve,
                 needs,
             });

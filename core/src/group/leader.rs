@@ -301,7 +301,7 @@ impl Groups {
             rewinds,
             confirmations: Default::default(),
             reservation: Default::default(),
-            key_lookup: key_lookup,
+            key_lookup,
         };
         group.follow(&cx.policies, cx.hash_seed);
         if group.kind.is_managed() {

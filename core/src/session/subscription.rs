@@ -83,7 +83,7 @@ impl Subscription {
             id,
             start,
             own_from,
-            downgrade: downgrade,
+            downgrade,
             group: existing.and_then(|e| e.state.group),
             received: existing.and_then(|e| e.state.received.clone()),
             serial,

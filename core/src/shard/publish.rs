@@ -448,7 +448,7 @@ impl Shard {
         let Some(conn) = self.cx.clients.live_conn(id) else { return };
         let number = kind.map(|kind| conn.acks_mut().push(kind, packet_id, AckState::Waiting));
         conn.publishes_mut().begin_append(key);
-        let op = Op::Publish { conn: id, number, key, live: live, inbound, retained };
+        let op = Op::Publish { conn: id, number, key, live, inbound, retained };
         if number.is_none() && !log && !self.cx.is_clustered() {
             // No acknowledgement waits for it, so it shares the store's next sync.
             self.cx.commit(op, writes, Durability::Stored);

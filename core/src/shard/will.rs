@@ -151,7 +151,7 @@ impl Shard {
         let durability = self.cx.durability();
         // A will without an append has already been routed, whether or not the record is stored.
         let op = if stored {
-            Op::Will { tenant, session: id, will, live: live, again }
+            Op::Will { tenant, session: id, will, live, again }
         } else {
             Op::Offline { session: id, cursor: false }
         };
