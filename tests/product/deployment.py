@@ -9,6 +9,7 @@ import signal
 import socket
 import subprocess
 import tempfile
+import time
 from pathlib import Path
 from urllib.parse import urlencode
 
@@ -197,11 +198,19 @@ class Deployment:
         return self.edges[number % len(self.edges)]
 
     def call(self, method, path, body=None, edge=0, token=None, **query):
-        """Returns the status and the JSON of an API response."""
+        """Returns the status and the JSON of an API response.
+
+        A change can conflict with another edge's background job. It is then repeated, as the command line does.
+        """
         target = f"/api/v1{path}?{urlencode(query)}".removesuffix("?")
         text = None if body is None else json.dumps(body)
-        status, response = self.edge(edge).request(method, target, text, token or self.token)
-        return status, json.loads(response or "{}")
+        for pause in (0, 0.05, 0.2):
+            time.sleep(pause)
+            status, response = self.edge(edge).request(method, target, text, token or self.token)
+            parsed = json.loads(response or "{}")
+            if status != 409 or parsed.get("code") != "overtaken":
+                break
+        return status, parsed
 
     def close(self):
         for process in [*self.edges, *self.cores]:
