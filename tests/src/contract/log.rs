@@ -272,7 +272,7 @@ pub fn messages_that_no_shard_needs_are_trimmed<S: StoreUnderTest>(store: S) {
     assert_eq!((seqs(&page), seq_of(&page.upto)), (vec![], Seq(4)));
 }
 
-pub fn a_page_reports_the_first_untrimmed_sequence<S: StoreUnderTest>(store: S) {
+pub fn a_page_reports_no_loss_after_a_trim_to_the_floor<S: StoreUnderTest>(store: S) {
     let mut bench = with_messages(store, &["a", "b", "a", "b"]);
     for (floor, trimmed) in [(Some(Position::at(Partition(0), Seq(2))), Seq(2)), (None, Seq(4))] {
         for shard in 0..SHARDS {
@@ -280,9 +280,9 @@ pub fn a_page_reports_the_first_untrimmed_sequence<S: StoreUnderTest>(store: S) 
         }
         bench.store.trim();
         let page = bench.page(page_read(log_read(&["#"], 0)));
-        // The store either counts the messages, or says up to where it has not.
-        let is_counted = page.trimmed == trimmed.0 && seq_of(&page.upto) == trimmed;
-        assert!(is_counted || page.uncounted_upto == Some(trimmed), "{page:?}");
+        assert_eq!(seqs(&page), Vec::from_iter(trimmed.0 + 1..=4));
+        // No shard needed the trimmed messages, so none counts as lost. A store that cannot tell names the trim's end.
+        assert!(page.trimmed == 0 && page.uncounted_upto.is_none_or(|end| end == trimmed), "{page:?}");
     }
 }
 

@@ -96,7 +96,7 @@ macro_rules! contract_suite {
                 "it announces shared keys and its own progress"
             keys::conditions_see_earlier_writes_of_the_same_commit:
                 "a JetStream batch cannot have a condition on a subject that it has already written"
-            log::a_page_reports_the_first_untrimmed_sequence:
+            log::a_page_reports_no_loss_after_a_trim_to_the_floor:
                 "its pages report the number of lost messages instead"
             model::random_reads_match_a_naive_log_with_spills_and_trimming:
                 "the history has commits with several messages, and spilled messages that match no filter"
