@@ -170,6 +170,20 @@ def check_extra_volumes() -> None:
             expect((mount in pod["containers"][0]["volumeMounts"]) == wanted, f"{name} has the wrong mounts")
 
 
+def check_recovery_layout() -> None:
+    """While no edge runs, a core pod can restore from S3. It gets no other setting of the edges."""
+    key = {"name": "AWS_SECRET_ACCESS_KEY", "valueFrom": {"secretKeyRef": {"name": "s3", "key": "secret"}}}
+    authority = {"name": "AWS_CA_BUNDLE", "value": "/etc/mast-secrets/s3-ca/ca.crt"}
+    other = {"name": "MAST__JWT__KEY_FILE", "value": "/etc/mast-secrets/jwt/public.pem"}
+    values = f'extraEnv={json.dumps([key, authority, other])},extraSecrets=["s3-ca","jwt"]'
+    workloads = of_kind(render(COMBINED, "--set=edge.enabled=true,edge.replicas=0", "--set-json", values), "StatefulSet")
+    container = workloads["mast-core"]["spec"]["template"]["spec"]["containers"][0]
+    given = [variable for variable in (key, authority, other) if variable in container["env"]]
+    expect(given == [key, authority], f"a core pod of the recovery layout has the variables {given}")
+    mounts = {mount["mountPath"].removeprefix("/etc/mast-secrets/") for mount in container["volumeMounts"]}
+    expect(mounts & {"s3-ca", "jwt"} == {"s3-ca"}, f"a core pod of the recovery layout mounts {mounts}")
+
+
 def check_memory_limits() -> None:
     """nats-server's share of the limit, in any notation."""
 

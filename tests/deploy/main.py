@@ -108,6 +108,7 @@ def check(directory: Path, quick: bool) -> None:
     chart.check_readiness_probes()
     chart.check_edge_kind(directory)
     chart.check_extra_volumes()
+    chart.check_recovery_layout()
     rendered = {name: chart.render(*RELEASES[name]) for name in RELEASES}
     for name in ("standalone", "cluster", "combined"):
         chart.check_selectors(rendered[name])

@@ -28,4 +28,5 @@ def kubernetes(guide: Guide) -> None:
     guide.skip("mode: cluster", "helm upgrade --install", reason=reason)
     guide.skip("token reset", "port-forward", "user create", reason=reason)
     guide.skip("enabled: true", "secretName", "init --print", "extraSecrets", "extraVolumes", reason=reason)
+    guide.skip("mast restore", reason=reason)
     guide.skip("OnDelete", "delete pod", "wait --for", "helm upgrade", reason=reason)

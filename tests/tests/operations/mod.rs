@@ -4,6 +4,7 @@ mod alarm_events;
 mod backup_cost;
 pub mod backups;
 mod cluster_restores;
+mod containers;
 mod devices;
 mod diagnosis;
 mod erasures;

@@ -19,6 +19,7 @@ mod passwd;
 mod replay;
 mod salvage;
 mod shared_flags;
+mod temporary;
 
 use std::{ffi::OsString, io::Write, path::PathBuf, process::ExitCode, sync::Arc};
 
@@ -320,6 +321,7 @@ pub fn main() -> ExitCode {
     // The Kafka client links a second TLS provider, so libraries cannot choose a default. Installing one fails only if
     // one is already set.
     drop(rustls::crypto::aws_lc_rs::default_provider().install_default());
+    temporary::choose_directory();
     let done = shared_flags::watch_interval(&matches).and_then(|interval| match interval {
         Some(interval) => shared_flags::watch(interval, || run(cli(), |_| Ok(()))),
         None => run(cli(), broker::run_broker),

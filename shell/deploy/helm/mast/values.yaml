@@ -74,6 +74,7 @@ config:
     shards: 2
 
 # For pods that serve clients: Secrets to mount at /etc/mast-secrets/<name>, and additional environment variables.
+# Other core pods get the AWS_* variables too, and the Secrets whose files those name, for a restore from S3.
 extraSecrets: []
 extraEnv: []
 

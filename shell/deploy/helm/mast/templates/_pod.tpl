@@ -1,4 +1,17 @@
 {{/*
+The entries of extraEnv for a role, as JSON under `list`. A core pod without clients gets only the AWS_* variables,
+with which `mast restore` reads S3 while no edge may run. Takes root and role.
+*/}}
+{{- define "mast.extraEnv" -}}
+{{- $servesClients := eq .role (include "mast.clientRole" .root) -}}
+{{- $variables := list -}}
+{{- range .root.Values.extraEnv -}}
+  {{- if or $servesClients (hasPrefix "AWS_" .name) }}{{ $variables = append $variables . }}{{ end -}}
+{{- end -}}
+{{- dict "list" $variables | toJson -}}
+{{- end }}
+
+{{/*
 The Secrets that a role mounts, as YAML: directory -> Secret name. The chart's own directories begin with an
 underscore, which no name in extraSecrets can. Takes root and role.
 */}}
@@ -15,6 +28,14 @@ _client-ca: {{ quote $values.tls.clientCASecretName }}
 _passwords: {{ quote $values.auth.passwordSecretName }}
 {{- range $values.extraSecrets }}
 {{ quote . }}: {{ quote . }}
+{{- end }}
+{{- else }}
+{{- /* Only those that a variable names, such as AWS_CA_BUNDLE. */}}
+{{- $variables := include "mast.extraEnv" . }}
+{{- range $values.extraSecrets }}
+{{- if contains (printf "/etc/mast-secrets/%s/" .) $variables }}
+{{ quote . }}: {{ quote . }}
+{{- end }}
 {{- end }}
 {{- end }}
 {{- end }}
@@ -89,8 +110,8 @@ spec:
         - name: GOMEMLIMIT
           value: {{ . }}
         {{- end }}
-        {{- if and $values.extraEnv $servesClients }}
-        {{- toYaml $values.extraEnv | nindent 8 }}
+        {{- with (include "mast.extraEnv" . | fromJson).list }}
+        {{- toYaml . | nindent 8 }}
         {{- end }}
       ports:
         - {name: admin, containerPort: {{ int $values.admin.port }}}
