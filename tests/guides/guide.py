@@ -46,6 +46,11 @@ class Guide:
         self._steps = deque(step for step in self._steps if step.language not in languages)
         print(f"{NOT_RUN}{self._path}: left to {test}")
 
+    def leave_rest_to(self, run_name: str) -> None:
+        """Leaves all remaining steps to another run of this page."""
+        self._steps.clear()
+        print(f"{NOT_RUN}the rest of {self._path}: left to the run {run_name}")
+
     def inline(self, start: str) -> str:
         """Returns the first code span of the prose that begins with `start`."""
         span = re.search(rf"`({re.escape(start)}[^`]*)`", self._text)

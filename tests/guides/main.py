@@ -11,14 +11,14 @@ from concurrent.futures import ThreadPoolExecutor
 
 import machine
 from guide import NOT_RUN, Guide
-from markdown import VARIANTS, guide_names
+from markdown import BEGINNINGS, VARIANTS, guide_names
 from pages import TESTS
 
 
 def follow(name: str) -> None:
     assert name in TESTS, f"docs/{name}.md has no test; add one to tests/guides/pages"
     machine.prepare()
-    guide = Guide(VARIANTS.get(name, name))
+    guide = Guide((VARIANTS | BEGINNINGS).get(name, name))
     try:
         TESTS[name](guide)
         guide.finish()
@@ -49,8 +49,8 @@ def main() -> int:
         follow(arguments.inside)
         return 0
 
-    known = guide_names()
-    names = arguments.names or known
+    known = [*guide_names(), *BEGINNINGS]
+    names = arguments.names or guide_names()
     for name in names:
         if name not in known:
             parser.error(f"unknown guide {name}: expected one of {', '.join(known)}")

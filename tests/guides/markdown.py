@@ -10,7 +10,9 @@ SECTIONS = ("Start", "Deploy")
 # The pages of the row "Cluster" that have procedures.
 CLUSTER_PAGES = ("cluster", "cluster-operations", "cluster-scaling", "cluster-failures")
 # Further runs of a guide that offers alternatives, and their pages.
-VARIANTS = {"build-a-product-on-a-cluster": "build-a-product"}
+VARIANTS = {"build-a-product-on-a-cluster": "build-a-product", "cluster-with-data": "cluster"}
+# The beginnings of other runs, which can be repeated alone, and their pages.
+BEGINNINGS = {"cluster-without-data": "cluster"}
 
 BLOCK = re.compile(
     r"^ *(?P<fence>```+|~~~+)(?P<language>[^\n]*)\n(?P<fenced>.*?)^ *(?P=fence)$"

@@ -1,4 +1,4 @@
-"""Stands in for `systemctl start|stop|restart|kill [--no-block] mast` on a machine of hosts.py.
+"""Stands in for `systemctl start|stop|restart|kill [--no-block] mast` and `enable --now` on a machine of hosts.py.
 
 As with the packaged unit, a start waits for mast's notification, unless it has --no-block.
 """
@@ -68,5 +68,7 @@ def kill() -> None:
 if __name__ == "__main__":
     verb, *_, unit = sys.argv[1:]
     assert unit == "mast", f"unknown unit {unit}"
-    for action in {"start": [start], "stop": [stop], "restart": [stop, start], "kill": [kill]}[verb]:
+    actions = {"start": [start], "stop": [stop], "restart": [stop, start], "kill": [kill]}
+    actions["enable"] = [start] if "--now" in sys.argv else []
+    for action in actions[verb]:
         action()

@@ -8,6 +8,7 @@ use std::{fmt::Display, io, net::SocketAddr, os::unix::net::UnixStream, path::Pa
 use mast_core::tenant::registry::Registry;
 use rustix::process::{Resource, getrlimit};
 
+use crate::engine::unused_store;
 use crate::ownership::KeepOwner;
 use crate::{banner, identity, serve};
 use holder::holder_of;
@@ -122,6 +123,13 @@ pub(crate) fn backup_problem(config: &Config) -> Option<String> {
 }
 
 fn check_identity(config: &Config, found: &mut Findings) {
+    if unused_store::is_unused(config) {
+        return found.add(
+            Grade::Good,
+            "data directory",
+            "its single node's store has no data, so it can join a cluster",
+        );
+    }
     match identity::check(config) {
         Err(refusal) => found.add(Grade::Bad, "data directory", refusal),
         Ok(admitted) => {

@@ -65,6 +65,7 @@ pub(crate) mod offline;
 mod opening;
 mod read_only;
 pub(crate) mod restore;
+pub(crate) mod unused_store;
 
 use opening::{OpenStore, open_cluster_store, open_store};
 

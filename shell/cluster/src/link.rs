@@ -14,6 +14,7 @@ use mast_base::task;
 use mast_config::cluster::max_payload;
 use mast_config::{Config, Role};
 use mast_nats::api::{Api, ApiError};
+use mast_nats::cluster_id::{self, Expected};
 use mast_nats::timeout::AdaptiveTimeout;
 use mast_nats::version::check_version;
 use mast_obs::health::Component;
@@ -129,7 +130,7 @@ pub async fn start_link(
 /// # Errors
 /// Describes why the link cannot start, and how to fix it.
 pub async fn start_link_to(
-    cluster_id: Option<&str>,
+    expected: Option<&Expected>,
     config: &Config,
     metrics: &Metrics,
     health: &Health,
@@ -185,7 +186,7 @@ pub async fn start_link_to(
     loop {
         let checks = async {
             check_cluster(&api, &mut link, config).await?;
-            check_data(&state, cluster_id).await
+            check_data(&state, expected).await
         };
         let result = tokio::select! {
             result = checks => result,
@@ -257,17 +258,21 @@ async fn connect_external(
 }
 
 /// Checks that the store is that of the cluster `expected`. An edge would otherwise create an empty one, and serve from it.
-async fn check_data(state: &Api, expected: Option<&str>) -> Result<(), String> {
+async fn check_data(state: &Api, expected: Option<&Expected>) -> Result<(), String> {
     let Some(expected) = expected else { return Ok(()) };
-    match mast_nats::cluster_id::compare(state, expected).await {
-        Ok(None) => Ok(()),
-        Ok(Some(mismatch)) => Err(format!(
-            "this edge belongs to cluster {expected}, but {mismatch}. Check the addresses and cluster.name in [cluster]. If \
-             the data is lost, run `mast restore` with a whole backup. To join this cluster as it is, stop this node and \
-             run `mast cluster forget`"
-        )),
-        Err(error) => Err(format!("the state bucket is not responding ({error})")),
-    }
+    let compared = cluster_id::compare(state, expected).await;
+    let compared = compared.map_err(|error| format!("the state bucket is not responding ({error})"))?;
+    let Some(mismatch) = compared else { return Ok(()) };
+    let hint = if expected.is_at_former_addresses {
+        "If the data is lost, run `mast restore` with a whole backup"
+    } else {
+        "This edge has no record of its cluster with these settings"
+    };
+    Err(format!(
+        "this edge belongs to cluster {}, but {mismatch}. Check the addresses and cluster.name in [cluster]. {hint}. To join \
+         this cluster as it is, stop this node and run `mast cluster forget`",
+        expected.id
+    ))
 }
 
 /// Checks that the cluster is ready for this edge, and updates `link` with the cores' settings. The error says what is

@@ -4,7 +4,7 @@
 //! assign it at once agree. Each replica has the metadata on disk, where a core node reads it before it joins.
 
 use crate::api::{Api, ApiError};
-use crate::log::upkeep::{hold, setup};
+use crate::log::upkeep::setup;
 use aws_lc_rs::digest;
 use serde_json::{Value, json};
 
@@ -39,13 +39,9 @@ pub(crate) async fn assign(state: &Api) -> Result<(), ApiError> {
     set(state, info["config"].take(), ID_KEY, id).await
 }
 
-/// Notes that a whole backup was restored, which lets the edges of a lost cluster join this one. The backup also replaces an
-/// unfinished move.
+/// Notes that a whole backup was restored, which lets the edges of a lost cluster at the same addresses join this one.
 pub(crate) async fn mark_restored(state: &Api) -> Result<(), ApiError> {
-    let mut config = state.stream_request("STREAM.INFO", &Value::Null).await?["config"].take();
-    if let Some(metadata) = config["metadata"].as_object_mut() {
-        metadata.remove(hold::KEY);
-    }
+    let config = state.stream_request("STREAM.INFO", &Value::Null).await?["config"].take();
     set(state, config, RESTORED_KEY, true.to_string()).await
 }
 
@@ -62,6 +58,14 @@ pub(crate) async fn set_connector_naming(state: &Api, naming: Option<&str>) -> R
     set(state, config, NAMING_KEY, naming.unwrap_or_default().to_owned()).await
 }
 
+/// The cluster to which an edge has belonged.
+#[derive(Clone, Debug)]
+pub struct Expected {
+    pub id: String,
+    /// The edge looks for it only where it has last found it.
+    pub is_at_former_addresses: bool,
+}
+
 /// Why an edge that has belonged to a cluster may not open a store.
 #[derive(Debug, thiserror::Error)]
 pub enum Mismatch {
@@ -69,19 +73,28 @@ pub enum Mismatch {
     NoData,
     #[error("JetStream has the data of cluster {0}")]
     OtherCluster(String),
+    #[error("JetStream has the data of cluster {0}, which was restored from a backup and may be a copy")]
+    Copy(String),
 }
 
 /// Compares the store with that of the cluster `expected`. It creates nothing.
 ///
+/// A trial restore has the same data as a rebuilt cluster. Only the latter takes the lost cluster's addresses.
+///
 /// # Errors
 /// JetStream did not respond.
-pub async fn compare(state: &Api, expected: &str) -> Result<Option<Mismatch>, ApiError> {
+pub async fn compare(state: &Api, expected: &Expected) -> Result<Option<Mismatch>, ApiError> {
     let Some(info) = setup::info(state).await? else { return Ok(Some(Mismatch::NoData)) };
     let config = &info["config"];
     // A rollback, or an update by an older edge, can remove the ID.
     let found = of(config).map_or_else(|| derive(&info), str::to_owned);
-    if found == expected || config["metadata"][RESTORED_KEY] == "true" {
-        return Ok(None);
-    }
-    Ok(Some(Mismatch::OtherCluster(found)))
+    Ok(if found == expected.id {
+        None
+    } else if config["metadata"][RESTORED_KEY] != "true" {
+        Some(Mismatch::OtherCluster(found))
+    } else if expected.is_at_former_addresses {
+        None
+    } else {
+        Some(Mismatch::Copy(found))
+    })
 }

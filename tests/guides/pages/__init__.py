@@ -14,6 +14,8 @@ TESTS: dict[str, Callable[[Guide], None]] = {
     "cluster-failures": cluster.failures,
     "cluster-operations": cluster.operations,
     "cluster-scaling": cluster.scaling,
+    "cluster-with-data": cluster.deploy_with_data,
+    "cluster-without-data": cluster.deploy_without_data,
     "device-recipes": postgresql.device_recipes,
     "embedding": elsewhere.embedding,
     "getting-started": getting_started.follow,

@@ -30,9 +30,26 @@ START = "for node in core1 core2 core3; do ssh $node sudo systemctl start --no-b
 WAIT = "for node in core1 core2 core3; do ssh $node 'until sudo mast health; do sleep 1; done'; done"
 
 
-def set_up(guide: Guide) -> None:
-    _install([*CORES, "edge1"])
-    _run_all(guide, "install -m 600", "cluster init", "core2", "core3", "--no-block")
+def deploy_without_data(guide: Guide) -> None:
+    _install(CORES)
+    _deploy(guide)
+    broker.store_messages("-h core2")
+    broker.expect_messages("-h core3")
+    guide.leave_rest_to("cluster")
+
+
+def deploy_with_data(guide: Guide) -> None:
+    _install(CORES)
+    token = _put_into_service("core1")
+    _deploy(guide)
+    broker.expect_messages("-h core3")
+    _log_in(token)
+    run("mast cluster status")
+    guide.leave_rest_to("cluster")
+
+
+def _deploy(guide: Guide) -> None:
+    _run_all(guide, "systemctl stop", "install -m 600", "cluster init", "core2", "core3", "--no-block")
     added = tomllib.loads(guide.take("cluster-token"))["cluster"]
     for node in CORES:
         assert tomllib.loads(hosts.config(node).read_text())["cluster"] == added
@@ -45,8 +62,12 @@ def set_up(guide: Guide) -> None:
     assert shown[: len(expected)] == expected
     assert all(_requires_certificates(node) for node in CORES)
 
+
+def set_up(guide: Guide) -> None:
+    _install([*CORES, "edge1"])
+    _deploy(guide)
     broker.store_messages("-h core2")
-    _run_all(guide, "--role edge", "systemctl start")
+    _run_all(guide, "systemctl stop", "--role edge", "systemctl start")
     broker.expect_messages("-h edge1")
     [secret] = _secrets()
     assert not any(secret in hosts.log(node) for node in [*CORES, "edge1"])
@@ -123,15 +144,13 @@ def operations(guide: Guide) -> None:
 def scaling(guide: Guide) -> None:
     five = [*CORES, "core4", "core5"]
     _install(five)
-    run("ssh core1 systemctl start mast")
-    _log_in(run("ssh core1 mast token reset"))
-    broker.store_messages("-h core1")
+    _log_in(_put_into_service("core1"))
     _run_all(guide, "systemctl stop", "install -m 600", "cluster init", "core2", "core3", "--no-block", "mast health")
     _wait_until_healthy(CORES)
     broker.expect_messages("-h core3")
 
     broker.store_messages("-h core2")
-    _run_all(guide, "--add", "cluster join", "systemctl start", "rebalance")
+    _run_all(guide, "systemctl stop", "--add", "cluster join", "systemctl start", "rebalance")
     _wait_until_healthy(five)
     assert _holders() == set(five)
 
@@ -175,9 +194,21 @@ def _run_all(guide: Guide, *parts: str) -> None:
 
 
 def _install(nodes: list[str]) -> None:
+    """Follows docs/install.md on each machine, which leaves mast running, and then adds the reader's settings."""
+    page = Guide("install")
+    page.take("apt install")
     hosts.create(nodes)
+    start = page.take("systemctl")
     for node in nodes:
+        run(f"ssh {node} {start}")
         hosts.config(node).write_text(f"{broker.CONFIG.read_text()}\n{SETTINGS}")
+
+
+def _put_into_service(node: str) -> str:
+    """Stores messages on a single node, and returns the output with an admin token."""
+    _systemctl("restart", [node])
+    broker.store_messages(f"-h {node}")
+    return run(f"ssh {node} mast token reset")
 
 
 def _form_cluster() -> None:

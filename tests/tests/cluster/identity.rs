@@ -332,6 +332,42 @@ fn an_edge_waits_for_its_own_data_or_a_restore() {
 }
 
 #[test]
+fn an_edge_stays_out_of_a_trial_restore_but_joins_one_that_replaces_its_cluster() {
+    let mut core = Node::on(fresh_ip());
+    let mut edge = Node::on(core.ip);
+    core.start(CORE);
+    edge.start(EDGE);
+    assert_eq!(edge.broker.client("writer").retain("kept", "1", 1), 0);
+    let backup = edge.broker.dir().join("all.backup");
+    sh(&edge.broker, "mast backup all.backup");
+    edge.stop();
+    let server = mast_tests::nats::binary();
+    let restore_into = |core: &Node| {
+        let target = format!("--role edge --join {} --data-dir helper --nats-server {server:?}", core.ip);
+        sh(&core.broker, &format!("mast restore {backup:?} {target}"));
+    };
+
+    let mut trial = Node::on(fresh_ip());
+    trial.start(CORE);
+    restore_into(&trial);
+    trial.broker.until("the trial's ID", || recorded(&trial.broker)["cluster"].is_string());
+    let trial_id = recorded(&trial.broker)["cluster"].take();
+    let before = recorded(&edge.broker);
+    edge.broker.configure(&EDGE.replace("127.0.0.1", &trial.ip.to_string()));
+    let words = ["may be a copy", trial_id.as_str().unwrap(), "mast cluster forget"];
+    assert_stays_unready(&mut edge.broker, &words);
+    edge.broker.kill();
+    assert_eq!(recorded(&edge.broker), before);
+
+    core.stop();
+    sh(&core.broker, "rm -r data");
+    core.start(CORE);
+    restore_into(&core);
+    edge.start(EDGE);
+    assert!(has_retained(&edge.broker));
+}
+
+#[test]
 fn a_running_edge_exits_if_its_data_is_replaced_by_another_clusters() {
     let servers = Servers::start(1);
     let mut edge = external_edge(&servers, "e1", 2, "");

@@ -1,4 +1,4 @@
-//! `mast cluster init` and `join` on a single node: its data moves into the new cluster.
+//! `mast cluster init` and `join` on a single node: its data moves into the new cluster, and no other node's does.
 
 use crate::support::{
     assert_contains, login, publish, publish_many, retain, sh, sh_fails, subscribe_and_leave,
@@ -37,6 +37,42 @@ fn single_node(ip: Ipv4Addr) -> Broker {
     assert_eq!(node.client("").retain("kept", "single", 1), 0);
     assert!(node.terminate().success());
     node
+}
+
+/// What a configuration file can make a node store at its first start.
+const DECLARATIONS: &str = "[mqtt]\nemqx_prefixes = true\n\
+    [tenant.default.stream.all]\nfilter = 'history/#'\n\
+    [tenant.default.group.workers]\nfilter = 'jobs/#'\n\
+    [service.backend]\ntenants = ['*']\ntopics = ['tele/#']\nsecret = 'mast_K7fQ2mXz9LpR4vTb8WnC3hYd6JsG5aEu'\n\
+    [connector.out]\ntenants = ['*']\nurl = 'http://{ip}:9/'\ntopics = ['out/#']\n";
+
+/// A stopped single node on which `used` has run. Its next start has the configuration `next`.
+fn node_after(ip: Ipv4Addr, settings: &str, next: &str, used: impl FnOnce(&Broker)) -> Broker {
+    let mut node = member(&config(settings), ip);
+    node.launch();
+    used(&node);
+    assert!(node.terminate().success());
+    node.configure(&format!("{next}{settings}"));
+    node
+}
+
+fn keep(payload: &str) -> impl FnOnce(&Broker) {
+    move |node| assert_eq!(node.client("").retain("kept", payload, 1), 0)
+}
+
+fn three_cores(ip: Ipv4Addr) -> String {
+    format!("{ip}:6221 {ip}:6222 {ip}:6223")
+}
+
+fn has_moved(node: &Broker) -> bool {
+    node.log().contains("data has moved into the cluster")
+}
+
+#[track_caller]
+fn assert_is_refused(node: &mut Broker) {
+    assert_eq!(node.wait_exit().code(), Some(1), "{}", node.log());
+    assert_contains(&node.log(), &["the cluster has its own", "mast cluster forget"]);
+    assert!(node.data_dir().join("store").exists() && !has_moved(node), "{}", node.log());
 }
 
 fn kept(node: &Broker) -> String {
@@ -229,4 +265,129 @@ fn an_edge_brings_its_data_once_no_other_edge_serves() {
     edge.launch();
     assert_eq!(kept(&edge), "single");
     Api::bootstrap(&edge).get("/api/v1/tenants").ok();
+}
+
+#[test]
+fn nodes_that_have_only_been_started_form_a_cluster() {
+    let ip = fresh_ip();
+    let mut nodes = [1, 2, 3].map(|number| node_after(ip, DECLARATIONS, &core_config(number), |_| {}));
+    let token = init(&nodes[0], &three_cores(ip));
+    join(&nodes[1], "core,edge", &token);
+    // A tool manages the third configuration, so no command marks that store.
+    nodes[2].write("token", &token);
+    let settings = "route_port = 6223\nrole = 'core,edge'\nsecret_file = '{dir}/token'";
+    nodes[2].configure(&(core_config(3).replace("route_port = 6223", settings) + DECLARATIONS));
+    nodes.iter_mut().for_each(Broker::spawn);
+    nodes.iter_mut().for_each(Broker::wait_ready);
+    keep("cluster")(&nodes[1]);
+    assert_eq!(kept(&nodes[2]), "cluster");
+    Api::at(&nodes[1], Api::bootstrap(&nodes[0]).token()).get("/api/v1/tenants").ok();
+    for node in &nodes[1..] {
+        sh(node, "test ! -e data/store; test ! -e data/bootstrap-token; ls data/forgotten/*/store/*");
+    }
+
+    let mut edge = node_after(ip, "", &edge_config(), |_| {});
+    join(&edge, "edge", &token);
+    edge.launch();
+    assert_eq!(kept(&edge), "cluster");
+}
+
+#[test]
+fn the_store_with_data_moves_even_if_it_starts_last_and_init_ran_elsewhere() {
+    let ip = fresh_ip();
+    let mut unused = [1, 3].map(|number| node_after(ip, "", &core_config(number), |_| {}));
+    let mut production = node_after(ip, "", &core_config(2), keep("production"));
+    let token = init(&unused[0], &three_cores(ip));
+    join(&unused[1], "core,edge", &token);
+    join(&production, "core,edge", &token);
+    unused.iter_mut().for_each(Broker::spawn);
+    for node in &unused {
+        node.until("its server", || {
+            node.http("/readyz").is_some_and(|(_, text)| text.contains("it waits for"))
+        });
+    }
+    production.spawn();
+    for node in &mut unused {
+        node.wait_ready();
+        // The data is there from the first moment.
+        let mut client = node.client("");
+        client.subscribe("kept", 1);
+        assert_eq!(client.publish("kept", "marker", 1), 0);
+        assert_eq!(client.message().text(), "production");
+        assert!(!has_moved(node), "{}", node.log());
+    }
+    production.wait_ready();
+    Api::at(&unused[0], Api::bootstrap(&production).token()).get("/api/v1/tenants").ok();
+}
+
+#[test]
+fn of_three_core_nodes_with_data_that_of_init_moves_and_the_others_refuse() {
+    let ip = fresh_ip();
+    let mut meant = node_after(ip, "", &core_config(2), keep("meant"));
+    let mut others = [1, 3].map(|number| node_after(ip, "", &core_config(number), keep("a larger store")));
+    let token = init(&meant, &three_cores(ip));
+    for other in &mut others {
+        join(other, "core,edge", &token);
+        other.spawn();
+    }
+    meant.spawn();
+    others.iter_mut().for_each(assert_is_refused);
+    assert!(has_moved(&meant), "{}", meant.log());
+
+    for other in &mut others {
+        assert_contains(&sh(other, "mast cluster forget --data-dir data"), &["keeps its replicas"]);
+        assert_contains(
+            &sh(other, "mast backup own.backup --data-dir data/forgotten/*"),
+            &["retained messages: 1"],
+        );
+        other.spawn();
+    }
+    for node in others.iter_mut().chain([&mut meant]) {
+        node.wait_ready();
+        assert_eq!(kept(node), "meant");
+    }
+}
+
+#[test]
+fn of_three_edges_with_data_that_start_together_exactly_one_moves() {
+    let ip = fresh_ip();
+    let mut core = member(&core_config(1), ip);
+    let token = init(&core, &format!("--role core {ip}:6221"));
+    let mut edges = Vec::from_iter((1..=3).map(|number| {
+        let next = config(&format!("[node]\nname = 'edge{number}'\n[cluster]\nclient_port = 423{number}"));
+        node_after(ip, "", &next, keep(&format!("edge{number}")))
+    }));
+    core.launch();
+    for edge in &edges {
+        join(edge, "edge", &token);
+    }
+    edges.iter_mut().for_each(Broker::spawn);
+    core.until("a move", || edges.iter().any(has_moved));
+    let index = edges.iter().position(has_moved).unwrap();
+    let mut winner = edges.remove(index);
+    edges.iter_mut().for_each(assert_is_refused);
+    winner.wait_ready();
+    assert_eq!(kept(&winner), format!("edge{}", index + 1));
+}
+
+#[test]
+fn a_store_with_any_kind_of_data_is_not_set_aside() {
+    let uses: [fn(&Broker); 7] = [
+        |node| subscribe_and_leave(node, "device", "commands"),
+        |node| drop(sh(node, "echo secret | mast user create ann")),
+        |node| drop(sh(node, "mast stream create -t default own 'own/#'")),
+        |node| assert_eq!(node.client("").publish("history/1", "", 1), 0),
+        |node| assert_eq!(node.client("").publish("jobs/1", "", 1), 0),
+        |node| assert_eq!(node.client("").publish("tele/1", "", 1), 0),
+        |node| assert_eq!(node.client("").publish("$delayed/3600/later", "", 1), 0),
+    ];
+    for (index, used) in uses.into_iter().enumerate() {
+        let mut node = node_after(fresh_ip(), DECLARATIONS, &config("[cluster]\nrole = 'core,edge'"), used);
+        node.spawn();
+        node.until("a decision", || {
+            node.log().contains("mast cluster forget") || node.log().contains("set aside")
+        });
+        assert!(node.data_dir().join("store").exists(), "use {index}: {}", node.log());
+        assert_eq!(node.wait_exit().code(), Some(78), "use {index}: {}", node.log());
+    }
 }

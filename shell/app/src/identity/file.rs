@@ -27,6 +27,9 @@ pub(super) struct Identity {
     pub cluster: Option<String>,
     /// For a core node that has had peers: its `cluster.cores`.
     pub cores: Vec<String>,
+    /// Where its edge has last found that cluster.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub found_at: Vec<String>,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -35,6 +38,21 @@ struct Stored {
     node: Identity,
     /// Damage that leaves valid JSON must not name another node or cluster.
     checksum: u32,
+    /// Separate, so that the file stays valid after a rollback to a release without that field.
+    #[serde(default)]
+    found_at_checksum: u32,
+}
+
+impl Stored {
+    fn of(node: Identity) -> Stored {
+        let found_at_checksum = crc32fast::hash(node.found_at.join("\n").as_bytes());
+        Stored { format: FORMAT, checksum: node.checksum(), found_at_checksum, node }
+    }
+
+    fn is_intact(&self) -> bool {
+        let intact = Stored::of(self.node.clone());
+        self.checksum == intact.checksum && self.found_at_checksum == intact.found_at_checksum
+    }
 }
 
 #[derive(Deserialize)]
@@ -53,6 +71,11 @@ pub(super) enum ReadError {
 }
 
 impl Identity {
+    /// A node that knows no cluster.
+    pub const fn new(role: Kind, name: String) -> Identity {
+        Identity { role, name, cluster: None, cores: Vec::new(), found_at: Vec::new() }
+    }
+
     fn checksum(&self) -> u32 {
         crc32fast::hash(
             serde_json::json!([self.role, self.name, self.cluster, self.cores]).to_string().as_bytes(),
@@ -65,7 +88,7 @@ impl Identity {
             return Err(ReadError::Newer(format));
         }
         match serde_json::from_str::<Stored>(text) {
-            Ok(stored) if stored.checksum == stored.node.checksum() => Ok(stored.node),
+            Ok(stored) if stored.is_intact() => Ok(stored.node),
             _ => Err(ReadError::Damaged),
         }
     }
@@ -85,7 +108,7 @@ impl Identity {
 
     /// Replaces the file, so that a crash leaves the old or the new one.
     pub fn write(&self, data_dir: &Path) -> io::Result<()> {
-        let stored = Stored { format: FORMAT, node: self.clone(), checksum: self.checksum() };
+        let stored = Stored::of(self.clone());
         replace(data_dir, NAME, &serde_json::to_string_pretty(&stored)?)
     }
 }
@@ -112,6 +135,7 @@ mod tests {
             name: "core3".to_owned(),
             cluster: Some("7f3a".to_owned()),
             cores: vec!["a".to_owned(), "b".to_owned()],
+            found_at: vec!["a:6222/mast".to_owned()],
         };
         let directory = tempfile::tempdir().expect("a directory");
         identity.write(directory.path()).expect("it is writable");

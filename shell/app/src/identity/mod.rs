@@ -10,15 +10,18 @@ mod forget;
 mod moving;
 mod rules;
 
-pub(crate) use forget::forget;
-pub(crate) use moving::{Move, begin_move};
+pub(crate) use forget::{Forgotten, forget};
+pub(crate) use moving::{
+    Move, Setup, begin_move, enter_cluster, enter_without_store, leaves_store_behind, lock_store,
+};
 pub(crate) use rules::Refusal;
 
 use contents::{Contents, NATS, STORE};
 use file::{Identity, Kind};
 use mast_base::task;
 use mast_cluster::core_data::{Membership, would_run_alone};
-use mast_config::{Config, Role};
+use mast_config::{Cluster, Config, Role};
+use mast_nats::cluster_id::Expected;
 use mast_obs::Health;
 use mast_obs::health::Component;
 use rules::{Conflict, Start};
@@ -110,9 +113,22 @@ fn admit(config: &Config, allowed: &[Conflict]) -> Result<Admitted, Refusal> {
     Ok(Admitted { name, warnings })
 }
 
-/// The ID of the cluster to which this directory's node has belonged.
-pub(crate) fn cluster_id(data_dir: &Path) -> Option<String> {
-    Identity::read(data_dir).ok()??.cluster
+/// The places at which a node with these settings looks for its cluster's store.
+fn store_addresses(cluster: &Cluster) -> Vec<String> {
+    let mut servers = [cluster.routes(), cluster.leaf_addresses(), cluster.nats_urls()].concat();
+    if servers.is_empty() {
+        servers.push("local".to_owned());
+    }
+    let domain = cluster.nats_domain.as_deref().unwrap_or_default();
+    servers.iter().map(|server| format!("{server}/{domain}/{}", cluster.name)).collect()
+}
+
+/// The cluster to which this directory's node has belonged.
+pub(crate) fn expected_cluster(config: &Config) -> Option<Expected> {
+    let identity = Identity::read(&config.data_dir).ok()??;
+    let is_at_former_addresses =
+        store_addresses(&config.cluster).iter().all(|address| identity.found_at.contains(address));
+    Some(Expected { id: identity.cluster?, is_at_former_addresses })
 }
 
 /// Describes the data in the directory that the configured role does not open.
@@ -145,8 +161,7 @@ fn update(config: &Config, joined: Option<&str>) -> bool {
     let directory = &config.data_dir;
     let former = Identity::read(directory).unwrap_or_default();
     let contents = Contents::of(directory);
-    let mut identity =
-        Identity { role: Kind::Single, name: config.node_name.clone(), cluster: None, cores: Vec::new() };
+    let mut identity = Identity::new(Kind::Single, config.node_name.clone());
     let mut is_complete = true;
     match config.cluster.role {
         // An engine on another platform keeps no store here.
@@ -166,6 +181,10 @@ fn update(config: &Config, joined: Option<&str>) -> bool {
     if identity.role != Kind::Single {
         let remembered = former.as_ref().and_then(|former| former.cluster.clone());
         identity.cluster = joined.map(str::to_owned).or(identity.cluster).or(remembered);
+        identity.found_at = match joined {
+            Some(_) => store_addresses(&config.cluster),
+            None => former.as_ref().map(|former| former.found_at.clone()).unwrap_or_default(),
+        };
     }
     if former.as_ref() != Some(&identity)
         && let Err(error) = identity.write(directory)

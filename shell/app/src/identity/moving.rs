@@ -1,14 +1,15 @@
 //! The local side of a single node's move into a cluster.
 //!
 //! The file `moving` marks the directory. While the identity is that of a single node, its store is the only valid copy, and the
-//! node can still start alone. Writing the new identity decides the move; what follows can be repeated.
+//! node can still start alone. Writing the new identity decides the move; what follows can be repeated. A store without data
+//! need not move, and is set aside.
 
 use super::contents::{Contents, NATS, STORE};
 use super::file::{Identity, Kind, replace};
-use super::forget::{ForgetError, lock};
+use super::forget::{ForgetError, SINGLE_NODE_ENTRIES, lock, set_aside};
 use super::rules::{Conflict, Refusal, former_kind};
 use mast_cluster::core_data::Membership;
-use mast_cluster::moves::MARK_FILE;
+use mast_cluster::moves::{MARK_FILE, Mark, Precedence};
 use mast_config::{Config, Role};
 use std::fs::{self, File};
 use std::io;
@@ -20,6 +21,13 @@ fn is_single(identity: Option<&Identity>, contents: &Contents) -> bool {
         Some(kind) => kind == Kind::Single,
         None => contents.has_store && contents.membership() == Membership::Empty,
     }
+}
+
+/// Whether a start with `config` would make a single node with a store part of a cluster.
+pub(crate) fn leaves_store_behind(config: &Config) -> bool {
+    let identity = Identity::read(&config.data_dir).unwrap_or_default();
+    let contents = Contents::of(&config.data_dir);
+    config.cluster.role != Role::AllInOne && contents.has_store && is_single(identity.as_ref(), &contents)
 }
 
 /// Keeps a node from starting in one part of the directory.
@@ -35,9 +43,42 @@ fn lock_part(data_dir: &Path, part: &str) -> io::Result<Option<File>> {
     })
 }
 
+/// Keeps a single node from changing the store after it was read.
+pub(crate) fn lock_store(data_dir: &Path) -> io::Result<Option<File>> {
+    lock_part(data_dir, STORE)
+}
+
+/// Makes the directory that of a cluster node.
+pub(crate) fn enter_cluster(config: &Config, cluster: Option<String>) -> io::Result<()> {
+    let role = if config.cluster.role.is_core() { Kind::Core } else { Kind::Edge };
+    Identity { cluster, ..Identity::new(role, config.node_name.clone()) }.write(&config.data_dir)
+}
+
+/// Makes the directory that of a cluster node, without its locked store. Returns a line for the log.
+pub(crate) fn enter_without_store(config: &Config) -> io::Result<String> {
+    enter_cluster(config, None)?;
+    Ok(match set_aside(&config.data_dir, &SINGLE_NODE_ENTRIES) {
+        Ok(Some(place)) => format!("this node's store has no data; it was set aside in {}", place.display()),
+        Ok(None) => "this node has no store".to_owned(),
+        // A mount point cannot be renamed. An alarm then names the unused store.
+        Err(error) => format!("this node's store has no data; {error}"),
+    })
+}
+
+fn write_mark(data_dir: &Path, mark: &Mark) -> io::Result<()> {
+    replace(data_dir, MARK_FILE, &serde_json::to_string(mark)?)
+}
+
+/// The command that makes a node part of a cluster.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Setup {
+    Init,
+    Join,
+}
+
 /// Marks the data of a stopped single node, so that its next start in a cluster role moves it. Returns a line for the operator,
 /// or `None` if there is nothing to move.
-pub(crate) fn begin_move(config: &Config) -> io::Result<Option<String>> {
+pub(crate) fn begin_move(config: &Config, setup: Setup) -> io::Result<Option<String>> {
     let directory = &config.data_dir;
     let identity = Identity::read(directory).unwrap_or_default();
     let contents = Contents::of(directory);
@@ -51,26 +92,30 @@ pub(crate) fn begin_move(config: &Config) -> io::Result<Option<String>> {
     let _locks = [lock_part(directory, STORE)?, lock_part(directory, NATS)?];
     let mark = || {
         if identity.is_none() {
-            Identity { role: Kind::Single, name: config.node_name.clone(), cluster: None, cores: Vec::new() }
-                .write(directory)?;
+            Identity::new(Kind::Single, config.node_name.clone()).write(directory)?;
         }
-        if !directory.join(MARK_FILE).exists() {
-            replace(directory, MARK_FILE, &format!("{:08x}", mast_base::entropy::entropy()? >> 32))?;
-        }
-        Ok(())
+        let mut mark = match Mark::read(directory)? {
+            Some(mark) => mark,
+            None => {
+                let id = format!("{:08x}", mast_base::entropy::entropy()? >> 32);
+                Mark { id, precedence: Precedence::default() }
+            }
+        };
+        mark.precedence.is_init |= setup == Setup::Init;
+        write_mark(directory, &mark)
     };
     mark().map_err(|error: io::Error| {
         io::Error::new(error.kind(), format!("{}: {error}", directory.display()))
     })?;
     Ok(Some(format!(
-        "{} holds a single node's data; the next start moves it into the cluster",
+        "{} holds a single node's store; the next start moves it into the cluster, unless it has no data",
         directory.display()
     )))
 }
 
 /// An unfinished move out of a data directory.
 pub(crate) struct Move {
-    id: String,
+    mark: Mark,
     directory: PathBuf,
     is_decided: bool,
 }
@@ -88,23 +133,26 @@ impl Move {
             return Ok(None);
         }
         let directory = config.data_dir.clone();
-        let path = directory.join(MARK_FILE);
-        let id = mast_base::user_file::Limit::SMALL.read_text(&path)?.trim().to_owned();
-        if id.is_empty() || !id.bytes().all(|byte| byte.is_ascii_hexdigit()) {
-            let path = path.display();
-            return Err(io::Error::other(format!(
-                "{path} is damaged; delete it, and repeat `mast cluster join`"
-            )));
-        }
+        let Some(mark) = Mark::read(&directory)? else { return Ok(None) };
         let is_decided = match Identity::read(&directory).unwrap_or_default() {
             Some(identity) => identity.role != Kind::Single,
             None => !Contents::of(&directory).has_store,
         };
-        Ok(Some(Move { id, directory, is_decided }))
+        Ok(Some(Move { mark, directory, is_decided }))
     }
 
     pub fn id(&self) -> &str {
-        &self.id
+        &self.mark.id
+    }
+
+    pub const fn precedence(&self) -> Precedence {
+        self.mark.precedence
+    }
+
+    /// Records what the store has, for this node's core server to report.
+    pub fn set_precedence(&mut self, precedence: Precedence) -> io::Result<()> {
+        self.mark.precedence = precedence;
+        write_mark(&self.directory, &self.mark)
     }
 
     /// Whether the cluster has the data, and the node belongs to it.
@@ -112,21 +160,10 @@ impl Move {
         self.is_decided
     }
 
-    /// Keeps a single node from changing the store after it was read.
-    pub fn lock_store(&self) -> io::Result<Option<File>> {
-        lock_part(&self.directory, STORE)
-    }
-
-    /// Makes the directory that of a cluster node.
-    pub fn decide(&self, config: &Config, cluster: Option<String>) -> io::Result<()> {
-        let role = if config.cluster.role.is_core() { Kind::Core } else { Kind::Edge };
-        Identity { role, name: config.node_name.clone(), cluster, cores: Vec::new() }.write(&self.directory)
-    }
-
     /// Renames the old store, and returns its path.
     pub fn keep_store(&self) -> io::Result<PathBuf> {
         let store = self.directory.join(STORE);
-        let kept = self.directory.join(format!("{STORE}.moved-{}", self.id));
+        let kept = self.directory.join(format!("{STORE}.moved-{}", self.id()));
         if !kept.exists() {
             fs::rename(store, &kept)?;
         }

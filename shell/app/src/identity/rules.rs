@@ -106,7 +106,8 @@ impl fmt::Display for Refusal {
                 f,
                 "{directory} belongs to a single node, but the configuration makes it part of a cluster, which would not have \
                  its data.\nTo keep the single node, remove the [cluster] section or --role. To move its data into a new \
-                 cluster, run `mast cluster init` or `mast cluster join` here. For a cluster without a token, run \
+                 cluster, run `mast cluster init` or `mast cluster join` here. To join without its data, run {forget}. \
+                 For a cluster without a token, run \
                  `mast backup FILE --data-dir {directory}` without that section, then {forget}, and then `mast restore` \
                  into the cluster: see \"Move data\" in the manual."
             ),

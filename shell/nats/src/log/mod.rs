@@ -423,8 +423,10 @@ impl Log {
         self.catalog.replacement.get().map(String::as_str)
     }
 
-    /// Notes that a whole backup was restored, which lets the edges of a lost cluster join this one.
+    /// Notes that a whole backup was restored, which lets the edges of a lost cluster join this one. The backup also replaces an
+    /// unfinished move.
     pub async fn mark_restored(&self) -> Result<(), ApiError> {
+        scan::retry(|| upkeep::hold::release(&self.writes, |_| true)).await?;
         scan::retry(|| cluster_id::mark_restored(&self.writes.state)).await
     }
 

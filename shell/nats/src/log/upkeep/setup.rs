@@ -17,6 +17,8 @@ use tokio::time::Instant;
 pub(in crate::log) const NOT_FOUND: u64 = 10059;
 /// JetStream error: the account requires each stream to have a size limit.
 const MAX_BYTES_REQUIRED: u64 = 10113;
+/// JetStream error: a stream of this name exists with other settings.
+const NAME_IN_USE: u64 = 10058;
 /// JetStream error: an unclustered server was asked for several replicas.
 const NOT_CLUSTERED: u64 = 10074;
 
@@ -99,14 +101,35 @@ pub(in crate::log) async fn create_partitions(
     Ok(())
 }
 
-/// Creates the buckets. Revisions start after `migrated`, because partition 0 continues the stream of format 1. `hold`
-/// becomes the store's [`hold`].
+fn bucket_settings(bucket: &Api, replicas: &Value) -> Value {
+    settings(&format!("$KV.{}.>", &bucket.stream()["KV_".len()..]), replicas, true)
+}
+
+/// Creates the state bucket with a [`hold`], unless the bucket exists. Opening the store creates the rest.
+pub(super) async fn create_held_bucket(
+    streams: &Streams,
+    options: &NatsOptions,
+    level: u64,
+    hold: &str,
+) -> Result<(), ApiError> {
+    let replicas = json!(options.replicas);
+    let mut config = bucket_settings(&streams.state, &replicas);
+    config["name"] = json!(streams.state.stream());
+    config[rollups::LIMIT_SETTING] = json!(rollups::subject_limit(&replicas, options.external.is_some()));
+    config["metadata"] = cluster_record::metadata(&Value::Null, options, level).map_err(ApiError::local)?;
+    config["metadata"][hold::METADATA_KEY] = json!(hold);
+    match streams.state.stream_request("STREAM.CREATE", &config).await {
+        Ok(_) | Err(ApiError::Refused { code: NAME_IN_USE, .. }) => Ok(()),
+        Err(error) => Err(error),
+    }
+}
+
+/// Creates the buckets. Revisions start after `migrated`, because partition 0 continues the stream of format 1.
 pub(super) async fn create_buckets(
     streams: &Streams,
     options: &NatsOptions,
     level: u64,
     migrated: u64,
-    hold: Option<&str>,
 ) -> Result<(), ApiError> {
     let found = info(&streams.state).await?;
     let previous = match found {
@@ -121,12 +144,9 @@ pub(super) async fn create_buckets(
     let replicas = json!(
         previous.and_then(|info| info["config"]["num_replicas"].as_u64()).max(Some(options.replicas.into()))
     );
-    let [mut state, retained, queues] = [&streams.state, &streams.retained, &streams.queues]
-        .map(|api| settings(&format!("$KV.{}.>", &api.stream()["KV_".len()..]), &replicas, true));
+    let [mut state, retained, queues] =
+        [&streams.state, &streams.retained, &streams.queues].map(|api| bucket_settings(api, &replicas));
     state["metadata"] = metadata;
-    if let Some(hold) = hold {
-        state["metadata"][hold::KEY] = json!(hold);
-    }
     // If the account requires stream limits, the buckets get 15%, 15% and 44% of the cluster's, and the partitions 25%.
     let percent = cluster_record::max_bytes(&state).unwrap_or(0) / 100;
     // The limit of an existing bucket changes only with a conversion.
@@ -160,7 +180,7 @@ pub(super) async fn create(
     settings: &LogSettings,
     migrated: u64,
 ) -> Result<(Layout, Put), ApiError> {
-    create_buckets(streams, options, settings.supported_level(), migrated, None).await?;
+    create_buckets(streams, options, settings.supported_level(), migrated).await?;
     let layout = Layout {
         generations: vec![Generation { first: 1, count: settings.partitions.max(1), levels: None }],
     };
@@ -187,7 +207,7 @@ async fn prepare_once(
         None => None,
     };
     if let Some(layout) = layout {
-        create_buckets(streams, options, settings.supported_level(), 0, None).await?;
+        create_buckets(streams, options, settings.supported_level(), 0).await?;
         create_partitions(streams, layout.newest()).await?;
     } else {
         let found = info(&single_stream).await?;
@@ -234,10 +254,10 @@ pub(super) async fn retry_at_start<T, F: Future<Output = Result<T, ApiError>>>(
             failing_since = None;
         }
         // Servers may be starting (10005: no suitable peers for a stream), or another edge may be creating the same
-        // streams (10058: the name is in use).
+        // streams.
         let temporary = is_transient(&error)
             || is_conflict(&error)
-            || matches!(error, ApiError::Refused { code: 10005 | 10058 | NOT_FOUND, .. });
+            || matches!(error, ApiError::Refused { code: 10005 | NAME_IN_USE | NOT_FOUND, .. });
         if !temporary || failing_since.get_or_insert_with(Instant::now).elapsed() > options.start_timeout() {
             return Err(match error {
                 ApiError::Refused { code: NOT_CLUSTERED, .. } => NatsError::Stream {

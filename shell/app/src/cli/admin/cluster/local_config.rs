@@ -1,7 +1,7 @@
 //! Saves a cluster token on this machine, and adds the keys that use it to the configuration file.
 
 use crate::cli::{ConfigArgs, Failure};
-use crate::identity;
+use crate::identity::{self, Setup};
 use mast_base::user_file::{self, Limit};
 use mast_cluster::core_data::own_hosts;
 use mast_config::cluster_token::{Token, TokenError, is_token};
@@ -248,7 +248,7 @@ impl LocalConfig {
 
     /// Makes this node a member of the token's cluster, and says what that took. Each step can be repeated, and the
     /// configuration changes last, so an interrupted command leaves a node that starts as before.
-    pub fn install(&self, token: &Token, role: Option<&str>) -> Result<Outcome, Failure> {
+    pub fn install(&self, token: &Token, role: Option<&str>, setup: Setup) -> Result<Outcome, Failure> {
         let configured_role = self.setting("role");
         let role = role.or(configured_role.filter(|role| *role != "all-in-one")).unwrap_or(DEFAULT_ROLE);
         let token_file = self.token_file();
@@ -265,7 +265,7 @@ impl LocalConfig {
         let staged = self.stage(token, &target)?;
         let readable = staged.as_ref().map(NamedTempFile::path).or(uses_file.then_some(&*token_file));
         let config = self.check(&self.text, Some(role), readable).map_err(|errors| invalid(&errors))?;
-        let moving = identity::begin_move(&config)
+        let moving = identity::begin_move(&config, setup)
             .map_err(|error| Failure::new(format!("nothing changed: {error}")))?;
         let is_unchanged = staged.is_none() && lines.is_empty();
         if let Some(staged) = staged {

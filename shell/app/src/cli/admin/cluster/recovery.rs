@@ -2,7 +2,7 @@
 
 use crate::cli::admin::args::Access;
 use crate::cli::{Failure, print};
-use crate::identity;
+use crate::identity::{self, Forgotten};
 use crate::ownership::KeepOwner;
 use mast_cluster::recovery::Recovery;
 use serde_json::{Value, json};
@@ -50,14 +50,23 @@ impl LocalNode {
     pub(super) fn forget(&self, access: &Access) -> Result<(), Failure> {
         let directory = self.directory(access)?;
         let _owner = KeepOwner::of(&directory);
-        let set_aside = identity::forget(&directory).map_err(|error| Failure::new(error.to_string()))?;
-        let text = match &set_aside {
-            Some(place) => format!(
-                "moved the identity and the data of {} to {}; the node starts empty next time, in any role",
-                directory.display(),
+        let forgotten = identity::forget(&directory).map_err(|error| Failure::new(error.to_string()))?;
+        let directory = directory.display();
+        let text = match &forgotten {
+            Forgotten::Node(place) => format!(
+                "moved the identity and the data of {directory} to {}; the node starts empty next time, in any role",
                 place.display()
             ),
-            None => format!("nothing changed: {} has no identity and no data", directory.display()),
+            Forgotten::RefusedStore(place) => format!(
+                "moved the single node's store of {directory} to {}; the node keeps its replicas of the cluster's data, and \
+                 joins that cluster at its next start. To set those aside too, repeat this command",
+                place.display()
+            ),
+            Forgotten::Nothing => format!("nothing changed: {directory} has no identity and no data"),
+        };
+        let set_aside = match forgotten {
+            Forgotten::Node(place) | Forgotten::RefusedStore(place) => Some(place),
+            Forgotten::Nothing => None,
         };
         report(access, &json!({ "set_aside": set_aside.map(|place| place.display().to_string()) }), &text)
     }

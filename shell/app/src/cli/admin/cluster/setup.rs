@@ -5,6 +5,7 @@
 use super::local_config::{LocalConfig, Outcome};
 use crate::cli::admin::args::Access;
 use crate::cli::{Failure, print};
+use crate::identity::Setup;
 use aws_lc_rs::rand::{SecureRandom, SystemRandom};
 use mast_base::user_file::{self, Limit};
 use mast_config::cluster::with_port;
@@ -143,7 +144,7 @@ fn init(cores: &[String], name: Option<&str>, node: &NodeArgs, access: &Access) 
         }
     };
     warn_of_even_count(&token);
-    let outcome = local.install(&token, node.role.as_deref())?;
+    let outcome = local.install(&token, node.role.as_deref(), Setup::Init)?;
     print_token(&token, access)?;
     if outcome != Outcome::Unchanged {
         eprintln!(
@@ -166,7 +167,7 @@ fn join(node: &NodeArgs, access: &Access) -> Result<(), Failure> {
             local.how_to_leave(),
         )));
     }
-    let outcome = local.install(&token, node.role.as_deref())?;
+    let outcome = local.install(&token, node.role.as_deref(), Setup::Join)?;
     if access.json {
         let report = json!({
             "changed": outcome != Outcome::Unchanged,
