@@ -33,7 +33,7 @@ struct Temporary(File);
 
 impl Temporary {
     fn explain(error: io::Error) -> io::Error {
-        let directory = std::env::temp_dir();
+        let directory = tempfile::env::temp_dir();
         io::Error::other(format!(
             "temporary file in {}: {error}; set TMPDIR to another directory",
             directory.display()
