@@ -273,6 +273,8 @@ impl Group {
         for member in &mut self.members {
             member.holds.retain(|at| !end.covers(at.0, at.1) || active.binary_search(at).is_ok());
         }
+        let inherited = self.inherited_messages().filter(|at| end.covers(at.0, at.1));
+        self.rewound_holds = super::rewound_holds::RewoundHolds::new(inherited.map(|(_, seq)| seq));
         for queued in self.feed.pending() {
             self.rewinds.note_unread(&queued.message);
         }

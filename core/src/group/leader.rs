@@ -302,6 +302,7 @@ impl Groups {
             confirmations: Default::default(),
             reservation: Default::default(),
             key_lookup,
+            rewound_holds: Default::default(),
         };
         group.follow(&cx.policies, cx.hash_seed);
         if group.kind.is_managed() {

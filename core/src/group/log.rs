@@ -244,6 +244,7 @@ impl Groups {
         // Collect these once per page, because members may hold thousands of messages.
         let outstanding = group.outstanding.values().filter_map(|o| o.queued.pos);
         let held = group.members.iter().flat_map(|m| m.holds.iter().copied());
+        let held = held.filter(|(_, seq)| !group.rewound_holds.contains(*seq));
         let is_rewound = !group.rewinds.is_empty();
         let parked = is_rewound.then(|| group.parked().filter_map(|queued| queued.pos)).into_iter().flatten();
         let mut known: Vec<Seq> = outstanding.chain(held).chain(parked).map(|(_, seq)| seq).collect();
@@ -268,6 +269,7 @@ impl Groups {
         let lost = page.lost.iter().filter(|seq| !is_known(group, **seq)).count();
         let mut queued_keys = QueuedKeys::default();
         for entry in core::mem::take(&mut page.entries) {
+            group.rewound_holds.note_read(entry.seq);
             let is_owed = group.finished.admit(cx, group.uid, &mut group.rewinds, &entry);
             if !is_owed || is_known(group, entry.seq) {
                 group.inherit((entry.seq.partition(), entry.seq), &entry.message);

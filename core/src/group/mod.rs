@@ -33,6 +33,7 @@ mod rejoin;
 mod replacement;
 mod requeue;
 mod reservation;
+mod rewound_holds;
 
 use crate::context::Context;
 use crate::erasure::{Erasure, erase_in_group};
@@ -152,12 +153,13 @@ pub(crate) struct Group {
     pub confirmations: confirmations::Confirmations,
     pub reservation: reservation::Reservation,
     key_lookup: key_lookup::KeyLookup,
+    rewound_holds: rewound_holds::RewoundHolds,
 }
 
 crate::field::fields! {
     Group {
         tenant, name, filter, uid, members, feed, outstanding, next_delivery, turn, kind, durable, finished, inherited, cursor,
-        assigned, withheld, leavers, rewinds, confirmations, key_lookup, reservation, claims,
+        assigned, withheld, leavers, rewinds, confirmations, key_lookup, reservation, claims, rewound_holds,
     }
     Groups { slab, leadership, waiting, restored, rejoining, joins, orphans, departures }
 }
