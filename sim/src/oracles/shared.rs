@@ -11,6 +11,7 @@ use super::{FinalState, Oracle};
 use crate::facts::{AuthVerdict, Delivery, Fact, Uid};
 use crate::interventions::backlogs::group_of;
 use crate::scenario::Role;
+use crate::session_facts::AbandonedOwner;
 use crate::tracker::{DeliveryTracker, Known, SessionFacts, SubFacts};
 use mast_core::declared::{OrderKey, is_anchor};
 use mast_core::sys::Drop;
@@ -150,6 +151,9 @@ impl SharedGroups {
         // A failure of the authorization service can disconnect a receiver before it notices, too.
         let mut links = receivers.members.iter().filter_map(|member| tracker.sessions[*member].link);
         let failed_service = links.any(|link| tracker.interventions.service.has_failed(link));
+        // So can a CONNECT that the receiver has abandoned, if another node accepts it late.
+        let is_contested = |member: &usize| tracker.sessions[*member].abandoned_owner == AbandonedOwner::Now;
+        let may_be_taken_over = receivers.members.iter().any(is_contested);
         // The group may have a new leader, which does not know of the progress that the store failed to save.
         let leader_may_change = tracker.clustered && tracker.is_near_store_failure(sent);
         // A second delivery is an error only if nothing can have caused it: no membership change or crash since the
@@ -161,6 +165,7 @@ impl SharedGroups {
             policy.is_some_and(|policy| policy.single_active || policy.order != OrderKey::None);
         let undisturbed = !failed_auth
             && !failed_service
+            && !may_be_taken_over
             && !may_time_out
             && !tracker.moves_clients
             && !leader_may_change
