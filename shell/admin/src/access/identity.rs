@@ -62,7 +62,7 @@ impl Principal {
             LoginSource::Oidc { name, mapping, issuer } => {
                 let oidc = &admin.control.config().oidc;
                 let current = oidc.issuer.as_ref()?;
-                if issuer.as_ref().is_some_and(|issuer| issuer != current) || !oidc.roles.contains(mapping) {
+                if issuer.as_ref() != Some(current) || !oidc.roles.contains(mapping) {
                     return None;
                 }
                 let (_, tenant, role) = parse_mapping(mapping)?;
