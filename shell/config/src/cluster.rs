@@ -13,6 +13,9 @@ use super::{
     table::{choice, section},
 };
 
+/// The oldest format level that the broker runs on. Data of an earlier one is migrated first.
+pub const OLDEST_FORMAT_LEVEL: u64 = 7;
+
 const MIB: u64 = 1 << 20;
 /// Room for the NATS headers and subject, on top of the MQTT packet.
 const MESSAGE_OVERHEAD_BYTES: u64 = 64 << 10;
@@ -250,6 +253,7 @@ pub(super) fn check(layers: &mut Layers, cluster: &Cluster, mqtt: &Mqtt, remarks
     }
     check_secret(cluster, &mut report);
     check_role(cluster, &mut report);
+    check_format_level(cluster, &mut report);
     check_nats_access(cluster, &mut report);
     if cluster.role != Role::AllInOne && max_payload(mqtt) > MAX_PAYLOAD {
         let what = "a cluster carries messages of up to 64 MiB: set it to 63 MiB or less";
@@ -319,6 +323,18 @@ fn check_secret(cluster: &Cluster, report: &mut impl FnMut(&str, String)) {
              (`openssl rand -hex 32` generates one)"
         );
         report("secret", what);
+    }
+}
+
+fn check_format_level(cluster: &Cluster, report: &mut impl FnMut(&str, String)) {
+    let limit = cluster.max_format_level;
+    let is_edge = cluster.role != Role::AllInOne && cluster.role.has_clients();
+    if is_edge && (1..OLDEST_FORMAT_LEVEL).contains(&limit) {
+        let problem = format!(
+            "it is {limit}, but this version needs level {OLDEST_FORMAT_LEVEL}. Remove that key, or keep the previous \
+             version. Data of a lower level is migrated at the next start, which cannot be undone"
+        );
+        report("max_format_level", problem);
     }
 }
 

@@ -62,7 +62,7 @@ pub(crate) async fn raise(store: &Unopened) -> Result<(), ApiError> {
         mast_base::info!(
             previous,
             level = OLDEST,
-            "store: raised the format level; the previous version can no longer use this cluster"
+            "store: raised the format level; edges that do not support it can no longer start"
         );
     }
     Ok(())

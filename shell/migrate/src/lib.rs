@@ -44,7 +44,7 @@ async fn run_steps(options: &NatsOptions, settings: &LogSettings) -> Result<(), 
 /// Migrates a cluster's store. Blocks for as long as an edge of an earlier release runs, and logs its name.
 ///
 /// # Errors
-/// `cluster.max_format_level` forbids the migration, JetStream is unavailable, or a record cannot be converted.
+/// JetStream is unavailable, or a record cannot be converted.
 pub fn migrate_cluster(options: &NatsOptions, settings: &LogSettings) -> Result<(), NatsError> {
     let run = || {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();

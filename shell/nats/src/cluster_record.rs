@@ -10,8 +10,7 @@ const FORMAT_KEY: &str = "mast.format";
 const MAX_BYTES_KEY: &str = "mast.max_bytes";
 /// The format level of a single stream.
 pub const SINGLE_STREAM: u64 = 1;
-/// The oldest format level that the broker runs on. Data of an earlier one is migrated first.
-pub const OLDEST: u64 = 7;
+pub const OLDEST: u64 = mast_config::cluster::OLDEST_FORMAT_LEVEL;
 /// The level of a new cluster. A feature that needs a new level gets a constant here, and asks [`crate::log::Log::supports`].
 pub(crate) const NEWEST: u64 = 7;
 

@@ -39,12 +39,6 @@ pub enum NatsError {
          of this one, which migrates it"
     )]
     Outdated,
-    /// `cluster.max_format_level` has this value, which is below [`OLDEST`].
-    #[error(
-        "cluster.max_format_level is {0}, but this version needs format level {OLDEST}; the data is unchanged. Remove that key \
-         to migrate it, which cannot be undone, or keep the previous version"
-    )]
-    LevelLimit(u64),
     /// The options contradict each other.
     #[error("store options: {0}")]
     Options(&'static str),

@@ -151,7 +151,6 @@ pub(super) async fn open_buckets(
     options: &NatsOptions,
     settings: &LogSettings,
 ) -> Result<InitialState, NatsError> {
-    settings.check_level_limit()?;
     let link = Link::start(&api, options).await;
     let api = api.over(Arc::clone(&link));
     let feed = feed.over(link);

@@ -97,9 +97,11 @@ fn cluster_data_stays_at_its_level_while_max_format_level_forbids_the_migration(
     for (release, migration) in [(Release::V0_1_0, "sealed the stream"), (Release::V0_1_4, RAISED)] {
         let mut fixture = Fixture::unpack(release, Kind::Cluster);
         fixture.configure(&format!("{}\nmax_format_level = 6", cluster_section()));
+        let refusal = ["cluster.max_format_level", "it is 6", "Remove that key"];
+        assert_contains(&sh_fails(&fixture.broker, "mast -c mast.toml config check"), &refusal);
         fixture.broker.spawn();
         assert!(!fixture.broker.wait_exit().success());
-        assert_contains(&fixture.broker.log(), &["cluster.max_format_level is 6", "Remove that key"]);
+        assert_contains(&fixture.broker.log(), &refusal);
         assert!(!fixture.broker.log().contains(migration));
 
         fixture.configure(&format!("{}\nmax_format_level = 7", cluster_section()));

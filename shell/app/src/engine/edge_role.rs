@@ -68,8 +68,6 @@ impl Edge {
     /// A message with the cause and a hint.
     pub fn start(mut context: Context) -> Result<Edge, String> {
         let config = Arc::clone(&context.config);
-        // Connecting may already create the store, for a single node that moves into the cluster.
-        mast_nats::LogSettings::of(&config, 0).check_level_limit().map_err(|error| error.to_string())?;
         let certificates = CertificateWatch::start(&config.cluster, &context.metrics, &context.health)?;
         let (link, guard) = super::moving::connect(&context)?;
         let max_packet =

@@ -20,13 +20,6 @@ pub enum UpgradeError {
 }
 
 impl crate::log::LogSettings {
-    /// # Errors
-    /// `max_format_level` is below the oldest level that this version runs on.
-    pub fn check_level_limit(&self) -> Result<(), NatsError> {
-        let limit = self.max_format_level;
-        if (1..OLDEST).contains(&limit) { Err(NatsError::LevelLimit(limit)) } else { Ok(()) }
-    }
-
     /// The highest level that this edge offers.
     pub(in crate::log) fn supported_level(&self) -> u64 {
         if self.max_format_level == 0 { NEWEST } else { self.max_format_level.clamp(OLDEST, NEWEST) }

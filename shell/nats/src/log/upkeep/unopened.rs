@@ -45,9 +45,8 @@ pub struct Unopened {
 
 impl Unopened {
     /// # Errors
-    /// The settings forbid the oldest supported level, or no server can be reached.
+    /// No server can be reached.
     pub async fn connect(options: &NatsOptions, settings: &LogSettings) -> Result<Unopened, NatsError> {
-        settings.check_level_limit()?;
         let (api, _) = open::connect_both(options).await?;
         let link = Link::start(&api, options).await;
         let streams = Streams::new(&api.over(link), options);
