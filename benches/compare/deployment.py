@@ -50,14 +50,14 @@ def login_settings(secret_file: str | Path) -> list[str]:
 
 
 @contextlib.contextmanager
-def running_node(binary: Path, first_port: int) -> Iterator[Deployment]:
+def running_node(binary: Path, first_port: int, *settings: str) -> Iterator[Deployment]:
     with tempfile.TemporaryDirectory() as directory:
         secret_file = Path(directory, SECRET_FILE)
         secret_file.write_bytes(TOKEN_SECRET)
         launcher = Launcher(Path(directory), first_port)
         address = f"127.0.0.1:{launcher.free_port()}"
         scenario = next(scenario for scenario in SCENARIOS if scenario.name == "p2p.q1")
-        broker = Mast("mast", binary, settings=tuple(login_settings(secret_file)), admin_address=address)
+        broker = Mast("mast", binary, settings=(*login_settings(secret_file), *settings), admin_address=address)
         with launcher.start(broker, scenario) as running:
             token = next(launcher.directory.glob("*/data/bootstrap-token")).read_text().strip()
             yield Deployment([address], token, running.port, [running.process.pid], [])

@@ -59,6 +59,10 @@ impl Erasure {
         Erasure { client, filter: filter.map(Box::from), boundary }
     }
 
+    pub(crate) fn names_client(&self, client_id: &str) -> bool {
+        self.client.as_deref() == Some(client_id)
+    }
+
     const fn number(&self) -> u64 {
         if let Boundary::Number(number) = self.boundary { number } else { 0 }
     }

@@ -10,35 +10,34 @@
 //! Cursors over several partitions need not fit into one order: one session may have received the first
 //! message but not the second, and another the reverse. Such a message is appended for its receivers only.
 
+mod feed;
+mod records;
 mod replays;
 mod tally;
 mod times;
 
+pub use records::Records;
 pub use tally::Tally;
 
-use super::downgrade::Downgrade;
+use self::feed::{Exceptions, Feed};
+use self::records::{Packed, Unpacked};
 use super::record::{
     CursorRecord, FilterRecord, GroupCursor, GroupRecord, RawFilter, SessionFlags, SessionRecord, Stamp,
-    StoredFilter, StoredInflight, UnfinishedDelivery, decode_watermark, inbound_tail, parse_inbound_tail,
+    StoredInflight, inbound_tail,
 };
-use super::rewinds::Rewinds;
 use crate::history;
 use crate::ids::{NodeId, SessionUid, ShardIx};
+use crate::invariant::DebugExpect;
 use crate::message::{Message, QoS};
 use crate::store::key::{Key, Space};
 use crate::store::partitioned::{OFFLINE, ONLINE, owner_key};
 use crate::store::position::{Partition, Position, Seq};
-use crate::timeline::Timeline;
 use crate::topic::{self, Subscriber, TopicIndex};
 use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::string::String;
 use alloc::vec::Vec;
 use bytes::Bytes;
-
-/// Checks the syntax of a filter, but not its size.
-const UNLIMITED: topic::Limits =
-    topic::Limits { max_bytes: u16::MAX, max_levels: u16::MAX, max_plus: u16::MAX };
 
 /// A record that this version cannot read.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -48,80 +47,23 @@ pub struct Unreadable(pub Key);
 #[derive(Debug)]
 struct Session {
     client: Box<str>,
-    record: SessionRecord,
-    cursor: CursorRecord,
-    /// Its subscriptions, each with its index in `Transfer::feeds` if it can be owed messages.
-    filters: Vec<(Box<str>, FilterRecord, Option<usize>)>,
-    inbound: Vec<u16>,
+    records: Packed,
+    /// For each of its subscriptions, the index in `Transfer::feeds` if it can be owed messages.
+    feeds: Box<[Option<usize>]>,
     /// The filters through which it has messages in flight, but no subscription.
     removed: BTreeSet<Box<str>>,
     /// The new sequences of its in-flight messages, by packet ID.
     inflight: BTreeMap<u16, Seq>,
 }
 
-/// Tracks which messages are owed to one reader of the log: a persistent session's QoS 1 or 2 subscription,
-/// or a shared group.
-#[derive(Debug, Default)]
-struct Feed {
-    filter: Box<str>,
-    /// The ID of the session or group.
-    reader: SessionUid,
-    /// This transfer has assigned `reader`. In the old log, that ID can only mean a group that has ended.
-    is_new_reader: bool,
-    /// The matching messages after this position of the old log are owed.
-    floor: Position,
-    /// The reader's cursor position. It replaces `floor` for messages that were stored for particular
-    /// readers, because the start of the subscription does not apply to those.
-    base: Position,
-    /// A group's unacknowledged messages. They are owed even though they are not after `floor`.
-    unfinished: BTreeSet<Seq>,
-    /// Messages that are not owed again, because they are in flight and move with the session's window.
-    held: BTreeSet<Seq>,
-    /// The session's own messages up to here are not owed.
-    own_from: Position,
-    no_local: bool,
-    downgrade: Option<Downgrade>,
-    /// A replay is not owed earlier messages of the history.
-    since: crate::time::Wall,
-    /// Where a replay was subscribed to. It is owed what follows, even if a slow clock has dated that before `since`.
-    subscribed: Position,
-    rewinds: Rewinds,
-    /// Its first message has been planned.
-    started: bool,
-    /// The position in the new log just before that message, once it is stored.
-    start: Option<Position>,
-    /// The new sequences of a group's unfinished messages that a session has in flight.
-    claimable: Vec<Seq>,
-}
-
-impl Feed {
-    /// A single node's group accepts a member's claim only to a message that its cursor lists.
-    fn claimable_deliveries(&self) -> Vec<UnfinishedDelivery> {
-        let delivery = |seq: &Seq| UnfinishedDelivery {
-            pos: seq.located(),
-            qos: QoS::AtLeastOnce,
-            retain: false,
-            is_started: false,
-        };
-        self.claimable.iter().map(delivery).collect()
+impl Session {
+    fn unpack(&self) -> Option<Unpacked<'_>> {
+        self.records.unpack().debug_expect("it was unpacked when it was added")
     }
 
-    fn is_owed(&self, seq: Seq, message: &Message, only: Option<&[SessionUid]>) -> bool {
-        let covered = |position: &Position| position.covers(seq.partition(), seq);
-        let unread = !covered(if only.is_some() { &self.base } else { &self.floor });
-        (unread || self.unfinished.contains(&seq))
-            && only.is_none_or(|readers| !self.is_new_reader && readers.contains(&self.reader))
-            && !self.held.contains(&seq)
-            && self.downgrade.as_ref().is_none_or(|downgrade| covered(downgrade.until()))
-            && (history::is_since(message, self.since) || !covered(&self.subscribed))
-            && !self.rewinds.skip(
-                seq,
-                message,
-                only.is_some(),
-                self.unfinished.contains(&seq),
-                &Timeline::default(),
-            )
-            && !(message.publisher == self.reader && covered(&self.own_from))
+    fn is_subscribed_to(&self, topic: &str) -> bool {
+        let filters = self.unpack().map(|unpacked| unpacked.filters).unwrap_or_default();
+        filters.iter().any(|(filter, _)| topic::matches(unshared(filter), topic))
     }
 }
 
@@ -159,6 +101,7 @@ pub struct Planned {
 pub struct Transfer {
     tenant: Box<str>,
     sessions: Vec<Session>,
+    persistent_sessions: usize,
     /// The feed of each group, by name and filter.
     groups: BTreeMap<(Box<str>, Box<str>), usize>,
     feeds: Vec<Feed>,
@@ -182,57 +125,6 @@ fn untimed_replay(filter: &str) -> Option<String> {
     Some(alloc::format!("$share/{group}/{}", shared.filter))
 }
 
-/// Splits the rest of a key at its first NUL, into the client ID or group name and what follows it.
-fn split(rest: &[u8]) -> Option<(&str, &[u8])> {
-    let end = rest.iter().position(|byte| *byte == 0).unwrap_or(rest.len());
-    Some((core::str::from_utf8(&rest[..end]).ok()?, rest.get(end + 1..).unwrap_or_default()))
-}
-
-/// A tenant's records, decoded.
-#[derive(Default)]
-struct Records<'a> {
-    sessions: BTreeMap<&'a str, SessionRecord>,
-    cursors: BTreeMap<&'a str, CursorRecord>,
-    filters: BTreeMap<&'a str, Vec<(&'a str, RawFilter)>>,
-    inbound: BTreeMap<&'a str, Vec<(u16, SessionUid)>>,
-    groups: BTreeMap<(&'a str, &'a [u8]), GroupCursor>,
-    /// The highest ID of a group.
-    last_group: u64,
-    watermarks: BTreeMap<u16, (u64, Position)>,
-}
-
-impl<'a> Records<'a> {
-    fn add(&mut self, tenant: &str, key: &'a Key, value: &[u8]) -> Option<()> {
-        let (space, _, rest) = key.split().filter(|(_, owner, _)| *owner == tenant)?;
-        if space == Space::Watermark {
-            self.watermarks.insert(u16::from_be_bytes(rest.try_into().ok()?), decode_watermark(value)?);
-            return Some(());
-        }
-        let (name, tail) = split(rest)?;
-        match space {
-            Space::Session => drop(self.sessions.insert(name, SessionRecord::decode(value)?)),
-            Space::Cursor => drop(self.cursors.insert(name, CursorRecord::decode(value)?)),
-            Space::Filter => {
-                let filter = core::str::from_utf8(tail).ok()?;
-                let inner = topic::split_share(filter).ok()?.map_or(filter, |shared| shared.filter);
-                topic::check_filter(inner, &UNLIMITED).ok()?;
-                self.filters.entry(name).or_default().push((filter, RawFilter::decode(value)?));
-            }
-            Space::Inbound => self.inbound.entry(name).or_default().push(parse_inbound_tail(tail)?),
-            Space::Group => {
-                let led = GroupRecord::decode(value).map(|record| record.cursor);
-                let cursor = led.or_else(|| GroupCursor::decode(value))?;
-                self.last_group = self.last_group.max(cursor.restored_uid.map_or(0, |uid| uid.0));
-                self.groups.insert((name, tail), cursor);
-            }
-            Space::Window | Space::Watermark | Space::Admin | Space::Node | Space::Outbox | Space::Owner => {
-                return None;
-            }
-        }
-        Some(())
-    }
-}
-
 fn sequences<'a>(entries: impl Iterator<Item = &'a StoredInflight>) -> BTreeSet<Seq> {
     entries.map(|entry| entry.pos.1).collect()
 }
@@ -247,31 +139,37 @@ impl Transfer {
     /// # Errors
     /// A record is malformed, or belongs to another tenant.
     pub fn new(tenant: &str, stored: &[(Key, Bytes)], seed: u64) -> Result<Transfer, Unreadable> {
-        let mut records = Records::default();
+        let mut records = Records::new(tenant);
         for (key, value) in stored {
-            records.add(tenant, key, value).ok_or_else(|| Unreadable(key.clone()))?;
+            records.add(key, value)?;
         }
+        Ok(Transfer::of(records, seed))
+    }
+
+    /// Like [`Transfer::new`], for records that have been collected.
+    #[must_use]
+    pub fn of(mut records: Records, seed: u64) -> Transfer {
         let mut transfer = Transfer {
-            tenant: tenant.into(),
-            sessions: Vec::new(),
+            tenant: records.tenant.clone(),
+            sessions: Vec::with_capacity(records.clients.len()),
+            persistent_sessions: 0,
             groups: BTreeMap::new(),
-            feeds: Vec::new(),
+            feeds: Vec::with_capacity(records.filter_count),
             index: TopicIndex::new(seed),
             inflight: BTreeMap::new(),
             streams: Vec::new(),
             tally: Tally::default(),
         };
-        for (client, record) in core::mem::take(&mut records.sessions) {
-            transfer.add_session(client, record, &mut records);
+        for (client, packed) in core::mem::take(&mut records.clients) {
+            transfer.add_session(client, packed, &records);
         }
-        Ok(transfer)
+        transfer
     }
 
-    fn add_session(&mut self, client: &str, record: SessionRecord, records: &mut Records<'_>) {
-        let uid = record.uid;
+    fn add_session(&mut self, client: Box<str>, mut packed: Packed, records: &Records) {
+        packed.shrink();
+        let Some(Unpacked { record, mut cursor, filters, removed, .. }) = packed.unpack() else { return };
         let online = record.away_since.is_none();
-        let mut cursor =
-            records.cursors.remove(client).filter(|cursor| cursor.owner == uid).unwrap_or_default();
         if let Some((_, watermark)) =
             records.watermarks.get(&record.owner).filter(|(run, _)| online && *run == cursor.stamp.idle_run())
         {
@@ -281,34 +179,29 @@ impl Transfer {
             let holders = self.inflight.entry((entry.pos.1, entry.name.is_some())).or_default();
             holders.push((self.sessions.len(), entry.packet_id));
         }
-        let mut filters = Vec::new();
-        let mut removed = BTreeSet::new();
+        let mut feeds = Vec::with_capacity(filters.len());
         let progress = cursor.history_by_filter();
-        for (filter, raw) in records.filters.remove(client).unwrap_or_default() {
-            let stored = match raw.of(uid) {
-                StoredFilter::Subscribed(stored) => stored,
-                StoredFilter::Removed { .. } => {
-                    removed.insert(filter.into());
-                    continue;
-                }
-                StoredFilter::Leftover => continue,
-            };
-            let downgrade = stored.downgrade.clone().filter(|downgrade| !downgrade.is_passed_by(&cursor));
+        for (filter, stored) in filters {
+            let downgrade = stored.downgrade.filter(|downgrade| !downgrade.is_passed_by(&cursor));
             let durable = record.persistent && (stored.options.qos > QoS::AtMostOnce || downgrade.is_some());
             let feed = durable.then(|| match topic::split_share(filter) {
                 Ok(Some(shared)) => self.join(shared, &stored.start, &cursor, records),
                 _ => {
                     let mut floor = stored.start.clone();
                     floor.raise_to(&cursor.base);
-                    self.add_feed(Feed {
-                        filter: filter.into(),
-                        reader: uid,
-                        floor,
-                        base: cursor.base.clone(),
+                    let exceptions = Exceptions {
                         held: sequences(cursor.inflight.iter().filter(|entry| !entry.apart)),
                         own_from: stored.own_from.as_deref().cloned().unwrap_or_default(),
-                        no_local: stored.options.no_local,
                         downgrade,
+                        ..Exceptions::default()
+                    };
+                    self.add_feed(Feed {
+                        filter: filter.into(),
+                        reader: record.uid,
+                        floor,
+                        base: cursor.base.clone(),
+                        no_local: stored.options.no_local,
+                        exceptions: exceptions.if_any(),
                         ..Feed::default()
                     })
                 }
@@ -317,22 +210,20 @@ impl Transfer {
                 let feed = &mut self.feeds[at];
                 feed.floor.raise_to(received);
                 feed.base.raise_to(received);
-                feed.unfinished.retain(|seq| !received.covers(seq.partition(), *seq));
+                if let Some(exceptions) = &mut feed.exceptions {
+                    exceptions.unfinished.retain(|seq| !received.covers(seq.partition(), *seq));
+                }
             }
-            filters.push((filter.into(), stored, feed));
+            feeds.push(feed);
         }
-        // A connected client releases its packet IDs after the backup. Restored, they would swallow its next messages.
-        let inbound = records.inbound.remove(client).into_iter().flatten();
-        let inbound = inbound.filter(|(_, owner)| !online && *owner == uid).map(|(id, _)| id).collect();
-        let inflight = BTreeMap::new();
+        let removed = removed.into_iter().map(Box::from).collect();
+        self.persistent_sessions += usize::from(record.persistent);
         self.sessions.push(Session {
-            client: client.into(),
-            record,
-            cursor,
-            filters,
-            inbound,
+            client,
+            records: packed,
+            feeds: feeds.into(),
             removed,
-            inflight,
+            inflight: BTreeMap::new(),
         });
     }
 
@@ -348,26 +239,30 @@ impl Transfer {
         shared: topic::Shared<'_>,
         subscribed: &Position,
         member: &CursorRecord,
-        records: &Records<'_>,
+        records: &Records,
     ) -> usize {
-        let cursor = records.groups.get(&(shared.group, shared.filter.as_bytes()));
+        let cursor = records.groups.get(&(shared.group.into(), shared.filter.as_bytes().into()));
         let cursor = cursor.filter(|cursor| **cursor != GroupCursor::default());
         // Without a cursor, a replay starts in the past, not where it was subscribed to.
         let replay_start = history::Replay::of_group(shared.group).map(|replay| replay.position());
         let start = replay_start.as_ref().unwrap_or(subscribed);
         let name = (Box::from(shared.group), Box::from(shared.filter));
         let at = self.groups.get(&name).copied().unwrap_or_else(|| {
-            let unused = SessionUid::of_restored_group(records.last_group, self.feeds.len());
+            let unused = SessionUid::of_restored_group(records.last_group.0, self.feeds.len());
             let restored_uid = cursor.and_then(|cursor| cursor.restored_uid);
-            self.add_feed(Feed {
-                filter: shared.filter.into(),
-                reader: restored_uid.unwrap_or(unused),
+            let exceptions = Exceptions {
                 is_new_reader: restored_uid.is_none(),
                 since: history::Replay::of_group(shared.group).map(|replay| replay.since).unwrap_or_default(),
                 subscribed: subscribed.clone(),
                 rewinds: cursor.map(|cursor| cursor.rewinds.clone()).unwrap_or_default(),
-                floor: cursor.map_or(start, |cursor| &cursor.base).clone(),
                 unfinished: cursor.map(|cursor| cursor.to_repeat().collect()).unwrap_or_default(),
+                ..Exceptions::default()
+            };
+            self.add_feed(Feed {
+                filter: shared.filter.into(),
+                reader: restored_uid.unwrap_or(unused),
+                floor: cursor.map_or(start, |cursor| &cursor.base).clone(),
+                exceptions: exceptions.if_any(),
                 ..Feed::default()
             })
         });
@@ -378,7 +273,8 @@ impl Transfer {
         }
         feed.base.clone_from(&feed.floor);
         // A QoS 2 delivery that has begun stays with its member.
-        feed.held.extend(sequences(member.inflight.iter().filter(|e| e.apart && e.qos == QoS::ExactlyOnce)));
+        let begun = sequences(member.inflight.iter().filter(|e| e.apart && e.qos == QoS::ExactlyOnce));
+        feed.exceptions.get_or_insert_default().held.extend(begun);
         at
     }
 
@@ -395,8 +291,9 @@ impl Transfer {
     }
 
     /// The number of sessions that outlive their connection.
-    pub fn persistent_sessions(&self) -> usize {
-        self.sessions.iter().filter(|session| session.record.persistent).count()
+    #[must_use]
+    pub const fn persistent_sessions(&self) -> usize {
+        self.persistent_sessions
     }
 
     /// Each filter with the position after which a subscriber is owed its messages.
@@ -412,13 +309,13 @@ impl Transfer {
     pub fn in_flight(&self) -> BTreeMap<Seq, BTreeSet<&str>> {
         let mut all = BTreeMap::<Seq, BTreeSet<&str>>::new();
         for ((seq, _), holders) in self.inflight.iter().filter(|((_, retained), _)| !retained) {
-            let filters = holders.iter().flat_map(|(session, _)| &self.sessions[*session].filters);
-            all.entry(*seq).or_default().extend(filters.filter_map(|f| Some(&*self.feeds[f.2?].filter)));
+            let feeds = holders.iter().flat_map(|(session, _)| &self.sessions[*session].feeds);
+            all.entry(*seq).or_default().extend(feeds.flatten().map(|at| &*self.feeds[*at].filter));
             let removed = holders.iter().flat_map(|(session, _)| &self.sessions[*session].removed);
             all.entry(*seq).or_default().extend(removed.map(|filter| unshared(filter)));
         }
         for feed in &self.feeds {
-            feed.unfinished.iter().for_each(|seq| _ = all.entry(*seq).or_default().insert(&feed.filter));
+            feed.unfinished().for_each(|seq| _ = all.entry(seq).or_default().insert(&feed.filter));
         }
         all
     }
@@ -447,6 +344,13 @@ impl Transfer {
             || self.matching(message).into_iter().any(|at| self.feeds[at].is_owed(seq, message, only))
     }
 
+    /// Adds a logged message's deliveries to `tally`, as [`Transfer::plan`] does for sessions without rewinds.
+    pub fn count(&self, tally: &mut Tally, seq: Seq, message: &Message, only: Option<&[SessionUid]>) {
+        let feeds = self.matching(message).into_iter().map(|at| &self.feeds[at]);
+        let owed = feeds.filter(|feed| feed.is_owed(seq, message, only)).map(|feed| feed.reader);
+        tally.add(message, BTreeSet::from_iter(owed).into_iter());
+    }
+
     /// Decides how to append a logged message, if it is needed. The messages of a topic must come in order.
     pub fn plan(&mut self, seq: Seq, message: &Message, only: Option<&[SessionUid]>) -> Option<Planned> {
         let inflight = self.inflight.get(&(seq, false)).cloned().unwrap_or_default();
@@ -456,14 +360,17 @@ impl Transfer {
         for at in &matching {
             let feed = &mut self.feeds[*at];
             let is_owed = feed.is_owed(seq, message, only);
-            if only.is_none() && !feed.is_new_reader && (is_owed || feed.held.contains(&seq)) {
-                feed.rewinds.note_reread(seq, message);
+            if let Some(exceptions) = &mut feed.exceptions {
+                if only.is_none() && !exceptions.is_new_reader && (is_owed || exceptions.held.contains(&seq))
+                {
+                    exceptions.rewinds.note_reread(seq, message);
+                }
+                if is_owed && exceptions.unfinished.contains(&seq) && !dependents.inflight.is_empty() {
+                    dependents.claimable_in.push(*at);
+                }
             }
             if is_owed {
                 owed.insert(feed.reader);
-                if feed.unfinished.contains(&seq) && !dependents.inflight.is_empty() {
-                    dependents.claimable_in.push(*at);
-                }
                 dependents.feeds.extend((!core::mem::replace(&mut feed.started, true)).then_some(*at));
             }
         }
@@ -472,7 +379,7 @@ impl Transfer {
         }
         for (session, _) in &dependents.inflight {
             let session = &mut self.sessions[*session];
-            if !session.filters.iter().any(|(filter, ..)| topic::matches(unshared(filter), message.topic())) {
+            if !session.is_subscribed_to(message.topic()) {
                 session.removed.insert(message.topic().into());
             }
         }
@@ -501,7 +408,7 @@ impl Transfer {
             self.feeds[at].start = Some(before.clone());
         }
         for at in dependents.claimable_in {
-            self.feeds[at].claimable.push(seq);
+            self.feeds[at].exceptions.get_or_insert_default().claimable.push(seq);
         }
         for (session, packet_id) in dependents.inflight {
             self.sessions[session].inflight.insert(packet_id, seq);
@@ -528,34 +435,33 @@ impl Transfer {
 
     fn records_of(&self, session: &Session, head: &Position, node: Option<NodeId>) -> Vec<(Key, Bytes)> {
         let client = session.client.as_bytes();
-        let uid = session.record.uid;
+        let Some(old) = session.unpack() else { return Vec::new() };
+        let uid = old.record.uid;
         let key = |space, parts: &[&[u8]]| Key::new(space, &self.tenant, parts);
         let record = SessionRecord {
             cursor_page: None,
             owner: 0,
             node: node.unwrap_or_default(),
             // Restored sessions are divided among all edges.
-            flags: SessionFlags { is_dormant: false, ..session.record.flags },
+            flags: SessionFlags { is_dormant: false, ..old.record.flags },
             moved: false,
-            ..session.record.clone()
+            ..old.record
         };
         let mut records = alloc::vec![(key(Space::Session, &[client]), record.encode())];
         let state = Bytes::from_static(if record.away_since.is_some() { OFFLINE } else { ONLINE });
         records.extend(node.map(|node| (owner_key(&self.tenant, node, client), state)));
-        let mut cursor = CursorRecord {
-            owner: uid,
-            base: head.clone(),
-            stamp: Stamp::default(),
-            ..session.cursor.clone()
-        };
-        for (filter, stored, feed) in &session.filters {
+        let mut cursor =
+            CursorRecord { owner: uid, base: head.clone(), stamp: Stamp::default(), ..old.cursor };
+        let subscriptions = || old.filters.iter().zip(&session.feeds);
+        for ((filter, stored), feed) in subscriptions() {
             let feed = feed.map(|at| &self.feeds[at]);
             let start = feed.and_then(|feed| feed.start.as_ref()).unwrap_or(head).clone();
             if feed.is_some_and(|feed| feed.reader == uid) {
                 cursor.base.lower_to(&start);
             }
             let written = node.map(|_| head.clone());
-            let downgrade = feed.and_then(|feed| Some(feed.downgrade.as_ref()?.moved_to(head)));
+            let downgrade =
+                feed.and_then(|feed| Some(feed.exceptions.as_ref()?.downgrade.as_ref()?.moved_to(head)));
             let value = FilterRecord { start, downgrade, own_from: None, written, ..*stored }.encode(uid);
             let untimed = if feed.is_some() { untimed_replay(filter) } else { None };
             let filter: &str = untimed.as_deref().unwrap_or(filter);
@@ -572,11 +478,9 @@ impl Transfer {
         });
         cursor.replays.iter_mut().for_each(|replay| replay.fence = Some(head.clone()));
         // A replay's progress has gone into its group's cursor. At QoS 0 there is none, and it continues with new messages.
-        let uncursored = session
-            .filters
-            .iter()
-            .filter(|(filter, _, feed)| feed.is_none() && filter.starts_with(history::STORED_PREFIX));
-        cursor.history = uncursored.map(|(filter, ..)| (filter.clone(), head.clone())).collect();
+        let uncursored = subscriptions()
+            .filter(|((filter, _), feed)| feed.is_none() && filter.starts_with(history::STORED_PREFIX));
+        cursor.history = uncursored.map(|((filter, _), _)| (Box::from(*filter), head.clone())).collect();
         if node.is_some() {
             let value = RawFilter::removed(uid, head.clone()).encode();
             records.extend(
@@ -587,9 +491,12 @@ impl Transfer {
             );
         }
         records.push((key(Space::Cursor, &[client]), cursor.encode()));
-        let inbound =
-            session.inbound.iter().map(|id| key(Space::Inbound, &[client, &inbound_tail(uid, *id)]));
-        records.extend(inbound.map(|key| (key, Bytes::from_static(&[1]))));
+        // A connected client releases its packet IDs after the backup. Restored, they would swallow its next messages.
+        if record.away_since.is_some() {
+            let inbound =
+                old.inbound.iter().map(|id| key(Space::Inbound, &[client, &inbound_tail(uid, *id)]));
+            records.extend(inbound.map(|key| (key, Bytes::from_static(&[1]))));
+        }
         records
     }
 }
@@ -669,7 +576,10 @@ mod tests {
     /// The payloads that each session and group is owed, in order.
     fn owed(records: &[(Key, Bytes)], log: &Log) -> BTreeMap<Box<str>, Vec<Vec<u8>>> {
         let transfer = Transfer::new("t", records, 1).unwrap();
-        let sessions = transfer.sessions.iter().map(|session| (session.client.clone(), session.record.uid));
+        let sessions = transfer
+            .sessions
+            .iter()
+            .map(|session| (session.client.clone(), session.unpack().unwrap().record.uid));
         let groups = transfer.groups.iter().map(|((name, _), at)| (name.clone(), transfer.feeds[*at].reader));
         let owed = |reader| {
             let feeds = || transfer.feeds.iter().filter(move |feed| feed.reader == reader);

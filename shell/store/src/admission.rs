@@ -3,7 +3,8 @@
 //! A tenant's *usage* is its messages in the log, or its recent writes if they are more, because those take space until a
 //! checkpoint covers them. If the disk is what limits the store, its retained messages count too. A tenant may use nine
 //! times the space that is left, not counting one segment that stays free for the others. Small tenants may also use half
-//! of the segment that is reserved for a full store. With a single tenant, none of this applies.
+//! of the segment that is reserved for a full store. With a single tenant, none of this applies, and neither does it
+//! to a restore, which has checked that it fits.
 
 use super::index::{DISK_OVERHEAD, Index};
 use super::journal::Journal;
@@ -149,7 +150,12 @@ impl RecentWrites {
         } else {
             let weight = entitlement.weight.saturating_mul(WEIGHT_FACTOR);
             let is_minor = usage <= (space.used.load(Ordering::Relaxed) / MINOR_TENANT).max(segment / 2);
-            is_protected || is_deletion || is_minor || is_within_share(usage, contested, weight)
+            let is_restored = shared.index().tenants.is_loading(tenant);
+            is_protected
+                || is_deletion
+                || is_minor
+                || is_restored
+                || is_within_share(usage, contested, weight)
         };
         if admitted {
             *self.since_checkpoint.entry(tenant).or_default() += size;

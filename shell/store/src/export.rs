@@ -34,6 +34,30 @@ pub enum Logged {
     Lost(u64),
 }
 
+/// A number of messages or records, and their size.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Volume {
+    count: u64,
+    bytes: u64,
+}
+
+impl Volume {
+    pub const fn add(&mut self, bytes: usize) {
+        self.count += 1;
+        self.bytes += bytes as u64;
+    }
+
+    #[must_use]
+    pub const fn plus(self, other: Volume) -> Volume {
+        Volume { count: self.count + other.count, bytes: self.bytes + other.bytes }
+    }
+
+    /// The size if each item takes `overhead` more bytes.
+    pub const fn with_overhead(self, overhead: u64) -> u64 {
+        self.bytes + self.count * overhead
+    }
+}
+
 /// A callback that receives each exported item.
 pub type Each<'a, T> = &'a mut dyn FnMut(T) -> io::Result<()>;
 
@@ -56,6 +80,12 @@ pub trait Export {
 
     /// The records of a tenant's sessions and groups, and a position that covers all that they refer to.
     fn sessions(&self, tenant: TenantId) -> io::Result<(Vec<(Key, Bytes)>, Position)>;
+
+    /// Like [`Export::sessions`], without holding all records. They are consistent only if the tenant is closed.
+    fn each_session_record(&self, tenant: TenantId, each: Each<'_, (Key, Bytes)>) -> io::Result<Position> {
+        let (records, head) = self.sessions(tenant)?;
+        records.into_iter().try_for_each(each).map(|()| head)
+    }
 
     /// Passes each retained message to `each`. A topic can recur with a newer value, or with an empty payload if it was
     /// deleted meanwhile.
@@ -168,6 +198,14 @@ impl Export for StoreClient {
     fn sessions(&self, tenant: TenantId) -> io::Result<(Vec<(Key, Bytes)>, Position)> {
         let read = self.shared.checkpoint.keys(&self.name_of(tenant)?, &Transfer::SPACES);
         read.map(|(records, covers)| (records, Position::from_iter([covers]))).map_err(io::Error::other)
+    }
+
+    fn each_session_record(&self, tenant: TenantId, each: Each<'_, (Key, Bytes)>) -> io::Result<Position> {
+        let name = self.name_of(tenant)?;
+        for space in Transfer::SPACES {
+            self.each_key(&Key::new(space, &name, &[]), &mut |key, value| each((key, value)).map(|()| true))?;
+        }
+        Ok(self.log_end())
     }
 
     fn retained(&self, tenant: TenantId, each: Each<'_, (Seq, Arc<Message>)>) -> io::Result<()> {

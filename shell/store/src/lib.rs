@@ -60,6 +60,7 @@ pub mod release;
 mod retained;
 mod retained_check;
 mod revisions;
+mod room;
 pub mod salvage;
 pub mod segment;
 pub mod shared;

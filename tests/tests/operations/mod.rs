@@ -24,6 +24,8 @@ mod open_metrics;
 mod recording;
 mod recording_while_running;
 mod requests;
+mod restore_room;
+mod restored_restrictions;
 mod s3_backups;
 mod scheduled_backups;
 mod service_manager;

@@ -284,6 +284,59 @@ fn a_kill_during_the_load_keeps_only_that_tenant_closed_until_the_restore_is_rep
 }
 
 #[test]
+fn a_repeated_restore_keeps_the_revocations_that_the_interrupted_one_has_deleted() {
+    let mut broker = Broker::start();
+    let api = Api::bootstrap(&broker);
+    fill(&broker);
+    sh(&broker, "mast user disable ann -t acme");
+    start_loading(&broker, &api);
+    broker.crash();
+    assert_contains(&sh(&broker, RESTORE), &["user/acme/ann"]);
+    assert_eq!(login(&broker, "ann", "pw"), 0x86);
+}
+
+#[test]
+fn a_tenant_is_closed_to_services_while_it_is_restored() {
+    const USER: &str = "_global:backend";
+    for broker in node_and_cluster("[listener.main]\nbind = ['{ip}']\nport = 1883\nservices = true\n") {
+        let api = Api::bootstrap(&broker);
+        let created = sh(
+            &broker,
+            "mast service create backend --tenants '*' --topics 'tele/#' --publish 'cmd/#' --json",
+        );
+        let created: Value = serde_json::from_str(&created).expect("JSON");
+        let secret = created["secret"].as_str().expect("a secret");
+        fill(&broker);
+        sh(&broker, "mast stream create kept 'tele/#' -t acme");
+        subscribe_and_disconnect(&broker, ann("lamp"), "cmd/#");
+        subscribe_and_disconnect(&broker, bob("lamp"), "cmd/#");
+        let mut backend = Connect::v5("").login(USER, secret).open(&broker);
+        assert_eq!(backend.subscribe("+/tele/#", 1), 1);
+        ann("writer").open(&broker).publish("tele/1", "delivered", 1);
+        assert_eq!(backend.message().text(), "delivered");
+        let mut old_backend = Connect::v311("").login(USER, secret).open(&broker);
+        sh(&broker, "mast backup backup -t acme --force");
+
+        let path = start_loading(&broker, &api);
+        assert_eq!(backend.publish("acme/cmd/1", "refused", 1), 0x80);
+        assert_eq!(backend.publish("bolt/cmd/1", "served", 1), 0);
+        old_backend.send_bytes(b"\x32\x0e\0\x0aacme/cmd/1\0\x01");
+        old_backend.expect_closed();
+        assert_eq!(result(&broker, &api, &path)["error"], Value::Null);
+
+        ann("writer").open(&broker).publish("tele/1", "new", 1);
+        // The backup may precede the stored acknowledgement.
+        let mut message = backend.message();
+        if message.text() == "delivered" {
+            message = backend.message();
+        }
+        assert_eq!(message.text(), "new");
+        assert_eq!(backend.publish("acme/cmd/1", "accepted", 1), 0);
+        assert_eq!(ann("lamp").persistent().open(&broker).message().text(), "accepted");
+    }
+}
+
+#[test]
 fn a_tenant_whose_restore_was_interrupted_can_be_deleted() {
     let mut broker = Broker::start();
     let api = Api::bootstrap(&broker);

@@ -179,6 +179,29 @@ fn an_empty_store_does_not_displace_the_objects_of_the_lost_one() {
 }
 
 #[test]
+fn the_backup_of_an_empty_replacement_is_not_restored_in_place_of_the_lost_stores() {
+    let s3 = S3::start();
+    let lost = Broker::start();
+    lost.client("writer").retain("state", "saved", 1);
+    sh(&lost, &s3.script("mast backup s3://backups/site"));
+    sh(&Broker::start(), &s3.script("mast backup s3://backups/site"));
+    let real = format!("s3://backups/site/{}", s3.names("site").first().unwrap());
+
+    let mut target = Broker::prepared();
+    let refusal = failure(&target, &s3, "mast restore s3://backups/site --data-dir data");
+    assert_contains(&refusal, &["nothing was written", "an earlier store", &real]);
+    assert_contains(
+        &sh(&target, &s3.script("mast restore s3://backups/site --check")),
+        &["an earlier store"],
+    );
+    sh(&target, &s3.script(&format!("mast restore {real} --data-dir data")));
+    target.launch();
+    let mut reader = target.client("reader");
+    reader.subscribe("state", 1);
+    assert_eq!(reader.message().text(), "saved");
+}
+
+#[test]
 fn a_failed_or_interrupted_scheduled_backup_prunes_nothing() {
     let s3 = S3::start();
     let good = BTreeSet::from(["mast-000001-9999999999999.backup".to_owned()]);

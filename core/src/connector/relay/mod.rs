@@ -127,6 +127,8 @@ pub struct Relay {
     is_delivering: bool,
     links: Links,
     members: Members,
+    /// The names of the tenants that are closed for a while.
+    closed: Vec<String>,
     inbox: Inbox,
     publishes: Publishes,
     outbound: Outbound,
@@ -154,6 +156,7 @@ impl Relay {
             is_delivering: false,
             links: Links::new(format!("{SERVICE_CLIENT_PREFIX}{}/{:016x}/", options.service, options.nonce)),
             members: Members::default(),
+            closed: Vec::new(),
             inbox: Inbox::default(),
             publishes: Publishes::default(),
             outbound: Outbound::default(),
@@ -192,6 +195,12 @@ impl Relay {
             }
             self.members.insert(tenant, &self.subscriptions);
         }
+    }
+
+    /// Names the tenants that are missing from [`Relay::set_tenants`] only for a while. A publish to one fails, so that the backend
+    /// repeats it, and a subscription waits for its return.
+    pub fn set_closed_tenants(&mut self, names: Vec<String>) {
+        self.closed = names;
     }
 
     /// Whether the driver should read from the backend.

@@ -58,9 +58,9 @@ impl Publishes {
         }
     }
 
-    pub fn refuse(&mut self, publish: &Publish<'_>) {
+    pub fn refuse(&mut self, publish: &Publish<'_>, reason: Reason) {
         if publish.qos != QoS::AtMostOnce {
-            let outcome = Outcome::Known(Reason::NOT_AUTHORIZED);
+            let outcome = Outcome::Known(reason);
             self.pending.push_back(Pending { packet_id: publish.packet_id, outcome });
         }
     }

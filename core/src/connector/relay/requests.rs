@@ -58,6 +58,12 @@ impl Relay {
         })
     }
 
+    /// The rest of a topic or filter, if its first level names a closed tenant.
+    fn in_closed_tenant<'a>(&self, topic: &'a str) -> Option<&'a str> {
+        let (tenant, rest) = topic.split_once('/')?;
+        self.closed.iter().any(|name| name == tenant).then_some(rest)
+    }
+
     /// An alias stands for the whole topic, so the tenant and the grants are checked at each use.
     fn publish(&mut self, now: Mono, publish: &Publish<'_>) -> Result<(), Violation> {
         if publish.qos == QoS::ExactlyOnce {
@@ -69,12 +75,16 @@ impl Relay {
         let name = aliased.as_deref().unwrap_or(publish.topic);
         // A violation must end the backend's connection. On a link, it would fail other publishes.
         check_publish(&self.options.settings, publish, name, false)?;
+        if self.in_closed_tenant(name).is_some_and(|topic| self.options.grants.may_publish(topic)) {
+            self.publishes.refuse(publish, Reason::UNSPECIFIED_ERROR);
+            return Ok(());
+        }
         let inbound = Inbound::parse(name, publish.props)
             .filter(|inbound| self.options.grants.may_publish(inbound.topic));
         let target = inbound.and_then(|inbound| Some((self.members.id_of(inbound.tenant)?, inbound)));
         let Some((tenant, inbound)) = target else {
             self.counts.refused += 1;
-            self.publishes.refuse(publish);
+            self.publishes.refuse(publish, Reason::NOT_AUTHORIZED);
             return Ok(());
         };
         self.counts.published += 1;
@@ -105,6 +115,9 @@ impl Relay {
         }
         topic::check_filter(text, &self.options.settings.topic_limits)
             .map_err(|_| Reason::TOPIC_FILTER_INVALID)?;
+        if self.in_closed_tenant(text).is_some_and(|inner| self.options.grants.may_subscribe(inner)) {
+            return Filter::parse(text).ok_or(Reason::NOT_AUTHORIZED);
+        }
         let filter = Filter::parse(text).ok_or(Reason::NOT_AUTHORIZED)?;
         let is_selected = filter.tenant == ALL_TENANTS || self.members.id_of(filter.tenant).is_some();
         if is_selected && self.options.grants.may_subscribe(filter.inner) {

@@ -14,10 +14,11 @@ impl Transfer {
                 continue;
             }
             let feed = &mut self.feeds[*at];
+            let subscribed = feed.exceptions.get_or_insert_default().subscribed.clone();
             for (partition, seq) in start.iter() {
                 if feed.floor.get(partition) == Seq(0) {
                     // A replay that is older than the stream is still owed what followed its SUBSCRIBE.
-                    feed.floor.raise(partition, seq.min(feed.subscribed.get(partition)));
+                    feed.floor.raise(partition, seq.min(subscribed.get(partition)));
                 }
             }
             feed.base.raise_to(&feed.floor);

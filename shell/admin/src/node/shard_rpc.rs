@@ -6,6 +6,7 @@ use mast_core::ids::{NodeId, ShardIx, TenantId};
 use mast_core::store::port::Restored;
 use mast_core::store::position::Position;
 use mast_mailbox::{Mailbox, ShardMessage};
+use mast_runtime::backup::loaded_records::LoadedRecords;
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
@@ -109,16 +110,21 @@ impl ShardRpc {
         self.mailboxes.iter().for_each(|shard| shard.push(message()));
     }
 
-    /// Gives a single node's shards the records of a restored tenant, without waiting. Every shard has all records before
-    /// the first one builds its sessions and writes to the others.
-    pub(crate) fn hand_over(&self, records: Vec<Restored>) {
-        let records: Arc<[Restored]> = records.into();
-        let end: Arc<[Restored]> = Arc::new([Restored::End { head: Position::default() }]);
-        for part in [records, end] {
+    /// Gives a single node's shards the records of a restored tenant. Every shard has all records before the first one builds its
+    /// sessions and writes to the others, which this does not wait for.
+    pub(crate) async fn hand_over(&self, mut records: LoadedRecords) {
+        let send = |part: Arc<[Restored]>| {
             for mailbox in &self.mailboxes {
                 mailbox.push(ShardMessage::Restored(Arc::clone(&part)));
             }
+        };
+        let mut is_responsive = true;
+        while let Some(part) = records.take_part() {
+            send(part.into());
+            // Waiting only bounds the memory. The shards need all parts and the end in any case.
+            is_responsive = is_responsive && self.connections().await.is_ok();
         }
+        send(Arc::new([Restored::End { head: Position::default() }]));
     }
 
     /// How many clients are connected to this node.

@@ -4,6 +4,7 @@ use super::listeners::ListenerObject;
 use mast_base::model::records::{Object, TenantObject};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
+use std::collections::BTreeSet;
 
 /// Keeps a tenant closed from the deletion of its old data until the backup is loaded. It does not belong to the tenant, so
 /// that it outlasts the deletion, together with what the tenant keeps.
@@ -16,6 +17,19 @@ pub struct RestoreObject {
     pub attempt: u64,
     /// The edge that runs the attempt, until that has failed.
     pub runner: Option<Runner>,
+    /// The deletion removes the tenant's own record of these, so a repeated restore takes them from here.
+    #[serde(default)]
+    pub restrictions: Restrictions,
+}
+
+/// How the restored objects differ from a backup's, because of what was forbidden or erased after it. An object is identified by
+/// its kind, followed by its name.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub struct Restrictions {
+    /// The objects that replace or join the backup's, with their stored values.
+    pub kept: Vec<(Vec<String>, String)>,
+    /// The backup's objects that are not restored.
+    pub omitted: BTreeSet<Vec<String>>,
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]

@@ -8,7 +8,7 @@ use crate::engine::{offline, restore::Backup};
 use crate::identity;
 use crate::ownership::KeepOwner;
 use clap::Args;
-use mast_admin::jobs::backup_bucket::Tee;
+use mast_admin::jobs::backup_bucket::{BackupBucket, Tee};
 use mast_base::clock::Clock;
 use mast_config::{Config, EXIT_CONFIG, LogFormat, LogLevel, Role};
 use mast_core::ids::TenantId;
@@ -165,6 +165,27 @@ fn open(path: &Path, lists: bool) -> Result<(File, String), Failure> {
     opened.map_err(|error| Failure::new(format!("{}: {error}; nothing was written", path.display())))
 }
 
+/// If the newest backup under an S3 prefix is of a store that started after older backups were taken, says so and names those. That
+/// store may be the empty replacement of a lost one.
+fn replaced_store(path: &Path, newest: &Backup) -> Result<Option<String>, Failure> {
+    const MAX_NAMED: usize = 10;
+    let prefix = backup_s3::location(path)?.filter(|location| location.name().is_none());
+    let Some((prefix, created)) = prefix.zip(newest.store_created) else { return Ok(None) };
+    let files = BackupBucket::open(&prefix).and_then(|bucket| bucket.list());
+    let files = files.map_err(|error| Failure::new(format!("{prefix}: {error}; nothing was written")))?;
+    let older = files.iter().filter(|file| file.created < created).take(MAX_NAMED);
+    let older =
+        String::from_iter(older.map(|file| format!("\n{}  {} bytes", file.path.display(), file.bytes)));
+    Ok((!older.is_empty()).then(|| {
+        format!(
+            "the newest backup is of a store that first started at {}, and has {} sessions. Pass its URL to restore it, or that \
+             of a backup of an earlier store:{older}",
+            mast_base::timestamp::rfc3339(created),
+            newest.totals.sessions
+        )
+    }))
+}
+
 pub fn restore(args: RestoreArgs, before: ConfigArgs) -> Result<(), Failure> {
     let flags = args.config.merged_with(before);
     let config_file = flags.config.clone();
@@ -182,6 +203,11 @@ pub fn restore(args: RestoreArgs, before: ConfigArgs) -> Result<(), Failure> {
         }
     });
     let backup = backup.map_err(|error| Failure::new(format!("{name}: {error}; nothing was written")))?;
+    match replaced_store(&args.file, &backup)? {
+        Some(doubt) if args.check => eprintln!("mast: warning: {doubt}"),
+        Some(doubt) => return Err(Failure::new(format!("nothing was written: {doubt}"))),
+        None => {}
+    }
     if args.online.is_given() {
         return args.online.restore(&backup, config_file, args.force);
     }

@@ -175,6 +175,8 @@ impl Offline {
                 let mut unlimited = config.clone();
                 unlimited.limits.max_offline_bytes_per_tenant = u64::MAX;
                 unlimited.offline.max_age = Duration::from_secs(u32::MAX.into());
+                // The data that a restore replaces stays until the next start.
+                unlimited.store.max_bytes = 0;
                 open_directory(&unlimited, platform, Clock::new(), &mut tenants, sinks)
                     .map_err(|error| if_in_use(error, config, "stop it"))?
             }

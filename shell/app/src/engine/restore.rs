@@ -13,7 +13,6 @@ use mast_core::ids::TenantId;
 use mast_runtime::backup::file::FileError;
 use mast_runtime::backup::load::{delete, put};
 use mast_runtime::platform::Machine;
-use std::collections::BTreeMap;
 use std::fs::File;
 use std::io;
 use std::ops::Deref;
@@ -85,9 +84,9 @@ impl Backup {
 
     fn check_target(
         &self,
+        config: &Config,
         target: &Offline,
         objects: &[StoredObject],
-        plan: &Plan,
         force: bool,
     ) -> io::Result<()> {
         let refuse = |text: String| Err(io::Error::other(text));
@@ -108,11 +107,9 @@ impl Backup {
                 stored.value.name
             ));
         }
-        let others = objects.iter().filter(|object| !self.replaces(object.tenant.as_deref()));
-        let others = BTreeMap::from_iter(others.map(|object| (&object.key, object.kind)));
-        if let Some(kind) = plan.objects.iter().find_map(|object| others.get(&object.key)) {
-            return refuse(format!("a {kind} in the backup has the ID of one outside its tenant"));
-        }
+        let replaced = Vec::from_iter(self.replaced_tenants(target).into_iter().map(|(id, _)| id));
+        let max_bytes = if config.store.max_bytes > 0 { config.store.max_bytes } else { u64::MAX };
+        self.demand.check_stopped(&target.store, &replaced, max_bytes)?;
         match if force { None } else { self.existing_data(target, objects)? } {
             Some(data) => {
                 let scope = self
@@ -157,7 +154,7 @@ impl Backup {
     ) -> Result<(), RestoreError> {
         let plan = self.plan(config, &target.state).map_err(RestoreError::Refused)?;
         let existing = target.state.stored().map_err(|error| RestoreError::Refused(error.into()))?;
-        self.check_target(target, &existing, &plan, force).map_err(RestoreError::Refused)?;
+        self.check_target(config, target, &existing, force).map_err(RestoreError::Refused)?;
         let marker = key_of(UNFINISHED_RESTORE, &[]);
         let scope = Bytes::from(self.manifest.tenant.clone().unwrap_or_default());
         target.loader.write_durably(put((marker.clone(), scope))).map_err(RestoreError::Refused)?;
@@ -170,7 +167,11 @@ impl Backup {
             target.inherit_naming(&self.manifest)?;
             Ok(target.loader.write_durably(delete(marker.clone()))?)
         };
-        write().map_err(RestoreError::Incomplete)
+        write().map_err(RestoreError::Incomplete)?;
+        for note in &plan.notes {
+            mast_base::warn!("{note}");
+        }
+        Ok(())
     }
 
     fn write_objects(&self, plan: &Plan, target: &mut Offline, existing: &[StoredObject]) -> io::Result<()> {
@@ -178,6 +179,8 @@ impl Backup {
             target.loader.clear(tenant)?;
         }
         let objects = self.objects_after(plan, &target.loader.position()?)?;
+        // First, so that a repeated restore still finds the target's restrictions.
+        objects.iter().try_for_each(|(key, value)| target.loader.write(put((key.clone(), value.clone()))))?;
         plan.evicted.iter().try_for_each(|key| target.loader.write(delete(key.clone())))?;
         for object in
             existing.iter().filter(|o| self.replaces(o.tenant.as_deref()) && !objects.contains_key(&o.key))
@@ -198,6 +201,6 @@ impl Backup {
         {
             target.loader.write(delete(key_of(RestoreObject::KIND, std::slice::from_ref(tenant))))?;
         }
-        objects.into_iter().try_for_each(|object| target.loader.write(put(object)))
+        Ok(())
     }
 }

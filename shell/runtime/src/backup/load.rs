@@ -1,6 +1,8 @@
 //! Commits the contents of a backup to a store.
 
+use super::loaded_records::LoadedRecords;
 use super::pace::{BURST, BURST_BYTES, Pace};
+use super::room;
 use crate::store_handle::StoreHandle;
 use bytes::Bytes;
 use mast_base::model::usage::{self, Decoder, RecordId};
@@ -9,9 +11,10 @@ use mast_core::ids::{NodeId, OpId, SessionUid, ShardIx, TenantId};
 use mast_core::message::{Message, MessageParts};
 use mast_core::store::key::{Key, Space};
 use mast_core::store::partitioned::owner_key;
-use mast_core::store::port::{Append, CommitResult, Durability, Expect, Refusal, Restored, Write};
+use mast_core::store::port::{Append, CommitResult, Durability, Expect, Refusal, Write};
 use mast_core::store::position::{Partition, Position, Seq};
-use mast_core::transfer::{Dependents, Planned, Tally, Transfer};
+use mast_core::transfer::{Dependents, Planned, Records, Tally, Transfer};
+use mast_obs::reclaim::release_free_memory;
 use mast_store::export::Logged;
 use mast_store::{Event, Sink};
 use std::collections::VecDeque;
@@ -77,12 +80,21 @@ pub struct Online {
     guard: Option<Write>,
     pace: Pace,
     /// On a single node: the stored records of the sessions and groups.
-    records: Vec<Restored>,
+    records: LoadedRecords,
+    /// A single node has not freed space in time, so the load no longer waits for that.
+    has_waited_in_vain: bool,
 }
 
 impl Online {
     pub fn new(tenant: TenantId, lane: Lane, guard: Option<Write>) -> Online {
-        Online { tenant, lane, guard, pace: Pace::default(), records: Vec::new() }
+        Online {
+            tenant,
+            lane,
+            guard,
+            pace: Pace::default(),
+            records: LoadedRecords::default(),
+            has_waited_in_vain: false,
+        }
     }
 }
 
@@ -151,7 +163,7 @@ impl Loader {
     }
 
     /// After an online load into a single node: the records that its shards need.
-    pub fn take_records(&mut self) -> Vec<Restored> {
+    pub fn take_records(&mut self) -> LoadedRecords {
         self.online.as_mut().map(|online| std::mem::take(&mut online.records)).unwrap_or_default()
     }
 
@@ -182,6 +194,12 @@ impl Loader {
         self.flush()?;
         if let Some(online) = &mut self.online {
             online.pace.pause();
+            // Keys and retained messages take space in the journal until a checkpoint covers them.
+            if let StoreHandle::Own(store) = &self.store
+                && !online.has_waited_in_vain
+            {
+                online.has_waited_in_vain = !room::wait_until(|| !store.is_nearly_full());
+            }
         }
         Ok(())
     }
@@ -333,9 +351,7 @@ impl Loader {
         if let (Some(online), None) = (&mut self.online, self.node) {
             // The writes of a commit have consecutive sequences.
             let first = self.head.get(Partition(0)).0 + 1 - records.len() as u64;
-            for (revision, (key, value)) in (first..).zip(records) {
-                online.records.push(Restored::Key { key, value, revision: Seq(revision) });
-            }
+            online.records.push(Seq(first), &records);
         }
         Ok(())
     }
@@ -348,6 +364,7 @@ impl Loader {
             self.write_sessions(&sessions)?;
         }
         self.sessions = Some((tenant, name.to_owned(), sessions));
+        release_free_memory();
         Ok(())
     }
 
@@ -396,32 +413,42 @@ impl Loader {
         if sessions.persistent_sessions() > 0 {
             self.expected.push((tenant, name, sessions.tally()));
         }
-        self.write_sessions(&sessions)
+        self.write_sessions(&sessions)?;
+        drop(sessions);
+        release_free_memory();
+        Ok(())
     }
 
     /// Reads a tenant's queues as a backup would, and compares them with what was restored.
     fn verify(&self, tenant: TenantId, name: &str, expected: Tally) -> io::Result<()> {
-        let (records, head) = self.store.export().sessions(tenant)?;
-        let mut found = super::read_sessions(name, &records)?;
+        let mut records = Records::new(name);
+        let head = self.store.export().each_session_record(tenant, &mut |(key, value)| {
+            records.add(&key, &value).map_err(|error| super::unreadable(name, error))
+        })?;
+        let sessions = Transfer::of(records, mast_base::entropy::entropy()?);
+        release_free_memory();
+        let mut found = Tally::default();
         let mut has_hit_limit = false;
         let mut pace = self.online.is_some().then(Pace::default);
-        self.store.export().logged(tenant, &super::read_sessions(name, &records)?, &head, &mut |logged| {
+        self.store.export().logged(tenant, &sessions, &head, &mut |logged| {
             if let Some(pace) = &mut pace {
                 pace.step();
             }
             match logged {
-                Logged::Message(seq, message, only) => drop(found.plan(seq, &message, only.as_deref())),
+                Logged::Message(seq, message, only) => {
+                    sessions.count(&mut found, seq, &message, only.as_deref())
+                }
                 // A cluster applies its limits meanwhile, and the sessions count those drops.
                 Logged::Lost(_) => has_hit_limit = self.node.is_some(),
             }
             Ok(())
         })?;
-        if found.tally() == expected || has_hit_limit {
+        if found == expected || has_hit_limit {
             return Ok(());
         }
         Err(io::Error::other(format!(
             "the queues of tenant {name} differ from the backup's: {} messages were read back, of {}",
-            found.tally().deliveries(),
+            found.deliveries(),
             expected.deliveries()
         )))
     }

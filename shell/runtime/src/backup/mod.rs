@@ -5,7 +5,9 @@
 pub mod file;
 pub mod history_gaps;
 pub mod load;
+pub mod loaded_records;
 pub mod pace;
+pub mod room;
 
 use crate::store_handle::StoreHandle;
 use bytes::Bytes;
@@ -35,13 +37,8 @@ pub struct Contents {
     pub connector_naming: Option<file::ConnectorNaming>,
 }
 
-pub fn read_sessions(tenant: &str, records: &[(Key, Bytes)]) -> io::Result<Transfer> {
-    Transfer::new(tenant, records, mast_base::entropy::entropy()?).map_err(|Unreadable(key)| {
-        io::Error::other(format!(
-            "tenant {tenant} has an unreadable record: {}",
-            key.as_bytes().escape_ascii()
-        ))
-    })
+pub fn unreadable(tenant: &str, Unreadable(key): Unreadable) -> io::Error {
+    io::Error::other(format!("tenant {tenant} has an unreadable record: {}", key.as_bytes().escape_ascii()))
 }
 
 /// Writes a backup. A failure is also written, so that a reader at the other end of a connection can report it.
@@ -105,7 +102,8 @@ fn write_frames(store: &StoreHandle, contents: Contents, out: &mut Writer<impl i
             _ => write(frame),
         };
         let (records, head) = store.sessions(tenant)?;
-        let mut sessions = read_sessions(&name, &records)?;
+        let sessions = Transfer::new(&name, &records, mast_base::entropy::entropy()?);
+        let mut sessions = sessions.map_err(|error| unreadable(&name, error))?;
         write(Frame::Tenant(name.clone()))?;
         records.into_iter().try_for_each(|(key, value)| write(Frame::Record(key, value)))?;
         for stream in contents.streams.iter().filter(|stream| stream.tenant == name) {

@@ -224,6 +224,11 @@ impl Tenants {
         }
     }
 
+    /// Whether an online restore is writing the tenant's messages.
+    pub(crate) fn is_loading(&self, tenant: TenantId) -> bool {
+        self.slot_of(tenant).is_some_and(|slot| self.get(slot).loading == Some(Loading::Writing))
+    }
+
     /// Ends the restores that have handed their sessions over. If there are any, the shards' waiting reports are outdated.
     pub(crate) fn finish_loading(&mut self) -> bool {
         let mut has_finished = false;

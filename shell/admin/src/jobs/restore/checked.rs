@@ -1,24 +1,31 @@
 //! Verifies a backup file, and turns it into the writes of a restore.
 
+use super::later::LaterChanges;
 use super::merge;
+use super::restrictions::{self, Comparison, Findings};
 use crate::objects::plans::PlanObject;
+use crate::objects::restores::Restrictions;
 use crate::state::{State, Stored, StoredObject};
 use bytes::Bytes;
 use mast_base::model::declared::StreamObject;
 use mast_base::model::records::{Object, TenantObject, encode, key};
 use mast_base::model::usage::RecordId;
 use mast_config::Config;
+use mast_core::erasure::{Boundary, Erasure, is_covered};
 use mast_core::ids::TenantId;
 use mast_core::store::key::Key;
 use mast_core::store::position::{Position, Seq};
 use mast_core::tenant::registry::{Registry, check_name};
+use mast_core::transfer::{Records, Transfer};
 use mast_runtime::backup::file::{FileError, Frame, Manifest, Reader, Totals};
 use mast_runtime::backup::history_gaps::HistoryGaps;
 use mast_runtime::backup::load::Loader;
-use mast_runtime::backup::read_sessions;
+use mast_runtime::backup::room::Demand;
+use mast_runtime::backup::unreadable;
 use mast_runtime::store_handle::StoreHandle;
 use mast_store::AdminRecord;
-use std::collections::BTreeMap;
+use mast_store::export::Logged;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
 use std::io::{self, BufReader, Seek};
 use std::os::unix::fs::FileExt;
@@ -31,6 +38,9 @@ pub struct CheckedBackup {
     pub manifest: Manifest,
     pub totals: Totals,
     pub tenants: Vec<String>,
+    pub demand: Demand,
+    /// When the store of a whole backup first started, unless its audit log has lost that record.
+    pub store_created: Option<u64>,
     objects: Vec<AdminRecord>,
     gaps: HistoryGaps,
 }
@@ -40,53 +50,63 @@ pub struct Plan {
     pub objects: Vec<StoredObject>,
     /// The target's audit records that make room for the restored ones.
     pub evicted: Vec<Key>,
+    pub restrictions: Restrictions,
+    /// How the result differs from the backup.
+    pub notes: Vec<String>,
     streams: Vec<StreamObject>,
+    /// The erasures that follow the backup, by tenant.
+    erasures: BTreeMap<String, Vec<Erasure>>,
 }
 
-/// Collects the records that follow a tenant's frame.
-#[derive(Default)]
-struct Records(Option<(String, Vec<(Key, Bytes)>)>);
-
-impl Records {
-    /// Returns the tenant's sessions at the first frame after its records. `None` is the end of the file.
-    fn follow(&mut self, frame: Option<&Frame>) -> io::Result<Option<mast_core::transfer::Transfer>> {
-        if let (Some(Frame::Record(key, value)), Some((_, records))) = (frame, &mut self.0) {
-            records.push((key.clone(), value.clone()));
-            return Ok(None);
+fn is_erased(erasures: &[Erasure], frame: &Frame) -> bool {
+    match frame {
+        _ if erasures.is_empty() => false,
+        Frame::Record(key, value) => Records::is_erased(erasures, key, value),
+        Frame::History(message)
+        | Frame::Retained(_, message)
+        | Frame::Logged(Logged::Message(_, message, _)) => {
+            is_covered(erasures, message.topic(), message.stored_props())
         }
-        let complete = self.0.take();
-        if let Some(Frame::Tenant(name)) = frame {
-            self.0 = Some((name.clone(), Vec::new()));
-        }
-        complete.map(|(name, records)| read_sessions(&name, &records)).transpose()
+        Frame::Manifest(_) | Frame::Object(..) | Frame::Tenant(_) | Frame::Logged(Logged::Lost(_)) => false,
     }
 }
 
 /// Whether a tenant has sessions or retained messages.
 pub fn has_stored_data(store: &StoreHandle, tenant: TenantId) -> io::Result<bool> {
-    let mut found = !store.export().sessions(tenant)?.0.is_empty();
-    let read = store.export().retained(tenant, &mut |(_, message)| {
-        found |= !message.payload().is_empty();
-        if found { Err(io::ErrorKind::AlreadyExists.into()) } else { Ok(()) }
+    const FOUND: io::ErrorKind = io::ErrorKind::AlreadyExists;
+    let store = store.export();
+    let read = store.each_session_record(tenant, &mut |_| Err(FOUND.into())).and_then(|_| {
+        store.retained(tenant, &mut |(_, message)| {
+            if message.payload().is_empty() { Ok(()) } else { Err(FOUND.into()) }
+        })
     });
-    if found { Ok(true) } else { read.map(|()| false) }
+    match read {
+        Err(error) if error.kind() == FOUND => Ok(true),
+        read => read.map(|()| false),
+    }
 }
 
 impl CheckedBackup {
     /// Reads the whole file, and checks that a tenant's backup holds nothing else.
     pub fn check(file: File, progress: Progress<'_>) -> Result<CheckedBackup, FileError> {
         let mut reader = Reader::new(BufReader::new(&file))?;
-        let (mut manifest, mut tenants, mut objects) = (Manifest::default(), Vec::new(), Vec::new());
+        let (mut manifest, mut tenants, mut objects) =
+            (Manifest::default(), Vec::<String>::new(), Vec::new());
         // Unreadable records are reported only after the checksum is verified, because a checksum error explains most of
         // them better.
-        let mut records = Records::default();
-        let mut unreadable = None;
+        let mut first_unreadable = None;
+        let mut demand = Demand::default();
         let mut gaps = HistoryGaps::default();
         loop {
             let frame = reader.next(TenantId(0))?;
-            unreadable = unreadable.or(records.follow(frame.as_ref()).err());
             if let Some(frame) = &frame {
                 gaps.follow(frame);
+                demand.follow(frame);
+            }
+            if let (Some(Frame::Record(key, value)), Some(tenant)) = (&frame, tenants.last())
+                && let Err(error) = Records::check(tenant, key, value)
+            {
+                first_unreadable.get_or_insert_with(|| unreadable(tenant, error));
             }
             match frame {
                 None => break,
@@ -100,10 +120,12 @@ impl CheckedBackup {
                 }
             }
         }
-        unreadable.map_or(Ok(()), |error| Err(FileError::Corrupt(error.to_string())))?;
+        first_unreadable.map_or(Ok(()), |error| Err(FileError::Corrupt(error.to_string())))?;
         // Keys are derived from the objects, so a key in the file cannot name another object.
         let mut state = State::read(&objects).map_err(FileError::Corrupt)?;
         let only = manifest.tenant.as_deref();
+        let first = state.audit.values().find(|record| record.value.number == 1);
+        let store_created = first.map(|record| record.value.at);
         // No tenant owns an audit record, so those that concern it are not checked for their owner.
         state.audit.retain(|_, record| record.value.tenant.as_deref() != only);
         let stored = state.stored().map_err(io::Error::from)?;
@@ -118,7 +140,7 @@ impl CheckedBackup {
             )));
         }
         let totals = reader.totals().clone();
-        Ok(CheckedBackup { file, manifest, totals, tenants, objects, gaps })
+        Ok(CheckedBackup { file, manifest, totals, tenants, demand, store_created, objects, gaps })
     }
 
     /// Fills `buffer` from the file.
@@ -126,9 +148,51 @@ impl CheckedBackup {
         self.file.read_exact_at(buffer, offset)
     }
 
+    /// Changes the backup's objects so that they undo no later restriction of the target. Returns those, and notes about them.
+    fn keep_restrictions(
+        &self,
+        state: &mut State,
+        target: &State,
+    ) -> io::Result<(Restrictions, Vec<String>)> {
+        let mut all = Restrictions::default();
+        for marker in
+            target.restores.values().filter(|marker| self.tenants.contains(&marker.value.record.name))
+        {
+            all.extend(marker.value.restrictions.clone());
+        }
+        all.apply_to(state)?;
+        let taken = self.manifest.created_ms;
+        let is_whole = self.manifest.tenant.is_none();
+        let later = LaterChanges::find(state, taken, target);
+        let comparison =
+            Comparison { saved: state, target, later: &later, tenants: &self.tenants, is_whole, taken };
+        let Findings { restrictions, moved } = comparison.run()?;
+        restrictions.apply_to(state)?;
+        all.extend(restrictions);
+        if is_whole {
+            restrictions::append_audit(state, &later);
+        }
+        let mut notes = all.describe();
+        if !moved.is_empty() {
+            let moved = restrictions::list(&moved);
+            notes
+                .push(format!("these devices have moved to another tenant, and are not given back: {moved}"));
+        }
+        Ok((all, notes))
+    }
+
     /// Decides which admin objects to write to a target with this state.
     pub fn plan(&self, config: &Config, target: &State) -> io::Result<Plan> {
         let mut state = State::read(&self.objects).map_err(io::Error::other)?;
+        let applied = BTreeSet::from_iter(state.erasures.keys().cloned());
+        let (restrictions, notes) = self.keep_restrictions(&mut state, target)?;
+        let mut erasures = BTreeMap::<String, Vec<Erasure>>::new();
+        for (_, Stored { value, .. }) in state.erasures.iter().filter(|(name, _)| !applied.contains(*name)) {
+            // Every message of the backup precedes it.
+            let erasure =
+                Erasure::new(value.client.as_deref(), value.filter.as_deref(), Boundary::Number(u64::MAX));
+            erasures.entry(value.tenant.clone()).or_default().push(erasure);
+        }
         // A tenant from the source's configuration file has no object. It sees audit records from its creation onward.
         let created =
             state.audit.values().map(|record| record.value.at).fold(self.manifest.created_ms, u64::min);
@@ -151,7 +215,15 @@ impl CheckedBackup {
             evicted = merge::append_audit(&mut state, target)?;
         }
         let streams = state.streams.values().map(|stored| stored.value.clone()).collect();
-        Ok(Plan { objects: state.stored()?, evicted, streams })
+        let objects = state.stored()?;
+        if let Some(tenant) = &self.manifest.tenant {
+            merge::check_owners(target, tenant, objects.iter().map(|object| &object.key)).map_err(
+                |conflict| {
+                    io::Error::other(format!("{conflict}; if that is intended, remove them there first"))
+                },
+            )?;
+        }
+        Ok(Plan { objects, evicted, restrictions, notes, streams, erasures })
     }
 
     /// The planned objects as they are stored in a target whose log ends at `head`.
@@ -187,24 +259,39 @@ impl CheckedBackup {
     ) -> Result<(), FileError> {
         (&self.file).rewind()?;
         let mut reader = Reader::new(BufReader::new(&self.file))?;
-        let (mut records, mut tenant) = (Records::default(), TenantId(u32::MAX));
+        let mut tenant = TenantId(u32::MAX);
+        // Set until the first frame after the tenant's records.
+        let mut records = None;
+        let mut erasures: &[Erasure] = &[];
         let offset = loader.store().timeline().current().offset;
         loop {
             let frame = reader.next(tenant)?.map(|frame| mast_runtime::backup::shifted(frame, -offset));
-            if let Some(mut sessions) = records.follow(frame.as_ref())? {
-                let own = plan.streams.iter().filter(|stream| registry.name(tenant) == Some(&stream.tenant));
+            let name = registry.name(tenant).unwrap_or_default();
+            if !matches!(frame, Some(Frame::Record(..)))
+                && let Some(records) = records.take()
+            {
+                let mut sessions = Transfer::of(records, mast_base::entropy::entropy()?);
+                let own = plan.streams.iter().filter(|stream| stream.tenant == name);
                 for stream in own {
                     sessions.add_stream(&stream.filter);
                     sessions.start_replays_after(&stream.filter, &stream.history_start());
                 }
-                loader.begin_tenant(tenant, registry.name(tenant).unwrap_or_default(), sessions)?;
+                loader.begin_tenant(tenant, name, sessions)?;
             }
             match frame {
                 None => return Ok(()),
+                Some(frame) if is_erased(erasures, &frame) => {}
                 Some(Frame::Tenant(name)) => {
                     let id = registry.id(&name).filter(|_| self.tenants.contains(&name));
                     tenant =
                         id.ok_or_else(|| FileError::Corrupt("it changed during the restore".to_owned()))?;
+                    records = Some(Records::new(&name));
+                    erasures = plan.erasures.get(&name).map_or(&[], Vec::as_slice);
+                }
+                Some(Frame::Record(key, value)) => {
+                    if let Some(records) = &mut records {
+                        records.add(&key, &value).map_err(|error| unreadable(name, error))?;
+                    }
                 }
                 Some(Frame::History(message)) => loader.history(message)?,
                 Some(Frame::Logged(logged)) => loader.logged(logged)?,
@@ -214,7 +301,7 @@ impl CheckedBackup {
                         loader.usage(id, value)?;
                     }
                 }
-                Some(Frame::Manifest(_) | Frame::Record(..)) => {}
+                Some(Frame::Manifest(_)) => {}
             }
             progress(reader.totals());
         }

@@ -1,11 +1,48 @@
 //! Merges the admin objects of one tenant's backup with those of the target's other tenants.
 
+use super::later::audit_name;
+use super::restrictions::list;
 use crate::objects::rotations::RotationObject;
 use crate::state::audit::surplus;
-use crate::state::{Kind, State, Stored};
+use crate::state::{Kind, State, Stored, Visitor};
 use mast_base::model::records::{AuditObject, Object, UserObject, key_of};
 use mast_core::store::key::Key;
 use std::collections::{BTreeMap, BTreeSet};
+
+/// Collects the objects that belong to another tenant, or to none.
+struct Outsiders<'a> {
+    tenant: &'a str,
+    first_kind: Option<&'static str>,
+    found: Vec<String>,
+}
+
+impl Visitor for Outsiders<'_> {
+    fn visit<T: Kind + 'static>(&mut self, object: &T) {
+        if object.tenant() != Some(self.tenant) {
+            let owner =
+                object.tenant().map_or_else(|| "the broker".to_owned(), |name| format!("tenant {name}"));
+            self.first_kind.get_or_insert(T::KIND);
+            self.found.push(format!("{} of {owner}", audit_name(object)));
+        }
+    }
+}
+
+/// Fails if writing these keys for `tenant` would replace an object outside it.
+pub(super) fn check_owners<'a>(
+    target: &State,
+    tenant: &str,
+    keys: impl Iterator<Item = &'a Key>,
+) -> Result<(), String> {
+    let mut outsiders = Outsiders { tenant, first_kind: None, found: Vec::new() };
+    for key in keys {
+        target.visit(key, &mut outsiders);
+    }
+    let Some(kind) = outsiders.first_kind else { return Ok(()) };
+    Err(format!(
+        "a {kind} in the backup has the ID of one outside its tenant, so the restore would take over {}",
+        list(&outsiders.found)
+    ))
+}
 
 /// If users of several tenants have the same name, the oldest owns it on shared listeners. A restored user therefore keeps
 /// its creation time in the target, or else becomes the newest. A rotation refers to its user by that time, so it follows.

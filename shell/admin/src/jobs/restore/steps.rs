@@ -1,6 +1,7 @@
 //! Drives [`mast_jobs::tenant_restore`], which explains the steps and what happens after a crash.
 
 use super::checked::{CheckedBackup, Plan, has_stored_data};
+use super::merge;
 use super::online::{RestorePhase, attempt_of};
 use crate::changes::propagation;
 use crate::changes::reconcile::Cause;
@@ -9,30 +10,36 @@ use crate::objects::listeners::ListenerObject;
 use crate::objects::restores::{RestoreObject, Runner};
 use crate::resources::connectors::shared::membership;
 use crate::resources::{declared, plans, services};
-use crate::state::{Kind, Stored, Visitor};
+use crate::state::Stored;
 use crate::{Admin, Batch};
 use bytes::Bytes;
 use mast_base::model::kinds::is_statistics;
 use mast_base::model::problem::Problem;
-use mast_base::model::records::{AuditObject, Object, TenantObject, decode, key_of, kind_of};
+use mast_base::model::records::{AuditObject, Object, TenantObject, decode, encode, key_of, kind_of};
+use mast_base::sync::lock;
 use mast_core::cluster::node_key;
 use mast_core::ids::{NodeId, TenantId};
 use mast_core::store::key::Key;
-use mast_core::store::port::{Expect, Restored, Write};
+use mast_core::store::port::{Expect, Write};
 use mast_core::store::position::Seq;
 use mast_jobs::tenant_restore::{Action, Conclusion, Next, Outcome, Refusal, Restore, Target};
+use mast_obs::reclaim::release_free_memory;
 use mast_runtime::backup::file::FileError;
 use mast_runtime::backup::load::{Loader, Online};
+use mast_runtime::backup::loaded_records::LoadedRecords;
 use mast_runtime::backup::pace::Pace;
+use mast_runtime::backup::room::mebibytes;
 use mast_runtime::store_handle::StoreHandle;
 use std::fs::File;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 
 /// The size of a commit of admin objects. Other changes get their turn in between.
 const OBJECTS_PER_COMMIT: usize = 200;
 const COMMIT_BYTES: usize = 128 << 10;
 /// How often a commit is tried if other edges interrupt it.
 const MAX_CONFLICTS: usize = 16;
+/// A marker is one record, so it must fit into a commit of either store.
+const MAX_MARKER_BYTES: usize = 512 << 10;
 /// The code of the problem for a marker that is gone or names another attempt.
 const REPLACED: &str = "restore_replaced";
 
@@ -48,7 +55,8 @@ struct Job {
     admin: Arc<Admin>,
     request: Request,
     backup: CheckedBackup,
-    plan: Plan,
+    /// It is decided in the change that closes the tenant, so that it misses no revocation.
+    plan: Mutex<Option<Arc<Plan>>>,
     /// The tenant had sessions or retained messages at the time of the check.
     has_stored_data: bool,
 }
@@ -59,9 +67,12 @@ async fn on_own_thread<T: Send + 'static>(
 ) -> Result<T, String> {
     let (reply, result) = tokio::sync::oneshot::channel();
     let thread = std::thread::Builder::new().name("mast-restore".to_owned());
-    thread
-        .spawn(move || drop(reply.send(work())))
-        .map_err(|error| format!("cannot start a thread: {error}"))?;
+    let run = move || {
+        let result = work();
+        release_free_memory();
+        drop(reply.send(result));
+    };
+    thread.spawn(run).map_err(|error| format!("cannot start a thread: {error}"))?;
     result.await.map_err(|_| "the restore's thread has ended".to_owned())?
 }
 
@@ -109,7 +120,26 @@ pub(super) async fn admit(
     })
 }
 
-/// Verifies the uploaded file, and decides what to write.
+/// Fails if indexing the backup's sessions would make the node refuse clients.
+fn check_memory(admin: &Admin, backup: &CheckedBackup) -> Result<(), String> {
+    let limits = &admin.control.config().limits;
+    let Some((budget, used)) = mast_obs::budget::bytes(limits).zip(mast_obs::process::private_bytes()) else {
+        return Ok(());
+    };
+    let free = (budget / 100 * u64::from(limits.memory_refuse_percent)).saturating_sub(used);
+    if backup.demand.memory() <= free {
+        return Ok(());
+    }
+    Err(format!(
+        "loading {} sessions takes {} of memory, but this node has {} left; raise limits.memory_budget, or restore while \
+         the broker is stopped",
+        backup.totals.sessions,
+        mebibytes(backup.demand.memory()),
+        mebibytes(free)
+    ))
+}
+
+/// Verifies the uploaded file, and that the node has room for it.
 fn check(admin: Arc<Admin>, request: Request, file: &File) -> Result<Job, String> {
     let mut pace = Pace::default();
     let file = file.try_clone().map_err(|error| error.to_string())?;
@@ -127,10 +157,10 @@ fn check(admin: Arc<Admin>, request: Request, file: &File) -> Result<Job, String
         }
         Some(_) => {}
     }
-    let mut plan = backup.plan(&admin.control.config(), &admin.state()).map_err(|error| error.to_string())?;
-    // The running broker numbers its audit records itself.
-    plan.objects.retain(|object| object.kind != AuditObject::KIND);
     let store = admin.control.store();
+    let replaced = Vec::from_iter(admin.control.id_of(&request.tenant));
+    backup.demand.check(store, &replaced).map_err(|error| error.to_string())?;
+    check_memory(&admin, &backup)?;
     let has_stored_data = match admin.control.tenant(&request.tenant) {
         Some(id) if !request.force => {
             let found = store.export().begin().and_then(|()| has_stored_data(store, id));
@@ -138,7 +168,7 @@ fn check(admin: Arc<Admin>, request: Request, file: &File) -> Result<Job, String
         }
         Some(_) | None => false,
     };
-    Ok(Job { admin, request, backup, plan, has_stored_data })
+    Ok(Job { admin, request, backup, plan: Mutex::default(), has_stored_data })
 }
 
 /// Checks an uploaded backup and restores it. The result goes to the restore's status.
@@ -166,24 +196,12 @@ pub(super) async fn run(admin: Arc<Admin>, request: Request, file: Arc<File>) {
     });
 }
 
-/// Finds out whether an object belongs to another tenant, or to none.
-struct Outsider<'a> {
-    tenant: &'a str,
-    is_found: bool,
-}
-
-impl Visitor for Outsider<'_> {
-    fn visit<T: Kind + 'static>(&mut self, object: &T) {
-        self.is_found |= object.tenant() != Some(self.tenant);
-    }
-}
-
 impl Job {
     /// Returns the warnings, or what went wrong.
     async fn drive(self: Arc<Job>) -> Result<Vec<String>, String> {
         let mut restore = Restore::new(self.admin.is_shared());
         let mut action = Restore::FIRST_ACTION;
-        let mut records = Vec::new();
+        let mut records = LoadedRecords::default();
         let mut cause = String::new();
         let conclusion = loop {
             let outcome = match self.perform(action, &mut records).await {
@@ -241,7 +259,7 @@ impl Job {
     async fn perform(
         self: &Arc<Job>,
         action: Action,
-        records: &mut Vec<Restored>,
+        records: &mut LoadedRecords,
     ) -> Result<Outcome, Problem> {
         let admin = &self.admin;
         match action {
@@ -273,14 +291,16 @@ impl Job {
                 let id = self.id()?;
                 admin.settle().await?;
                 let job = Arc::clone(self);
+                let plan = self.plan()?;
                 let loaded =
-                    on_own_thread(move || job.load(id, guard).map_err(|error| error.to_string())).await;
+                    on_own_thread(move || job.load(&plan, id, guard).map_err(|error| error.to_string()))
+                        .await;
                 self.marker()?;
                 *records = loaded.map_err(|message| Problem { message, ..Problem::slow() })?;
                 self.enter(RestorePhase::Opening);
             }
             Action::HandOver => {
-                admin.shard_rpc().hand_over(std::mem::take(records));
+                admin.shard_rpc().hand_over(std::mem::take(records)).await;
                 // The second round follows the messages that the shards have sent each other.
                 admin.settle().await?;
                 admin.settle().await?;
@@ -331,27 +351,30 @@ impl Job {
         Ok(batch)
     }
 
-    fn check_owners<'a>(&self, keys: impl Iterator<Item = &'a Key>) -> Result<(), Problem> {
-        let state = self.admin.state();
-        for key in keys {
-            let mut outsider = Outsider { tenant: &self.request.tenant, is_found: false };
-            state.visit(key, &mut outsider);
-            if outsider.is_found {
-                let kind = kind_of(key).unwrap_or_default();
-                let message = format!("a {kind} in the backup has the ID of one outside its tenant");
-                return Err(Problem::new(409, "exists", message, "delete that one, and repeat the restore"));
-            }
-        }
-        Ok(())
+    fn plan(&self) -> Result<Arc<Plan>, Problem> {
+        lock(&self.plan).clone().ok_or_else(Problem::slow)
+    }
+
+    /// Decides what to write. Call it only within [`Admin::change`].
+    async fn decide(self: &Arc<Job>) -> Result<Arc<Plan>, Problem> {
+        let job = Arc::clone(self);
+        let planned =
+            on_own_thread(move || Ok(job.backup.plan(&job.admin.control.config(), &job.admin.state())));
+        let planned = planned.await.map_err(|message| Problem { message, ..Problem::slow() })?;
+        let mut plan = planned
+            .map_err(|error| Problem::new(409, "exists", error.to_string(), "then repeat the restore"))?;
+        // The running broker numbers its audit records itself.
+        plan.objects.retain(|object| object.kind != AuditObject::KIND);
+        Ok(Arc::clone(lock(&self.plan).insert(Arc::new(plan))))
     }
 
     /// The marker of a new attempt.
-    fn new_marker(&self, runner: Option<Runner>) -> RestoreObject {
+    fn new_marker(&self, plan: &Plan, runner: Option<Runner>) -> RestoreObject {
         let tenant = &self.request.tenant;
         let state = self.admin.state();
         let earlier = state.get::<RestoreObject>(&[tenant]).map(|stored| &stored.value);
         let current = state.get::<TenantObject>(&[tenant]).map(|stored| &stored.value);
-        let saved = self.plan.objects.iter().find(|object| object.kind == TenantObject::KIND);
+        let saved = plan.objects.iter().find(|object| object.kind == TenantObject::KIND);
         let saved = saved.and_then(|object| decode::<TenantObject>(&object.value).ok());
         let created = match earlier.map(|earlier| &earlier.record).or(current) {
             Some(former) => former.created,
@@ -369,23 +392,31 @@ impl Job {
             listeners,
             attempt: self.request.attempt,
             runner,
+            restrictions: plan.restrictions.clone(),
         }
     }
 
-    async fn mark(&self) -> Result<Seq, Problem> {
-        let Job { admin, request, .. } = self;
+    async fn mark(self: &Arc<Job>) -> Result<Seq, Problem> {
+        let Job { admin, request, .. } = &**self;
         let tenant = &request.tenant;
         if self.marker().is_err() {
+            // First, so that the commit fails if another edge changes anything that the plan has not seen.
+            let mut batch = self.audited_batch("restore")?;
             admit(admin, tenant, request.force, self.has_stored_data).await?;
-            self.check_owners(self.plan.objects.iter().map(|object| &object.key))?;
+            let plan = self.decide().await?;
             let mut runner = None;
             if let Some(name) = admin.control.node() {
                 let (own, _) = admin.shard_rpc().leases().await.map_err(|_| Problem::slow())?;
                 runner = Some(Runner { name, node: own.0 });
             }
-            let marker = self.new_marker(runner);
+            let marker = self.new_marker(&plan, runner);
+            if encode(&marker).is_ok_and(|record| record.len() > MAX_MARKER_BYTES) {
+                let count = plan.restrictions.kept.len() + plan.restrictions.omitted.len();
+                let message = format!("{count} bans, erasures and credentials have changed since the backup");
+                let hint = "an online restore cannot keep so many; use a newer backup, or restore while the broker is stopped";
+                return Err(Problem::new(413, "too_large", message, hint));
+            }
             let ending = TenantObject { ending: true, ..marker.record.clone() };
-            let mut batch = self.audited_batch("restore")?;
             batch.put_unaudited(marker)?;
             // Even a tenant without a record can have data under its name.
             if !admin.state().is_being_deleted(tenant) {
@@ -428,7 +459,7 @@ impl Job {
     }
 
     async fn write_objects(self: &Arc<Job>) -> Result<(), Problem> {
-        let objects = self.backup.objects_after(&self.plan, &self.admin.control.store().log_end());
+        let objects = self.backup.objects_after(&*self.plan()?, &self.admin.control.store().log_end());
         let objects = objects.map_err(|error| Problem { message: error.to_string(), ..Problem::slow() })?;
         let mut objects =
             objects.into_iter().filter(|(key, _)| kind_of(key) != Some(TenantObject::KIND)).peekable();
@@ -454,7 +485,8 @@ impl Job {
     async fn write_chunk(&self, objects: Vec<(Key, Bytes)>) -> Result<(), Problem> {
         let mut batch = self.admin.batch(&self.request.who);
         batch.require_unchanged(&self.marker()?);
-        self.check_owners(objects.iter().map(|(key, _)| key))?;
+        merge::check_owners(&self.admin.state(), &self.request.tenant, objects.iter().map(|(key, _)| key))
+            .map_err(|conflict| Problem::new(409, "exists", conflict, "they were created meanwhile"))?;
         for (key, value) in objects {
             batch.put_encoded(key, value);
         }
@@ -468,9 +500,10 @@ impl Job {
     }
 
     /// Blocks until the data is stored and verified.
-    fn load(&self, tenant: TenantId, guard: Option<Seq>) -> Result<Vec<Restored>, FileError> {
+    fn load(&self, plan: &Plan, tenant: TenantId, guard: Option<Seq>) -> Result<LoadedRecords, FileError> {
         let Job { admin, request, .. } = self;
         let store = admin.control.store();
+        self.backup.demand.await_room(store);
         let key = key_of(RestoreObject::KIND, std::slice::from_ref(&request.tenant));
         let guard = guard.map(|revision| Write::Check { key, expect: Expect::Revision(revision) });
         let (queue, results) = admin.writer.open_restore_queue();
@@ -480,7 +513,7 @@ impl Job {
         if registry.id(&request.tenant) != Some(tenant) {
             return Err(mast_store::export::deleted_tenant().into());
         }
-        self.backup.load(&self.plan, &registry, &mut loader, &mut |totals| {
+        self.backup.load(plan, &registry, &mut loader, &mut |totals| {
             admin.restores.update(request.attempt, |status| status.done_bytes = totals.bytes);
         })?;
         self.enter(RestorePhase::Verifying);
@@ -518,8 +551,8 @@ impl Job {
             services::groups::settle(admin, Some(tenant)).await,
             admin.change(|admin| async move { admin.admit_ready_tenants().await }).await,
         ];
-        let mut warnings =
-            Vec::from_iter(results.into_iter().filter_map(|result| Some(result.err()?.message)));
+        let mut warnings = self.plan().map(|plan| plan.notes.clone()).unwrap_or_default();
+        warnings.extend(results.into_iter().filter_map(|result| Some(result.err()?.message)));
         if admin.control.is_of_file(tenant) {
             warnings.extend(declared::apply_configured(admin).await);
         }

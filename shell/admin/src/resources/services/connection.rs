@@ -121,7 +121,13 @@ impl Driver {
     fn follow_changes(&mut self, now: Mono) {
         self.changes.mark_unchanged();
         match self.basis.tenants(&self.admin) {
-            Ok(tenants) => self.relay.set_tenants(now, &tenants),
+            Ok(mut tenants) => {
+                // The shards serve a tenant while it is being restored.
+                let closed = self.admin.control.closed_for_restore();
+                tenants.retain(|tenant| !closed.iter().any(|name| **name == *tenant.name));
+                self.relay.set_tenants(now, &tenants);
+                self.relay.set_closed_tenants(closed);
+            }
             Err(cause) => self.relay.close(now, cause),
         }
     }

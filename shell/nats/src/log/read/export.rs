@@ -10,7 +10,7 @@ use super::sessions::key_of;
 use crate::NatsClient;
 use crate::api::ApiError;
 use crate::log::streams::scan::Scan;
-use crate::log::write::outbox;
+use crate::log::write::{outbox, space};
 use crate::log::{Log, retained};
 use crate::wire::Stored;
 use bytes::Bytes;
@@ -20,12 +20,13 @@ use mast_core::ids::TenantId;
 use mast_core::message::Message;
 use mast_core::store::key::Key;
 use mast_core::store::partitioned::ALL_TOPICS;
-use mast_core::store::position::{Position, Seq};
+use mast_core::store::port::Append;
+use mast_core::store::position::{Partition, Position, Seq};
 use mast_core::store::read::{LogFilter, LogRead};
 use mast_core::tenant::registry::OWN;
 use mast_core::time::Wall;
 use mast_core::transfer::Transfer;
-use mast_store::export::{Each, Export, Logged, deleted_tenant};
+use mast_store::export::{Each, Export, Logged, Volume, deleted_tenant};
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::sync::Arc;
@@ -141,6 +142,21 @@ impl Log {
 impl NatsClient {
     pub(in crate::log) fn run<T>(&self, work: impl AsyncFnOnce(&Log) -> io::Result<T>) -> io::Result<T> {
         self.runtime.block_on(work(self.log()))
+    }
+
+    /// Measures the store, and returns the bytes that it lacks for a backup's messages and keys. It blocks.
+    pub fn shortfall(&self, replaced: &[TenantId], logged: Volume, keyed: Volume) -> io::Result<u64> {
+        self.run(async |log| {
+            step(space::measure(log)).await?;
+            Ok(log.shortfall(replaced, logged, keyed))
+        })
+    }
+
+    /// Whether a message of a backup is small enough for NATS.
+    pub fn can_store(&self, message: &Arc<Message>) -> bool {
+        let message = Arc::clone(message);
+        self.log()
+            .fits(OWN, &Append { message, partition: Partition(0), log: true, retain: false, spill: None })
     }
 }
 

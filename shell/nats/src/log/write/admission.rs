@@ -15,8 +15,10 @@ use crate::log::format::names::tenant_name;
 use crate::log::format::pack;
 use mast_base::shares::{Entitlement, RecentRefusals};
 use mast_base::sync::lock;
+use mast_core::ids::TenantId;
 use mast_core::store::port::Append;
 use mast_obs::log::RateLimited;
+use mast_store::export::Volume;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -296,6 +298,21 @@ impl Log {
         }
         let charges = Arc::clone(&self.quotas.admissions.charges);
         Admission::Granted(Charge { charges, token: Arc::clone(token), bytes: cost })
+    }
+
+    /// The bytes that the store lacks for the contents of a backup, once the data of the `replaced` tenants is gone. `logged`
+    /// ends up in the offline queues, and `keyed` in the other buckets.
+    pub(in crate::log) fn shortfall(&self, replaced: &[TenantId], logged: Volume, keyed: Volume) -> u64 {
+        let room = lock(&self.quotas.admissions.charges).room;
+        let tokens = replaced.iter().filter_map(|tenant| self.token(*tenant).ok());
+        let usages = Vec::from_iter(tokens.map(|token| self.usage_of(&token, 0, room)));
+        let freed = usages.iter().map(|usage| usage.total()).sum::<u64>().min(room.used);
+        let queued = logged.with_overhead(pack::OVERHEAD as u64);
+        let needed = queued + keyed.with_overhead(MESSAGE_OVERHEAD as u64);
+        let free = (room.left + freed).saturating_sub(room.reserve + room.reserved);
+        let retained = usages.iter().map(|usage| usage.retained).sum::<u64>();
+        let evicted = queued.saturating_sub(self.quotas.space.sizes().queue_budget + retained);
+        (needed + needed / SHARE).saturating_sub(free).max(evicted)
     }
 
     /// The usage of a tenant whose unstored messages are charged with `held` bytes.

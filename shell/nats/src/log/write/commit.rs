@@ -115,7 +115,7 @@ impl Log {
     }
 
     /// Whether a message can be stored in every form that it may take.
-    fn fits(&self, token: &str, Append { message, retain, spill, .. }: &Append) -> bool {
+    pub(in crate::log) fn fits(&self, token: &str, Append { message, retain, spill, .. }: &Append) -> bool {
         let names = self.names();
         let topic = message.topic();
         let max_subject = self.state.options.max_subject;

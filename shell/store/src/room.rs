@@ -1,0 +1,57 @@
+//! Predicts whether the messages of a backup fit into the journal. It follows the rules of [`super::admission`].
+
+use super::client::StoreClient;
+use super::export::Volume;
+use super::index::DISK_OVERHEAD;
+use mast_core::ids::TenantId;
+use mast_core::message::Message;
+
+/// A commit also has a header, padding and a list of readers.
+const COMMIT_OVERHEAD: u64 = 8 << 10;
+/// The last segment is reserved for a full store, and the one before it for small tenants.
+const RESERVED_SEGMENTS: u64 = 2;
+
+impl StoreClient {
+    /// The bytes of the messages of all tenants except these.
+    fn logged_except(&self, tenants: &[TenantId]) -> u64 {
+        let index = self.shared.index();
+        let others = index.tenants.iter().filter(|tenant| tenant.id.is_none_or(|id| !tenants.contains(&id)));
+        others.map(|tenant| tenant.bytes + tenant.count * DISK_OVERHEAD).sum()
+    }
+
+    /// The least size that the journal needs once `logged` has replaced the messages of these tenants.
+    pub fn size_after(&self, replaced: &[TenantId], logged: Volume) -> u64 {
+        self.logged_except(replaced) + logged.with_overhead(DISK_OVERHEAD) + self.shared.options.segment_bytes
+    }
+
+    /// The bytes that the journal lacks for one tenant's `logged`, once the messages of the `replaced` tenants are gone.
+    pub fn shortfall(&self, replaced: &[TenantId], logged: Volume) -> u64 {
+        let options = &self.shared.options;
+        let segment = options.segment_bytes;
+        let mut used = self.shared.index().segments.len() as u64 * segment;
+        if !replaced.is_empty() {
+            // A segment is freed only if it is mostly empty, and the active one is not.
+            let pinned = self.logged_except(replaced).saturating_mul(100) / options.clean_percent.max(1);
+            used = used.min(pinned.saturating_add(segment));
+        }
+        let free = self.shared.space.capacity().saturating_sub(used);
+        let needed = logged.with_overhead(DISK_OVERHEAD);
+        if needed <= segment / 2 {
+            return segment.saturating_sub(free);
+        }
+        // A tenant may use nine times the space that it leaves.
+        (needed + needed / 9 + RESERVED_SEGMENTS * segment).saturating_sub(free)
+    }
+
+    /// Whether the store is full once it starts another segment.
+    pub fn is_nearly_full(&self) -> bool {
+        let segment = self.shared.options.segment_bytes;
+        let used = self.shared.index().segments.len() as u64 * segment;
+        self.shared.space.capacity().saturating_sub(used) < RESERVED_SEGMENTS * segment
+    }
+
+    /// Whether a message fits into a commit.
+    pub fn can_store(&self, message: &Message) -> bool {
+        message.stored_size() as u64 + COMMIT_OVERHEAD <= self.shared.options.max_commit_bytes
+    }
+}
