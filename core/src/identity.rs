@@ -76,6 +76,13 @@ pub fn publisher_of(client_id: &str) -> &str {
         .map_or(client_id, |(_, publisher)| publisher)
 }
 
+/// Whether a session belongs to a connector, and not to a declared group, a service or another of the broker's own clients.
+#[must_use]
+pub fn is_connector_session(client_id: &str) -> bool {
+    let name = client_id.strip_prefix(CONNECTOR_PREFIX);
+    name.is_some_and(|name| !name.trim_start_matches('@').starts_with(['$', '/']))
+}
+
 /// Whether any filters of a session count as its tenant's subscriptions.
 pub(crate) fn has_counted_filters(client_id: &str) -> bool {
     !is_shared_session(client_id) && !is_http_session(client_id)

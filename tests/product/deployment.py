@@ -186,7 +186,8 @@ class Deployment:
     def restore(self, file, *options):
         self.start([])
         (self.edges[0].directory / "data").mkdir(exist_ok=True)
-        run_mast(["restore", file, *options, *self.edges[0].options], environment=self.edges[0].environment)
+        arguments = ["restore", file, "--start-connectors", *options, *self.edges[0].options]
+        run_mast(arguments, environment=self.edges[0].environment)
 
     def command(self, edge, *arguments, status=0):
         """Runs an admin command, without the contexts of the user who runs the test."""

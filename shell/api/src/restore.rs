@@ -1,14 +1,15 @@
-//! Restores one tenant's backup into the running broker.
+//! Restores one tenant's backup into the running broker, and starts the connectors of a restored copy.
 
 use super::Routes;
 use super::tenants::check_tenant_name;
-use super::wire::{Body, Caller, Names, json_response};
+use super::wire::{Body, Caller, Names, done, json_response};
 use axum::response::Response;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use mast_admin::Admin;
 use mast_admin::jobs::restore::online::{self, RestoreStatus, Upload};
 use mast_admin::objects::alarms::Alarm;
+use mast_admin::resources::held_connectors;
 use mast_base::model::problem::Problem;
 use mast_runtime::store_handle::StoreHandle;
 use serde::{Deserialize, Serialize};
@@ -55,10 +56,13 @@ impl RestorePart {
 }
 
 pub(super) fn routes() -> Routes {
-    Routes::new().routes(routes!(begin_restore)).routes(routes!(read_restore, upload_restore))
+    Routes::new()
+        .routes(routes!(begin_restore))
+        .routes(routes!(read_restore, upload_restore))
+        .routes(routes!(release_connectors))
 }
 
-/// An alarm for each tenant that an interrupted restore has left closed.
+/// An alarm for each tenant that an interrupted restore has left closed, and one for held connectors.
 pub(super) async fn alarms(admin: &Admin) -> Vec<Alarm> {
     let alarm = |tenant: String| Alarm {
         kind: "restore".to_owned(),
@@ -69,7 +73,19 @@ pub(super) async fn alarms(admin: &Admin) -> Vec<Alarm> {
         subject: tenant,
         tenant: None,
     };
-    online::interrupted(admin).await.into_iter().map(alarm).collect()
+    let mut alarms = Vec::from_iter(online::interrupted(admin).await.into_iter().map(alarm));
+    if held_connectors::has_any(admin) {
+        alarms.push(Alarm {
+            kind: "restore".to_owned(),
+            critical: true,
+            message: "connectors are off, because this broker is a restored copy; if it replaces the original, run \
+                      `mast connector start`"
+                .to_owned(),
+            subject: "$connectors".to_owned(),
+            tenant: None,
+        });
+    }
+    alarms
 }
 
 /// The largest backup that this node has room for. A single node's disk holds it twice: as the upload, and in the store.
@@ -139,4 +155,17 @@ async fn upload_restore(
 async fn read_restore(caller: Caller, Names(id): Names<String>) -> Result<Response, Problem> {
     caller.is_global()?;
     Ok(json_response(200, &caller.admin.restores.status(&id)?))
+}
+
+/// Starts the connectors of a broker that was restored from another's backup. It does nothing if they are not held.
+#[utoipa::path(delete, path = "/api/v1/connector-hold", tag = "node",
+    responses((status = 204), (status = "4XX", body = Problem)))]
+async fn release_connectors(caller: Caller) -> Result<Response, Problem> {
+    caller.is_global()?;
+    caller.may_write()?;
+    caller
+        .requester()
+        .change(|admin| async move { held_connectors::release(&admin, &caller.who).await })
+        .await?;
+    Ok(done())
 }

@@ -24,7 +24,7 @@ fn edge_config(servers: &Servers, more: &str) -> String {
 /// Restores the file `backup` of `source`, and gives `target` the token that comes with it.
 pub fn restore(source: &Broker, mut target: Broker) -> Broker {
     let (from, token) = (source.dir().display(), "data/bootstrap-token");
-    sh(&target, &format!("{RESTORE} {from}/backup"));
+    sh(&target, &format!("{RESTORE} {from}/backup --start-connectors"));
     target.launch();
     sh(&target, &format!("cp {from}/{token} {token}"));
     target

@@ -1,9 +1,11 @@
 //! `mast restore` with a cluster node's own configuration, and what bridges need after a restore.
 
-use crate::support::{assert_contains, sh, sh_fails, subscribe_and_leave};
+use crate::support::{assert_contains, edge, sh, sh_fails, subscribe_and_leave};
 use mast_tests::broker::fresh_ip;
 use mast_tests::cluster::{core_config, member};
-use mast_tests::{Broker, Client, Connect};
+use mast_tests::http::{Response, Server};
+use mast_tests::nats::Servers;
+use mast_tests::{Api, Broker, Client, Connect};
 use std::net::Ipv4Addr;
 
 const RECEIVED: &str =
@@ -75,11 +77,56 @@ fn a_bridge_keeps_its_remote_session_when_its_node_is_restored_into_a_cluster() 
         assert_eq!(hub.client("").publish("down/command", round, 1), 0);
         site.configure(&format!("[cluster]\nrole = 'core,edge'\n{link}"));
         sh(&site, "cp data/bootstrap-token token; mast cluster forget --data-dir data");
-        sh(&site, &format!("{}; cp token data/bootstrap-token", restore(ip, "--data-dir data")));
+        sh(
+            &site,
+            &format!("{}; cp token data/bootstrap-token", restore(ip, "--data-dir data --start-connectors")),
+        );
         site.launch();
         let mut device = Connect::v5("device").persistent().open(&site);
         while device.message().text() != round {}
         sh(&site, "mast backup all.backup --force");
+    }
+}
+
+#[test]
+fn the_connectors_of_a_copy_stay_off_until_they_are_started() {
+    let hub = Broker::start();
+    let mut at_hub = subscriber(&hub, "up/#");
+    let link = format!("{}client_id = 'site'\n", bridge(&hub, "'up/# out 1'"));
+    let hook = Server::start(|_| Response::ok(""));
+    let site = Broker::with(&link);
+    sh(
+        &site,
+        &format!("mast connector create hook --shared --tenants '*' url={} topics=up/#", hook.url("/")),
+    );
+    sh(&site, "mast backup all.backup");
+    let from = site.dir().display();
+
+    let servers = Servers::start(1);
+    for (earlier, mut copy) in [Broker::start(), edge(&servers, "a", 8, "")].into_iter().enumerate() {
+        assert!(copy.terminate().success());
+        let script = format!(
+            "printf %s \"{link}\" >> mast.toml; mast restore {from}/all.backup --force -c mast.toml --data-dir data
+             cp {from}/data/bootstrap-token data"
+        );
+        assert_contains(&sh(&copy, &script), &["mast connector start"]);
+        copy.launch();
+        let api = Api::bootstrap(&copy);
+        assert_eq!(copy.client("").publish("up/a", "of the copy", 1), 0);
+        for name in ["link", "@hook"] {
+            let path = format!("/api/v1/tenants/default/connectors/{name}");
+            copy.until("a disabled connector", || api.get(&path).ok()["state"] == "disabled");
+        }
+        copy.until("the alarm", || api.get("/api/v1/alarms").text.contains("mast connector start"));
+        at_hub.assert_quiet();
+        assert_eq!(hook.seen().len(), earlier);
+
+        sh(&copy, "mast connector start");
+        assert_eq!(at_hub.message().text(), "of the copy");
+        copy.until("the webhook", || hook.seen().len() > earlier);
+        copy.until("the end of the alarm", || {
+            !api.get("/api/v1/alarms").text.contains("mast connector start")
+        });
     }
 }
 

@@ -101,7 +101,7 @@ macro_rules! read_on_demand {
     };
 }
 
-read_on_demand!(MarkObject, AuditObject, DropsObject, RecentDropsObject);
+read_on_demand!(AuditObject, DropsObject, RecentDropsObject);
 read_on_demand!(SerialObject, EnrolledObject);
 read_on_demand!(BrandingObject, AlarmsObject);
 

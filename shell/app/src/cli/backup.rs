@@ -9,6 +9,7 @@ use crate::identity;
 use crate::ownership::KeepOwner;
 use clap::Args;
 use mast_admin::jobs::backup_bucket::{BackupBucket, Tee};
+use mast_admin::jobs::restore::checked::Original;
 use mast_base::clock::Clock;
 use mast_config::{Config, EXIT_CONFIG, LogFormat, LogLevel, Role};
 use mast_core::ids::TenantId;
@@ -55,6 +56,9 @@ pub struct RestoreArgs {
     /// Replace existing data: all of it, or that of the backup's tenant.
     #[arg(long)]
     force: bool,
+    /// The original broker is gone for good, so let the connectors run. Otherwise those of a copy wait for `mast connector start`.
+    #[arg(long, conflicts_with_all = ["check", "online"])]
+    start_connectors: bool,
     /// Only check the file and show its contents.
     #[arg(long, conflicts_with = "force")]
     check: bool,
@@ -228,8 +232,9 @@ pub fn restore(args: RestoreArgs, before: ConfigArgs) -> Result<(), Failure> {
     let _owner = KeepOwner::of(&config.data_dir);
     let created = DirBuilder::new().recursive(true).mode(0o700).create(&config.data_dir);
     created.map_err(|error| Failure::new(format!("{}: {error}", config.data_dir.display())))?;
+    let original = if args.start_connectors { Original::Gone } else { Original::MayRun };
     backup
-        .restore(&config, args.force, &mut progress("restoring"))
+        .restore(&config, args.force, original, &mut progress("restoring"))
         .map_err(|error| Failure::new(error.to_string()))?;
     if config.cluster.role.is_core() {
         identity::record(&config, None);

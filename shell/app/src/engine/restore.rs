@@ -3,7 +3,7 @@
 
 use super::offline::Offline;
 use bytes::Bytes;
-use mast_admin::jobs::restore::checked::{CheckedBackup, Plan, Progress, has_stored_data};
+use mast_admin::jobs::restore::checked::{CheckedBackup, Original, Plan, Progress, has_stored_data};
 use mast_admin::objects::restores::RestoreObject;
 use mast_admin::state::{StoredObject, UNFINISHED_RESTORE};
 use mast_base::model::kinds::is_statistics;
@@ -126,7 +126,13 @@ impl Backup {
     }
 
     /// Restores into the store of `config`. Without `force`, the store must have nothing that this would replace.
-    pub fn restore(&self, config: &Config, force: bool, progress: Progress<'_>) -> Result<(), RestoreError> {
+    pub fn restore(
+        &self,
+        config: &Config,
+        force: bool,
+        original: Original,
+        progress: Progress<'_>,
+    ) -> Result<(), RestoreError> {
         let mut target =
             Offline::open(config, &Machine, &self.tenants).map_err(|error| match error.kind() {
                 io::ErrorKind::InvalidData if config.cluster.role == Role::AllInOne => {
@@ -134,7 +140,7 @@ impl Backup {
                 }
                 _ => RestoreError::Refused(error),
             })?;
-        self.restore_into(config, &mut target, force, progress)?;
+        self.write(config, &mut target, force, original, progress)?;
         if self.manifest.tenant.is_none() {
             // Waiting edges start now, so the marker has to be gone.
             target.mark_restored().map_err(|error| RestoreError::Incomplete(error.into()))?;
@@ -144,7 +150,7 @@ impl Backup {
         Ok(())
     }
 
-    /// Restores into an open store, which must have the backup's tenants registered.
+    /// Moves a stopped node's data into an open store, which must have the backup's tenants registered.
     pub(super) fn restore_into(
         &self,
         config: &Config,
@@ -152,7 +158,18 @@ impl Backup {
         force: bool,
         progress: Progress<'_>,
     ) -> Result<(), RestoreError> {
-        let plan = self.plan(config, &target.state).map_err(RestoreError::Refused)?;
+        self.write(config, target, force, Original::Moved, progress)
+    }
+
+    fn write(
+        &self,
+        config: &Config,
+        target: &mut Offline,
+        force: bool,
+        original: Original,
+        progress: Progress<'_>,
+    ) -> Result<(), RestoreError> {
+        let plan = self.plan(config, &target.state, original).map_err(RestoreError::Refused)?;
         let existing = target.state.stored().map_err(|error| RestoreError::Refused(error.into()))?;
         self.check_target(config, target, &existing, force).map_err(RestoreError::Refused)?;
         let marker = key_of(UNFINISHED_RESTORE, &[]);

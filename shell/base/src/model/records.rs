@@ -187,6 +187,9 @@ impl Object for TokenObject {
 pub struct MarkObject {
     /// A bootstrap token has already been created for this store.
     pub bootstrapped: bool,
+    /// The store is a restored copy, whose connectors stay off until the operator starts them.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub holds_connectors: bool,
 }
 
 impl Object for MarkObject {

@@ -1,6 +1,6 @@
 //! Verifies a backup file, and turns it into the writes of a restore.
 
-use super::later::LaterChanges;
+use super::later::{LaterChanges, is_continued};
 use super::merge;
 use super::restrictions::{self, Comparison, Findings};
 use crate::objects::plans::PlanObject;
@@ -12,8 +12,9 @@ use mast_base::model::records::{Object, TenantObject, encode, key};
 use mast_base::model::usage::RecordId;
 use mast_config::Config;
 use mast_core::erasure::{Boundary, Erasure, is_covered};
+use mast_core::identity::is_connector_session;
 use mast_core::ids::TenantId;
-use mast_core::store::key::Key;
+use mast_core::store::key::{Key, Space};
 use mast_core::store::position::{Position, Seq};
 use mast_core::tenant::registry::{Registry, check_name};
 use mast_core::transfer::{Records, Transfer};
@@ -41,8 +42,20 @@ pub struct CheckedBackup {
     pub demand: Demand,
     /// When the store of a whole backup first started, unless its audit log has lost that record.
     pub store_created: Option<u64>,
+    /// Those of the source's configuration file are known only by their sessions.
+    has_connectors: bool,
     objects: Vec<AdminRecord>,
     gaps: HistoryGaps,
+}
+
+/// Whether the source of a whole backup may still be running.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Original {
+    /// It may, unless the target is that broker itself.
+    MayRun,
+    Gone,
+    /// The target continues it, with the connectors as they were.
+    Moved,
 }
 
 /// The admin objects to write to a target.
@@ -56,6 +69,12 @@ pub struct Plan {
     streams: Vec<StreamObject>,
     /// The erasures that follow the backup, by tenant.
     erasures: BTreeMap<String, Vec<Erasure>>,
+}
+
+fn is_of_connector(frame: &Frame) -> bool {
+    let Frame::Record(key, _) = frame else { return false };
+    let Some((Space::Session, _, client)) = key.split() else { return false };
+    std::str::from_utf8(client).is_ok_and(is_connector_session)
 }
 
 fn is_erased(erasures: &[Erasure], frame: &Frame) -> bool {
@@ -96,12 +115,14 @@ impl CheckedBackup {
         // them better.
         let mut first_unreadable = None;
         let mut demand = Demand::default();
+        let mut has_connectors = false;
         let mut gaps = HistoryGaps::default();
         loop {
             let frame = reader.next(TenantId(0))?;
             if let Some(frame) = &frame {
                 gaps.follow(frame);
                 demand.follow(frame);
+                has_connectors |= is_of_connector(frame);
             }
             if let (Some(Frame::Record(key, value)), Some(tenant)) = (&frame, tenants.last())
                 && let Err(error) = Records::check(tenant, key, value)
@@ -140,7 +161,17 @@ impl CheckedBackup {
             )));
         }
         let totals = reader.totals().clone();
-        Ok(CheckedBackup { file, manifest, totals, tenants, demand, store_created, objects, gaps })
+        Ok(CheckedBackup {
+            file,
+            manifest,
+            totals,
+            tenants,
+            demand,
+            store_created,
+            has_connectors,
+            objects,
+            gaps,
+        })
     }
 
     /// Fills `buffer` from the file.
@@ -182,10 +213,24 @@ impl CheckedBackup {
     }
 
     /// Decides which admin objects to write to a target with this state.
-    pub fn plan(&self, config: &Config, target: &State) -> io::Result<Plan> {
+    pub fn plan(&self, config: &Config, target: &State, original: Original) -> io::Result<Plan> {
         let mut state = State::read(&self.objects).map_err(io::Error::other)?;
+        let is_copy = target.holds_connectors() || !is_continued(&state, target, None);
+        for mark in state.marks.values_mut() {
+            mark.value.holds_connectors = match original {
+                Original::MayRun => self.has_connectors && is_copy,
+                Original::Gone => false,
+                Original::Moved => mark.value.holds_connectors,
+            };
+        }
         let applied = BTreeSet::from_iter(state.erasures.keys().cloned());
-        let (restrictions, notes) = self.keep_restrictions(&mut state, target)?;
+        let (restrictions, mut notes) = self.keep_restrictions(&mut state, target)?;
+        if state.holds_connectors() {
+            notes.push(
+                "connectors stay off in this copy; if it replaces the original, start the broker and run `mast connector start`"
+                    .to_owned(),
+            );
+        }
         let mut erasures = BTreeMap::<String, Vec<Erasure>>::new();
         for (_, Stored { value, .. }) in state.erasures.iter().filter(|(name, _)| !applied.contains(*name)) {
             // Every message of the backup precedes it.

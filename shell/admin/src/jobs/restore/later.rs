@@ -20,7 +20,7 @@ fn is_same_change(one: &AuditObject, other: &AuditObject) -> bool {
 }
 
 /// Whether the target has the same incarnation of a tenant as the backup, or with `None`, is the same broker.
-fn is_continued(saved: &State, target: &State, tenant: Option<&str>) -> bool {
+pub(super) fn is_continued(saved: &State, target: &State, tenant: Option<&str>) -> bool {
     let created = |state: &State, name| state.get::<TenantObject>(&[name]).map(|stored| stored.value.created);
     match tenant {
         Some(name) if target.is_being_restored(name) || target.is_being_deleted(name) => false,

@@ -1,6 +1,6 @@
 //! Drives [`mast_jobs::tenant_restore`], which explains the steps and what happens after a crash.
 
-use super::checked::{CheckedBackup, Plan, has_stored_data};
+use super::checked::{CheckedBackup, Original, Plan, has_stored_data};
 use super::merge;
 use super::online::{RestorePhase, attempt_of};
 use crate::changes::propagation;
@@ -358,8 +358,9 @@ impl Job {
     /// Decides what to write. Call it only within [`Admin::change`].
     async fn decide(self: &Arc<Job>) -> Result<Arc<Plan>, Problem> {
         let job = Arc::clone(self);
-        let planned =
-            on_own_thread(move || Ok(job.backup.plan(&job.admin.control.config(), &job.admin.state())));
+        let planned = on_own_thread(move || {
+            Ok(job.backup.plan(&job.admin.control.config(), &job.admin.state(), Original::MayRun))
+        });
         let planned = planned.await.map_err(|message| Problem { message, ..Problem::slow() })?;
         let mut plan = planned
             .map_err(|error| Problem::new(409, "exists", error.to_string(), "then repeat the restore"))?;

@@ -173,9 +173,10 @@ impl Connectors {
         &self,
         admin: &Arc<Admin>,
         is_covered: impl Fn(&ConnectorName) -> bool,
-        wanted: BTreeMap<ConnectorName, Target>,
+        mut wanted: BTreeMap<ConnectorName, Target>,
         claim: bool,
     ) {
+        crate::resources::held_connectors::apply(admin, wanted.values_mut());
         self.reconfigure(admin);
         let config = admin.control.config();
         let mut table = lock(&self.table);

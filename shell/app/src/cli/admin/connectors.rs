@@ -210,6 +210,8 @@ enum ConnectorCommand {
     },
     /// Show what a connector would send for a sample message. Exits with 1 if it would become a dead letter.
     Preview(Sample),
+    /// Start all connectors of a restored copy, once it has replaced the original. Needs a global token.
+    Start,
     /// Resume a disabled connector.
     Enable(Named),
     /// Stop contacting the target. The backlog is kept.
@@ -248,7 +250,8 @@ impl ConnectorArgs {
                 Err(Failure::usage("these filters need --all or --shared"))
             }
             List { all, .. } => Ok(*all || self.shared),
-            Tenants { .. } => Ok(true),
+            Start if self.shared => Err(Failure::usage("this starts all connectors; remove --shared")),
+            Start | Tenants { .. } => Ok(true),
             Create(change) | Set(change) if !self.shared && change.has_selector() => {
                 Err(Failure::usage("only a shared connector has tenants and plans; add --shared"))
             }
@@ -500,6 +503,12 @@ pub fn run(args: ConnectorArgs) -> Result<(), Failure> {
         ConnectorCommand::Preview(sample) => {
             preview(&job, &with_query(&format!("{}/preview", at(&sample.name)), &sample_query), &sample)
         }
+        ConnectorCommand::Start => job.change(
+            "DELETE",
+            "/api/v1/connector-hold",
+            &(),
+            "the enabled connectors of all tenants run".to_owned(),
+        ),
         ConnectorCommand::Enable(Named { name }) => enable(&name, true),
         ConnectorCommand::Disable(Named { name }) => enable(&name, false),
         ConnectorCommand::DeadLetters(Named { name }) => {
