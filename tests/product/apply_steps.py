@@ -47,5 +47,5 @@ def apply(world, change, edge):
         world.tenant.apply_limits()
     command = ["apply", "-f", directory, "-t", "acme", "--prune"]
     deployment.command(edge, *command, "--dry-run", status=0 if change == "none" else HAS_DRIFT)
-    deployment.command(edge, *command)
+    deployment.command(edge, *command, *(["--yes"] if change == "limits" else []))
     deployment.command(1 - edge, *command, "--dry-run")

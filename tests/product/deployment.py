@@ -35,6 +35,17 @@ def run_mast(arguments, status=0, environment=None):
     require(result.returncode == status, arguments[0], f"status {result.returncode}: {result.stdout}{result.stderr}")
 
 
+def is_intended(path: str, consequences: list[dict[str, object]]) -> bool:
+    """A step may lower the limits of the object or plan that it names, and a tenant may leave its plan's rules."""
+    for consequence in consequences:
+        kind, _, name = str(consequence["object"]).partition("/")
+        is_of_plan = path.startswith("/plans/") or path == f"/tenants/{consequence['tenant']}"
+        is_expected_of_plan = is_of_plan and (kind == "limit" or consequence["effect"] == "opens")
+        if not is_expected_of_plan and not path.endswith(f"/{kind}s/{name}"):
+            return False
+    return True
+
+
 def is_running(pid):
     try:
         return "State:\tZ" not in Path(f"/proc/{pid}/status").read_text()
@@ -101,9 +112,9 @@ class Process:
             return str(error)
         return status != 200 and body.decode()
 
-    def request(self, method, path, body=None, token=""):
+    def request(self, method, path, body=None, token="", headers=None):
         with contextlib.closing(http.client.HTTPConnection(self.ip, ADMIN_PORT, timeout=TIMEOUT)) as connection:
-            connection.request(method, path, body, {"authorization": f"Bearer {token}"})
+            connection.request(method, path, body, {"authorization": f"Bearer {token}"} | (headers or {}))
             response = connection.getresponse()
             return response.status, response.read()
 
@@ -202,14 +213,19 @@ class Deployment:
         """Returns the status and the JSON of an API response.
 
         A change can conflict with another edge's background job. It is then repeated, as the command line does.
+        So it is if it has only the consequences that its step intends.
         """
         target = f"/api/v1{path}?{urlencode(query)}".removesuffix("?")
         text = None if body is None else json.dumps(body)
-        for pause in (0, 0.05, 0.2):
+        headers = {}
+        for pause in (0, 0.05, 0.05, 0.2, 0.2):
             time.sleep(pause)
-            status, response = self.edge(edge).request(method, target, text, token or self.token)
+            status, response = self.edge(edge).request(method, target, text, token or self.token, headers)
             parsed = json.loads(response or "{}")
-            if status != 409 or parsed.get("code") != "overtaken":
+            code = parsed.get("code") if status == 409 else None
+            if code == "needs_confirmation" and is_intended(path, parsed["consequences"]["items"]):
+                headers = {"Mast-Confirm": parsed["consequences"]["confirmation"]}
+            elif code != "overtaken":
                 break
         return status, parsed
 

@@ -159,6 +159,16 @@ impl Api {
         self.send("PUT", path, "", body.to_string().as_bytes())
     }
 
+    /// Like [`Api::put`] for a change that must be refused at first. It then confirms the consequences.
+    #[track_caller]
+    pub fn put_confirmed(&self, path: &str, body: &Value) -> Response {
+        let refusal = self.put(path, body);
+        refusal.is(409, "needs_confirmation");
+        let problem = refusal.json();
+        let confirmation = problem["consequences"]["confirmation"].as_str().expect("a confirmation");
+        self.send("PUT", path, &format!("Mast-Confirm: {confirmation}\r\n"), body.to_string().as_bytes())
+    }
+
     pub fn delete(&self, path: &str) -> Response {
         self.send("DELETE", path, "", b"")
     }

@@ -22,6 +22,21 @@ const WITHOUT_REVISION: [&str; 16] = [
     "/traces/{client}",
 ];
 
+/// The ends of the paths whose changes can have consequences.
+const WITH_CONSEQUENCES: [&str; 9] = [
+    "/apply",
+    "/groups/{name}",
+    "/limits/{name}",
+    "/plans/{name}",
+    "/reload",
+    "/rules",
+    "/services/{name}",
+    "/streams/{name}",
+    "/tenants/{tenant}",
+];
+
+const CONFIRM: &str =
+    "Accepts the consequences of a change that got 409 `needs_confirmation`: their `confirmation`.";
 const IF_MATCH: &str =
     "The revision at which the object must be, such as its ETag. Otherwise the response is 412.";
 const CSRF_TOKEN: &str = "Required with a login cookie: `csrf_token` from /api/v1/scope.";
@@ -72,6 +87,9 @@ fn add_parameters(method: &str, path: &str, operation: &mut Map<String, Value>) 
     let mut headers = Vec::new();
     if takes_if_match(method, path) {
         headers.push(parameter("If-Match", IF_MATCH));
+    }
+    if method != "get" && WITH_CONSEQUENCES.iter().any(|end| path.ends_with(end)) {
+        headers.push(parameter("Mast-Confirm", CONFIRM));
     }
     if method != "get" && !is_public {
         headers.push(parameter("X-CSRF-Token", CSRF_TOKEN));

@@ -22,6 +22,7 @@ mod connector_checks;
 mod connector_preview;
 mod connector_rewind;
 mod connectors;
+mod consequences;
 pub mod console_logins;
 pub mod dead_letters;
 mod declared;
@@ -198,6 +199,7 @@ pub fn router(handle: AdminHandle) -> Router {
         .method_not_allowed_fallback(|| async {
             Problem::new(405, "method", "method not allowed for this path", "see /api/v1/openapi.json")
         })
+        .layer(axum::middleware::from_fn(consequences::review))
         .layer(axum::middleware::from_fn_with_state(handle.clone(), confirm::on_all_edges))
         .layer(axum::middleware::from_fn_with_state(handle.clone(), fair_use::charge))
         .layer(axum::middleware::map_response(|response: Response| async {

@@ -14,6 +14,7 @@ use axum::response::Response;
 use hyper::service::Service;
 use hyper_util::service::TowerToHyperService;
 use mast_admin::Admin;
+use mast_admin::changes::consequences::counting;
 use mast_admin::changes::propagation;
 use mast_admin::jobs::tenant_deletion;
 use mast_admin::node::edge::Edge;
@@ -348,6 +349,10 @@ pub async fn reply(edge: &Edge, router: Router, admin: &Weak<Admin>, question: Q
         },
         Question::Api(forwarded) if forwarded.uri == propagation::URI => match admin.upgrade() {
             Some(admin) => propagation::reply(&admin, forwarded.body).await,
+            None => reply_of(&Problem::slow()),
+        },
+        Question::Api(forwarded) if forwarded.uri == counting::URI => match admin.upgrade() {
+            Some(admin) => counting::reply(&admin, forwarded.body).await,
             None => reply_of(&Problem::slow()),
         },
         Question::Api(forwarded) if forwarded.uri == report::URI => match admin.upgrade() {

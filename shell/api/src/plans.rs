@@ -153,7 +153,7 @@ pub(super) fn shortened_streams(admin: &Admin, tenant: &str, plan: &str) -> Vec<
 }
 
 /// Gives the tenants their streams and groups, and describes what is left.
-async fn roll_out_plan(admin: &Arc<Admin>, plan: &PlanObject) -> Vec<String> {
+pub(super) async fn roll_out_plan(admin: &Arc<Admin>, plan: &PlanObject) -> Vec<String> {
     let tenants = tenants_of(admin, &plan.name);
     let outcome = tokio::time::timeout(ROLL_OUT_TIMEOUT, roll_out(admin, &tenants)).await;
     let mut warnings = conflicts(admin, plan);

@@ -201,6 +201,11 @@ impl Caller {
         }
     }
 
+    /// The same caller, whose names now also mean the tenants that its request has created.
+    pub(super) fn with_new_tenants(self) -> Caller {
+        Caller { next_tenant: self.admin.control.next_tenant(), ..self }
+    }
+
     /// The broker itself, for reading. Other edges do not accept its requests.
     pub(super) fn of_broker(admin: Arc<Admin>) -> Caller {
         Caller {

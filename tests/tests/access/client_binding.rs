@@ -66,7 +66,8 @@ fn setting_rules_warns_only_if_an_unbound_user_gets_topics_by_client_id() {
         for (key, value) in changes.as_object().expect("an object") {
             rule[key] = value.clone();
         }
-        assert_eq!(warns(&api.put(RULES, &json!({ "rules": [rule] })).ok()), is_expected, "{changes}");
+        let put = if rule["effect"] == "deny" { Api::put_confirmed } else { Api::put };
+        assert_eq!(warns(&put(&api, RULES, &json!({ "rules": [rule] })).ok()), is_expected, "{changes}");
     }
     broker.write("rules.json", &json!({ "rules": [by_client_id()] }).to_string());
     assert_contains(&sh(&broker, "mast rule set -t acme rules.json"), &[WARNING, "free"]);

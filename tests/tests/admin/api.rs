@@ -378,7 +378,7 @@ fn rules_apply_once_the_request_returns_and_denials_name_the_rule() {
     // Node rules are evaluated first, and their denials also apply to superusers.
     let node =
         json!({ "rules": [{ "name": "no-x", "effect": "deny", "action": "publish", "topics": ["x/#"] }] });
-    api.put("/api/v1/rules", &node).ok();
+    api.put_confirmed("/api/v1/rules", &node).ok();
     assert_eq!(ann.publish("x/1", "x", 1), 0x87);
     api.delete("/api/v1/rules").ok();
     assert!(ann.publish("x/1", "x", 1) < 0x80);

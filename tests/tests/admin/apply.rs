@@ -80,7 +80,7 @@ fn every_kind_is_exported_and_applied_to_an_empty_broker() {
         mast user disable 'Ann "B" /é' -t acme
         echo password | mast operator create root --role operator
         mast token create --role viewer --expires-in 1d; mast ban add --source 192.0.2.0/24
-        echo '{"rules": []}' | mast rule set - -t globex; mast rule set rules
+        echo '{"rules": []}' | mast rule set - -t globex --yes; mast rule set rules
         mast limit set weight 3 -t acme; mast limit set connections none -t acme"#,
     );
     let exported = sh(

@@ -131,7 +131,7 @@ fn a_reused_client_follows_rules_suspensions_revocations_and_a_reused_tenant_nam
         device.message();
     }
     let rule = json!({ "effect": "deny", "action": "publish", "topics": ["cmd"] });
-    global.put("/api/v1/rules", &json!({ "rules": [rule] })).ok();
+    global.put_confirmed("/api/v1/rules", &json!({ "rules": [rule] })).ok();
     own.post(path, &command).is(403, "not_published");
     global.delete("/api/v1/rules").ok();
 

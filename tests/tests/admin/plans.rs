@@ -69,7 +69,7 @@ fn a_tenant_has_its_plan_from_the_start_and_follows_its_changes() {
         let mut device = ann(&broker);
         assert_eq!(["t", "own", "secret"].map(|filter| device.subscribe(filter, 2)), [2, 0x87, 0x87]);
 
-        sh(&broker, "mast rule delete -t acme; mast plan create basic; mast tenant set acme --plan basic");
+        sh(&broker, "mast rule delete -t acme; mast plan create basic; mast tenant set acme --plan basic -y");
         assert_eq!(ann(&broker).subscribe("secret", 0), 0);
         assert_eq!(api.get("/api/v1/tenants/acme/streams/kept").ok()["owner"], "store");
         sh(&broker, "mast plan delete pro; mast tenant delete acme --wait; mast tenant create acme");
@@ -213,19 +213,6 @@ fn apply_changes_nothing_if_a_tenants_stream_or_group_conflicts_with_its_plan() 
         }
     }
     assert_eq!(Api::bootstrap(&broker).get("/api/v1/tenants/acme").status, 404);
-}
-
-#[test]
-fn moving_a_tenant_warns_if_the_plan_shortens_a_stream() {
-    let broker = Broker::start();
-    let setup = "mast plan create short; mast stream create s 's/#' --keep 1h --plan short
-        mast plan create long; mast stream create s 's/#' --keep 30d --plan long; mast tenant create acme --plan long";
-    sh(&broker, setup);
-    assert_contains(
-        &sh(&broker, "mast tenant set acme --plan short"),
-        &["shortens keep of the stream s from 30d to 1h"],
-    );
-    assert!(!sh(&broker, "mast tenant set acme --plan long").contains("shortens"));
 }
 
 #[test]

@@ -106,7 +106,7 @@ fn an_admin_change_is_active_on_the_other_edge_or_the_response_names_the_edge_th
         other_api.get(&at("/usage")).ok();
         api.post(&at("/users"), &json!({ "name": "ann", "password": "pw" })).ok();
         let mut ann = Connect::v5("ann").login(&user, "pw").open(other);
-        api.put(&at("/rules"), &json!({ "rules": [] })).ok();
+        api.put_confirmed(&at("/rules"), &json!({ "rules": [] })).ok();
         assert_eq!(ann.publish("t", "x", 1), 0x87);
         api.delete(&at("/rules")).ok();
         assert_eq!(ann.subscribe("t", 1), 1);

@@ -14,7 +14,7 @@ fn exports_of_no_rules_and_of_an_empty_rule_list_differ_and_both_can_be_reapplie
             let set_again = format!("{rule} list --json | tee export | {rule} set - >&2; {rule} list");
             assert_contains(&sh(&broker, &format!("{set_again}; cp export none")), &["No stored rules"]);
             assert_eq!(denied(), [false; 2], "{rule}");
-            sh(&broker, &format!(r#"echo '{{"rules": []}}' | {rule} set -"#));
+            sh(&broker, &format!(r#"echo '{{"rules": []}}' | {rule} set - --yes"#));
             assert_contains(&sh(&broker, &format!("{set_again}; cat export")), &["denies", "\"empty\":true"]);
             assert_eq!(denied(), [true; 2], "{rule}");
             sh(&broker, &format!("{rule} set none"));

@@ -218,7 +218,7 @@ fn table() -> Vec<Row> {
         },
         Row {
             works: |fixture| ann(fixture).publish("t", "x", 1) == 0x87,
-            ..row("empty rule list", RULES, r#"echo '{"rules": []}' | mast rule set -t acme -"#, &[put()])
+            ..row("empty rule list", RULES, r#"echo '{"rules": []}' | mast rule set -y -t acme -"#, &[put()])
         },
         row(
             "rules",

@@ -72,7 +72,7 @@ fn an_offline_member_keeps_its_key_when_the_groups_settings_change() {
     publish(&broker, HELD_TOPIC, "newest");
     publish_marker(&broker);
     let mut other = join_and_expect_marker(&broker);
-    sh(&broker, "mast group set g --max-messages 5");
+    sh(&broker, "mast group set g --max-messages 5 --yes");
     publish_marker(&broker);
     assert_eq!(other.message().text(), "marker");
     other.disconnect();

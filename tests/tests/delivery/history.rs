@@ -183,7 +183,7 @@ fn a_replay_from_an_evicted_position_gets_a_reason_string() {
         send(&broker, 10..20, 0);
         until_trimmed(&broker, 20);
         assert_eq!(reason(&early), "");
-        sh(&broker, "mast stream set m --keep 1s");
+        sh(&broker, "mast stream set m --keep 1s --yes");
         until_trimmed(&broker, 0);
         assert_contains(&reason(&early), &["history begins only"]);
     }
@@ -260,7 +260,7 @@ fn a_streams_limits_and_its_deletion_free_the_store() {
             stream()["bytes"].as_u64().is_some_and(|bytes| (1..=1 << 20).contains(&bytes))
         });
         assert_eq!(history(&broker, "m/7/v").last(), Some(&2997));
-        sh(&broker, "mast stream set m --keep 1s");
+        sh(&broker, "mast stream set m --keep 1s --yes");
         until_trimmed(&broker, 0);
         sh(&broker, "mast stream set m --keep 1d");
         send(&broker, 0..10, 0);

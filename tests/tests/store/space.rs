@@ -108,7 +108,7 @@ fn a_crash_after_an_eviction_does_not_hide_the_gap() {
     sh(&broker, "mast stream create m 'm/#'");
     send(&broker, "m/1/v", 100);
     broker.restart();
-    sh(&broker, "mast stream set m --max-size 100KiB");
+    sh(&broker, "mast stream set m --max-size 100KiB --yes");
     until_segments(&broker, 3);
     broker.crash();
     let page = Api::bootstrap(&broker).get("/api/v1/tenants/default/history?filter=m/1/v&since=@0").ok();

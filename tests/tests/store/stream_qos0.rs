@@ -57,7 +57,7 @@ fn stream_qos0_is_counted_when_a_group_limit_skips_it() {
             writer.publish("m/1", "command", 1);
         }
         broker.until("the last commands", || backlog() == 1553);
-        api.run(&["group", "set", "g", "--max-messages", "1"]);
+        api.run(&["group", "set", "g", "--max-messages", "1", "--yes"]);
         broker.until("the count", || broker.dropped("offline_limit") >= 1552.0);
         assert_eq!(broker.dropped("offline_limit"), 1552.0);
     }

@@ -157,7 +157,7 @@ fn a_superuser_has_privileges_only_in_its_own_tenant() {
     let node = json!({ "rules": [
         { "name": "nobody", "effect": "deny", "action": "all", "topics": ["node/#"] },
     ] });
-    api.put("/api/v1/rules", &node).ok();
+    api.put_confirmed("/api/v1/rules", &node).ok();
     let deny = json!({ "rules": [{ "name": "none", "effect": "deny", "action": "all" }] });
     for tenant in ["acme", "globex"] {
         api.put(&format!("/api/v1/tenants/{tenant}/rules"), &deny).ok();

@@ -1,5 +1,6 @@
 //! Collects the writes of one change with their audit records, and commits them.
 
+use super::consequences::review::Review;
 use super::reconcile::Cause;
 use crate::Admin;
 use crate::objects::kinds::*;
@@ -97,6 +98,15 @@ impl Batch {
             }
         });
         self.entries.push(BatchEntry { key, write, install, tenant: None, audit: None });
+    }
+
+    /// The object with this name that the batch writes.
+    pub fn written<T: Kind>(&self, name: &str) -> Option<T> {
+        let key = key_of(T::KIND, &[name.to_owned()]);
+        match &self.entries.iter().rfind(|entry| entry.key == key)?.write {
+            Write::Put { value, .. } => records::decode(value).ok(),
+            _ => None,
+        }
     }
 
     /// Deletes a key that is not an admin object.
@@ -250,10 +260,14 @@ impl Admin {
     }
 
     /// Stores a change, applies it to this node and returns the revision of its first write. Call it only within
-    /// [`Admin::change`].
+    /// [`Admin::change`]. It refuses a change whose [consequences](super::consequences) are not confirmed.
     pub async fn commit(&self, batch: Batch) -> Result<u64, Problem> {
+        let warnings = self.check_consequences(&batch).await?;
         let keys: Vec<Key> = batch.entries.iter().map(|entry| entry.key.clone()).collect();
         let revision = self.store(batch).await?;
+        if let Some(review) = Review::current() {
+            review.add_warnings(warnings);
+        }
         if let Some(admin) = self.this.get().and_then(Weak::upgrade) {
             admin.reconcile(Cause::Local(&keys)).await?;
         }

@@ -1,6 +1,7 @@
 //! How a change is scheduled, stored and applied, on this node and on the others.
 
 pub(crate) mod batch;
+pub mod consequences;
 pub(crate) mod late_writes;
 pub mod propagation;
 pub mod reconcile;

@@ -115,19 +115,23 @@ impl Resource for LimitObject {
         if cause == Cause::Startup {
             return admin.apply_limits().await;
         }
-        let tenants = BTreeSet::from_iter(
-            cause.changed::<Self>().into_iter().filter_map(|name| name.into_iter().next()),
-        );
-        if tenants.is_empty() {
+        if !stage_limits(admin, cause) {
             return Ok(());
-        }
-        for tenant in tenants {
-            let limits = limits_from(admin.state().of_tenant::<Self>(&tenant).map(|stored| &stored.value));
-            admin.control.set_limits_of(&tenant, limits);
         }
         admin.control.update_shards();
         admin.settle().await
     }
+}
+
+/// Reads the limits that a commit has changed, and returns whether there are any. The shards get them with the next update.
+pub(crate) fn stage_limits(admin: &Admin, cause: Cause<'_>) -> bool {
+    let names = cause.changed::<LimitObject>();
+    let tenants = BTreeSet::from_iter(names.into_iter().filter_map(|name| name.into_iter().next()));
+    for tenant in &tenants {
+        let limits = limits_from(admin.state().of_tenant::<LimitObject>(tenant).map(|stored| &stored.value));
+        admin.control.set_limits_of(tenant, limits);
+    }
+    !tenants.is_empty()
 }
 
 /// New tenants are registered earlier, outside the change lock, because the store's feed waits for them.

@@ -1,5 +1,6 @@
 //! Divides the admin layer's time among tenants: the right to make a change, and the threads for heavy computations.
 
+use super::consequences::review::{self, Review};
 use super::propagation;
 use crate::Admin;
 use futures_util::future::BoxFuture;
@@ -92,7 +93,7 @@ impl Requester {
         R: Send + 'static,
     {
         self.admin.this.get_or_init(|| Arc::downgrade(&self.admin));
-        let work = what(Arc::clone(&self.admin));
+        let work = review::within(Review::current(), what(Arc::clone(&self.admin)));
         downcast(self.run_change(Box::pin(async move { erase(work.await) })).await)
     }
 

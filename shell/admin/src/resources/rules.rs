@@ -11,28 +11,39 @@ use std::sync::Arc;
 
 impl Resource for RulesObject {
     async fn reconcile(admin: &Arc<Admin>, cause: Cause<'_>) -> Result<(), Problem> {
-        let names = match cause == Cause::Startup {
-            true => admin.state().rules.keys().cloned().collect(),
-            false => cause.changed::<RulesObject>(),
-        };
-        if names.is_empty() {
+        if cause != Cause::Startup && cause.changed::<RulesObject>().is_empty() {
             return Ok(());
         }
-        let shared = Arc::clone(admin);
-        let compiled = task::spawn_blocking(move || {
-            let apply = |of: &String| {
-                let stored = shared.state().get::<RulesObject>(&[of]).cloned();
-                let list = stored.map(|stored| compile(of, &stored.value.rules)).transpose()?;
-                shared.control.set_rules_of(of, list);
-                Ok(())
-            };
-            // One invalid list must not keep the others from applying.
-            names.iter().flatten().map(apply).fold(Ok(()), Result::<(), Problem>::and)
-        });
-        let compiled = compiled.await.map_err(|_| Problem::slow())?;
+        let staged = stage(admin, cause).await;
         admin.control.update_shards();
-        compiled.and(admin.settle().await)
+        staged.and(admin.settle().await)
     }
+}
+
+/// Compiles the lists that have changed. The shards get them with the next update.
+pub(super) async fn stage(admin: &Arc<Admin>, cause: Cause<'_>) -> Result<(), Problem> {
+    let names = match cause == Cause::Startup {
+        true => admin.state().rules.keys().cloned().collect(),
+        false => cause.changed::<RulesObject>(),
+    };
+    if names.is_empty() {
+        return Ok(());
+    }
+    let shared = Arc::clone(admin);
+    let compiled = task::spawn_blocking(move || {
+        let compile_stored = |of: String| {
+            let stored = shared.state().get::<RulesObject>(&[&of]).cloned();
+            let list = stored.map(|stored| compile(&of, &stored.value.rules)).transpose()?;
+            Ok((of, list))
+        };
+        Vec::from_iter(names.into_iter().flatten().map(compile_stored))
+    });
+    // One invalid list must not keep the others from applying.
+    let mut result = Ok(());
+    for outcome in compiled.await.map_err(|_| Problem::slow())? {
+        result = result.and(outcome.map(|(of, list)| admin.control.set_rules_of(&of, list)));
+    }
+    result
 }
 
 /// Validates a list that is to replace the stored one. It may keep an unsupported placeholder, but not introduce one.

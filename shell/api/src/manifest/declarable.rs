@@ -3,8 +3,8 @@
 use super::format::{Mistake, Resource, Spec};
 use crate::change::describe_errors;
 use crate::wire::Caller;
-use mast_admin::Admin;
 use mast_admin::state::Kind;
+use mast_admin::{Admin, Batch};
 use mast_base::model::problem::Problem;
 use mast_config::ConfigErrors;
 use serde::Serialize;
@@ -178,6 +178,11 @@ pub(super) trait Declarable: Kind + Clone + Send + Sync + 'static {
     /// Checks it against the objects of its kind that come before it in the request.
     fn check_beside(&self, _: &[&Self]) -> Result<(), Mistakes> {
         Ok(())
+    }
+
+    /// Adds it to a transaction's batch, and repeats the checks that another change can have invalidated.
+    fn add_to(self, admin: &Admin, batch: &mut Batch) -> Result<(), Problem> {
+        batch.put(&admin.state(), self)
     }
 
     fn store(

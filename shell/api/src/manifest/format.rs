@@ -1,5 +1,6 @@
 //! The resources of `mast export` and `mast apply`, as the API and the command line exchange them.
 
+use mast_base::model::consequences::Consequences;
 use mast_config::secret;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -10,6 +11,9 @@ use utoipa::{PartialSchema, ToSchema};
 
 /// The most resources in one request. Their changes and audit records fit into one commit.
 pub const MAX_RESOURCES: usize = 100;
+
+/// The same with [`ApplyRequest::with`]. Each takes up to four of the 1000 writes that a cluster accepts in a commit.
+pub const MAX_TRANSACTION_RESOURCES: usize = 240;
 
 /// The keys of a resource and their values.
 pub type Spec = BTreeMap<String, Value>;
@@ -130,6 +134,17 @@ impl Kind {
         }
     }
 
+    /// Whether such a change can be part of a request with [`ApplyRequest::with`].
+    pub fn is_transactional(self, action: Action) -> bool {
+        match self {
+            Kind::Assignment | Kind::Rule | Kind::Limit | Kind::Presence | Kind::Receipts => true,
+            Kind::Tenant => action == Action::Create,
+            Kind::Plan => action != Action::Delete,
+            Kind::Stream | Kind::Group | Kind::Service | Kind::SharedConnector => action == Action::Update,
+            _ => false,
+        }
+    }
+
     /// Whether its keys can hold secrets that the broker stores.
     pub const fn has_settings(self) -> bool {
         matches!(self.layout(), Layout::Named) && self.hash_key().is_none()
@@ -200,6 +215,18 @@ pub struct ApplyRequest {
     /// The sender checks its whole plan for cycles of local connectors, so a dry run ignores the stored connectors.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub cycles_checked: bool,
+    /// Resources of further kinds. If it is present, all changes take effect at once, and a dry run reports their
+    /// consequences. It takes 240 resources in all: plans, new tenants, assignments, rules, limits, presence and receipts, and
+    /// updates of streams, groups, services and shared connectors.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub with: Option<Vec<ResourceList>>,
+}
+
+#[derive(Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct ResourceList {
+    pub kind: Kind,
+    pub resources: Vec<Resource>,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
@@ -250,6 +277,9 @@ pub struct Applied {
     /// change of limits: the node's settings that keep them from taking effect.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub warnings: Vec<String>,
+    /// In a dry run with `with`: what the changes would do beyond their evident purpose.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub consequences: Option<Consequences>,
 }
 
 /// Whether a value must not be written into a file.

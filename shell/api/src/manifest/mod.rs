@@ -18,7 +18,7 @@ use super::wire::{Body, Caller, PAGE_MAX, Page, Params, bad_cursor, json_respons
 use axum::response::Response;
 use declarable::{Change, Declarable, Mistakes, Wanted};
 use format::{Action, Applied, ApplyRequest, KeyChange, Kind, MAX_RESOURCES, Outcome, Resource, Spec};
-use format::{LimitTotals, LimitUse};
+use format::{LimitTotals, LimitUse, ResourceList};
 use mast_admin::node::client_binding;
 use mast_admin::objects::authenticators::{AuthenticatorObject, ChainObject};
 use mast_admin::objects::bans::BanObject;
@@ -63,6 +63,9 @@ macro_rules! define_of_kind {
 }
 
 mast_base::with_resource_kinds!(define_of_kind);
+
+// It uses the macro above.
+mod transaction;
 
 #[derive(Deserialize, utoipa::IntoParams)]
 #[serde(deny_unknown_fields)]
@@ -142,36 +145,59 @@ fn page<T: Declarable>(
 /// Creates, replaces or deletes resources of one kind, or reports what that would change.
 #[utoipa::path(post, path = "/api/v1/apply", tag = "apply", request_body = ApplyRequest,
     responses((status = 200, body = Applied), (status = "4XX", body = Problem)))]
-async fn apply(caller: Caller, Body(request): Body<ApplyRequest>) -> Result<Response, Problem> {
+async fn apply(caller: Caller, Body(mut request): Body<ApplyRequest>) -> Result<Response, Problem> {
+    if let Some(lists) = request.with.take() {
+        let ApplyRequest { dry_run, cycles_checked, .. } = request;
+        let part = |ResourceList { kind, resources }| ApplyRequest {
+            kind,
+            resources,
+            dry_run,
+            cycles_checked,
+            with: None,
+        };
+        let parts = std::iter::once(request).chain(lists.into_iter().map(part)).collect();
+        return Ok(json_response(200, &transaction::apply(caller, parts, dry_run).await?));
+    }
     if request.resources.len() > MAX_RESOURCES {
         return Err(Problem::invalid(
             format!("a request can have {MAX_RESOURCES} resources"),
             "send several",
         ));
     }
-    let ids =
-        BTreeSet::from_iter(request.resources.iter().map(|resource| (&resource.tenant, &resource.name)));
-    if ids.len() < request.resources.len() {
-        return Err(Problem::invalid("the request has a resource twice", "send each once"));
-    }
+    check_distinct(request.resources.iter().map(|resource| (request.kind, resource)))?;
     let items = of_kind!(request.kind, boxed(&caller, &request)).await?;
     let is_stored = !request.dry_run && items.iter().all(|outcome| outcome.mistakes.is_empty());
-    let mut warnings = Vec::new();
-    if is_stored && request.kind == Kind::Limit {
-        let limits = request.resources.iter().filter_map(|limit| {
-            let tenant = limit.tenant.as_deref().filter(|tenant| caller.sees(tenant))?;
-            super::limits::ceiling_warning(&caller.admin, tenant, &limit.name)
-        });
-        warnings.extend(BTreeSet::from_iter(limits));
-    } else if is_stored && request.kind == Kind::SharedConnector {
-        warnings = shared_connectors::warnings(&caller.admin, &request.resources);
-    } else if is_stored && matches!(request.kind, Kind::Rule | Kind::User) {
-        let requester = caller.requester();
-        // The change is stored, so a failure of this check must not fail the request.
-        warnings =
-            requester.compute(move || Ok(binding_warnings(&caller, &request))).await.unwrap_or_default();
+    let warnings = if is_stored { warnings_about(caller, request).await } else { Vec::new() };
+    Ok(json_response(200, &Applied { items, warnings, consequences: None }))
+}
+
+fn check_distinct<'a>(mut resources: impl Iterator<Item = (Kind, &'a Resource)>) -> Result<(), Problem> {
+    let mut seen = BTreeSet::new();
+    if resources.all(|(kind, resource)| seen.insert((kind, &resource.tenant, &resource.name))) {
+        Ok(())
+    } else {
+        Err(Problem::invalid("the request has a resource twice", "send each once"))
     }
-    Ok(json_response(200, &Applied { items, warnings }))
+}
+
+/// The warnings about the resources of a request that has been applied.
+async fn warnings_about(caller: Caller, request: ApplyRequest) -> Vec<String> {
+    match request.kind {
+        Kind::Limit => {
+            let limits = request.resources.iter().filter_map(|limit| {
+                let tenant = limit.tenant.as_deref().filter(|tenant| caller.sees(tenant))?;
+                super::limits::ceiling_warning(&caller.admin, tenant, &limit.name)
+            });
+            Vec::from_iter(BTreeSet::from_iter(limits))
+        }
+        Kind::SharedConnector => shared_connectors::warnings(&caller.admin, &request.resources),
+        Kind::Rule | Kind::User => {
+            let requester = caller.requester();
+            // The change is stored, so a failure of this check must not fail the request.
+            requester.compute(move || Ok(binding_warnings(&caller, &request))).await.unwrap_or_default()
+        }
+        _ => Vec::new(),
+    }
 }
 
 /// The warnings about `%c` for the rule lists or users of a request that has been applied.
@@ -205,7 +231,8 @@ fn boxed<'a, T: Declarable>(caller: &'a Caller, request: &'a ApplyRequest) -> Ou
     Box::pin(apply_all::<T>(caller, request))
 }
 
-async fn apply_all<T: Declarable>(caller: &Caller, request: &ApplyRequest) -> Result<Vec<Outcome>, Problem> {
+/// Validates the resources of a request, and compares them with the stored ones.
+async fn plan_steps<T: Declarable>(caller: &Caller, request: &ApplyRequest) -> Vec<Step<T>> {
     let mut steps: Vec<Step<T>> = Vec::new();
     for resource in &request.resources {
         let mut step = Step::<T>::default();
@@ -232,6 +259,11 @@ async fn apply_all<T: Declarable>(caller: &Caller, request: &ApplyRequest) -> Re
             }
         }
     }
+    steps
+}
+
+async fn apply_all<T: Declarable>(caller: &Caller, request: &ApplyRequest) -> Result<Vec<Outcome>, Problem> {
+    let steps = plan_steps::<T>(caller, request).await;
     let (mut outcomes, mut changes, mut deleted) = (Vec::new(), Vec::new(), Vec::new());
     for Step { outcome, former, object } in steps {
         match outcome.action {

@@ -10,10 +10,10 @@ use crate::plans::{self, MAX_PLANS, Mode};
 use crate::receipts::ReceiptsChange;
 use crate::tenants::{self, NewTenant, TenantChange};
 use crate::wire::{Caller, Names, check_description};
-use mast_admin::Admin;
 use mast_admin::objects::plans::{AssignmentObject, PlanLimit, PlanObject};
 use mast_admin::resources::declared::Declaration;
-use mast_admin::resources::plans::unknown_plan;
+use mast_admin::resources::plans::{add_assignment, unknown_plan};
+use mast_admin::{Admin, Batch};
 use mast_base::model::declared::{GroupObject, StreamObject};
 use mast_base::model::problem::Problem;
 use mast_base::model::records::LimitObject;
@@ -136,6 +136,14 @@ impl Declarable for PlanObject {
         Some((format!("the limit of {MAX_PLANS} plans"), MAX_PLANS.saturating_sub(count)))
     }
 
+    fn add_to(self, admin: &Admin, batch: &mut Batch) -> Result<(), Problem> {
+        let state = admin.state();
+        if let Some(former) = state.get::<Self>(&[&self.name]) {
+            plan_change::check_filters(&former.value, &self)?;
+        }
+        batch.put(&state, self)
+    }
+
     async fn store(caller: &Caller, changes: Vec<Change<Self>>) -> Result<(), Problem> {
         for Change { object, .. } in changes {
             plans::write(caller.duplicate(), object.name.clone(), object.into(), Mode::Replace).await?;
@@ -184,6 +192,11 @@ impl Declarable for AssignmentObject {
         let tenant = resource.tenant.as_deref()?;
         admin.control.id_of(tenant)?;
         admin.state().get::<Self>(&[tenant]).map(|stored| stored.value.clone())
+    }
+
+    /// The plan's streams and groups are copied after the commit, which may have no room for them.
+    fn add_to(self, admin: &Admin, batch: &mut Batch) -> Result<(), Problem> {
+        add_assignment(admin, batch, &self.tenant, &self.plan).map(drop)
     }
 
     async fn store(caller: &Caller, changes: Vec<Change<Self>>) -> Result<(), Problem> {

@@ -6,10 +6,12 @@ use crate::receipts::ReceiptsChange;
 use crate::sparkplug::Sparkplug;
 use crate::wire::{Body, Caller, Names, check_description, check_label};
 use crate::{bans, limits, presence, tenants};
-use mast_admin::Admin;
 use mast_admin::objects::bans::BanObject;
+use mast_admin::objects::plans::AssignmentObject;
 use mast_admin::objects::rules::{self, NODE, RuleSpec, RulesObject};
+use mast_admin::resources::plans::{self, Joining};
 use mast_admin::resources::rules::check_replacement;
+use mast_admin::{Admin, Batch};
 use mast_base::model::declared::{PresenceObject, ReceiptsObject, SparkplugObject};
 use mast_base::model::problem::Problem;
 use mast_base::model::records::{LimitObject, TenantObject};
@@ -75,6 +77,21 @@ impl Declarable for TenantObject {
 
     fn is_exported(&self, admin: &Admin) -> bool {
         !admin.control.is_of_file(&self.name)
+    }
+
+    /// A transaction only creates tenants.
+    fn add_to(self, admin: &Admin, batch: &mut Batch) -> Result<(), Problem> {
+        let name = &self.name;
+        if admin.state().is_being_restored(name) {
+            return Err(mast_admin::jobs::restore::online::problem(name));
+        }
+        if admin.control.id_of(name).is_some() || admin.state().get::<Self>(&[name]).is_some() {
+            return Err(Problem::exists("tenant", "apply again"));
+        }
+        if batch.written::<AssignmentObject>(name).is_none() {
+            plans::assign(admin, batch, name, None, Joining::NewTenant)?;
+        }
+        batch.put(&admin.state(), TenantObject { created: admin.now(), ..self })
     }
 
     async fn store(caller: &Caller, changes: Vec<Change<Self>>) -> Result<(), Problem> {

@@ -4,9 +4,9 @@ use super::declarable::{Change, Declarable, Mistakes, Wanted, spec_of};
 use super::format::Spec;
 use crate::services;
 use crate::wire::{Caller, Names};
-use mast_admin::Admin;
 use mast_admin::objects::services::ServiceObject;
 use mast_admin::resources::services::{MAX_SERVICES, check_new, digest_in};
+use mast_admin::{Admin, Batch};
 use mast_base::model::problem::Problem;
 use serde_json::json;
 
@@ -67,6 +67,13 @@ impl Declarable for ServiceObject {
     fn room(&self, caller: &Caller) -> Option<(String, usize)> {
         let count = caller.admin.state().services().count();
         Some((format!("the limit of {MAX_SERVICES} services"), MAX_SERVICES.saturating_sub(count)))
+    }
+
+    /// A transaction only updates services.
+    fn add_to(self, admin: &Admin, batch: &mut Batch) -> Result<(), Problem> {
+        let former = admin.state().service(&self.name).cloned().ok_or_else(|| Problem::missing("service"))?;
+        services::check_plans(admin, &self, Some(&former))?;
+        batch.put(&admin.state(), self)
     }
 
     async fn store(caller: &Caller, changes: Vec<Change<Self>>) -> Result<(), Problem> {

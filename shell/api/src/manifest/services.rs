@@ -6,13 +6,13 @@ use crate::connector_checks::{check_local, local_connector};
 use crate::ownership::{self, Decisions};
 use crate::wire::{Caller, Names};
 use crate::{connectors, declared, groups, streams, tenant_identity};
-use mast_admin::Admin;
 use mast_admin::objects::connector_name::ConnectorName;
 use mast_admin::objects::connectors::ConnectorObject;
 use mast_admin::objects::ownership::Lockable;
 use mast_admin::objects::tenant_identity::IdentityObject;
 use mast_admin::resources::declared::Declaration;
 use mast_admin::resources::plans::copies::is_of_plan;
+use mast_admin::{Admin, Batch};
 use mast_base::model::declared::{GroupObject, StreamObject};
 use mast_base::model::problem::Problem;
 use mast_base::model::records::Object;
@@ -257,6 +257,15 @@ macro_rules! declarable {
                 let count = caller.admin.state().of_tenant::<Self>(&self.tenant).count();
                 let limit = format!("the limit: a tenant can have {} {}s", Self::MAX_PER_TENANT, Self::KIND);
                 Some((limit, Self::MAX_PER_TENANT.saturating_sub(count)))
+            }
+
+            /// A transaction only updates them.
+            fn add_to(self, admin: &Admin, batch: &mut Batch) -> Result<(), Problem> {
+                let stored = admin.state().get::<Self>(&[&self.tenant, &self.name]).cloned();
+                let former = stored.filter(|stored| stored.value.filter == self.filter);
+                let former = former.ok_or_else(|| Problem::missing(Self::KIND))?.value;
+                let object = self.complete(admin, Some(&former))?;
+                batch.put(&admin.state(), object)
             }
 
             async fn store(caller: &Caller, changes: Vec<Change<Self>>) -> Result<(), Problem> {

@@ -7,7 +7,7 @@ use std::io::{IsTerminal, Write};
 use std::time::{Duration, SystemTime};
 
 const WITH_VALUE: [&str; 4] = ["--tenant", "--context", "--address", "--token-file"];
-const WITHOUT_VALUE: [&str; 2] = ["--json", "--watch"];
+const WITHOUT_VALUE: [&str; 3] = ["--json", "--watch", "--yes"];
 
 /// The commands and subcommands that change nothing.
 const WATCHABLE: [&str; 19] = [

@@ -1,6 +1,7 @@
 //! Stored admin records and API errors: the data types that the store, the cluster and the admin API share.
 
 pub mod client_type;
+pub mod consequences;
 pub mod declared;
 pub mod erasure;
 pub mod excerpt;

@@ -1,11 +1,14 @@
 //! Errors of the admin API. Each has a stable code, a message and a hint.
 
+use super::consequences::{Consequences, NEEDS_CONFIRMATION};
 use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use mast_core::store::port::{CommitResult, Refusal};
 use serde::Serialize;
 
 const WRITE_CONFLICT: &str = "overtaken";
+/// The most consequences that an error's message repeats.
+const MAX_QUOTED_CONSEQUENCES: usize = 3;
 
 /// An API error. Its code is stable; its texts are for people and may change.
 #[derive(Debug, Clone)]
@@ -19,6 +22,8 @@ pub struct Problem {
     pub status: u16,
     /// The request field at fault.
     pub field: Option<&'static str>,
+    /// Set if the change needs a confirmation.
+    pub consequences: Option<Box<Consequences>>,
 }
 
 /// An error.
@@ -33,13 +38,17 @@ struct ProblemBody<'a> {
     /// The request field at fault, if known.
     #[serde(skip_serializing_if = "Option::is_none")]
     field: Option<&'a str>,
+    /// With the code `needs_confirmation`: what the change would do.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    consequences: Option<&'a Consequences>,
 }
 
 impl Serialize for Problem {
     fn serialize<S: serde::Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         let Problem { code, message, hint, .. } = self;
         let message = &crate::masking::mask_text(message);
-        ProblemBody { code, message, hint, field: self.field }.serialize(serializer)
+        let consequences = self.consequences.as_deref();
+        ProblemBody { code, message, hint, field: self.field, consequences }.serialize(serializer)
     }
 }
 
@@ -49,7 +58,11 @@ impl utoipa::PartialSchema for Problem {
     }
 }
 
-impl utoipa::ToSchema for Problem {}
+impl utoipa::ToSchema for Problem {
+    fn schemas(schemas: &mut Vec<(String, utoipa::openapi::RefOr<utoipa::openapi::Schema>)>) {
+        ProblemBody::schemas(schemas);
+    }
+}
 
 impl Problem {
     /// Names the request field at fault.
@@ -67,7 +80,19 @@ impl Problem {
         message: impl Into<String>,
         hint: impl Into<String>,
     ) -> Problem {
-        Problem { code, message: message.into(), hint: hint.into(), status, field: None }
+        Problem { code, message: message.into(), hint: hint.into(), status, field: None, consequences: None }
+    }
+
+    /// The change has consequences that its sender has not confirmed.
+    pub fn needs_confirmation(consequences: Consequences) -> Problem {
+        let sentences = consequences.sentences(MAX_QUOTED_CONSEQUENCES).join("; ");
+        let message = format!("the change needs a confirmation: {sentences}");
+        let hint = format!(
+            "to accept this, repeat the request with the header `Mast-Confirm: {}`",
+            consequences.confirmation
+        );
+        let problem = Problem::new(409, NEEDS_CONFIRMATION, message, hint);
+        Problem { consequences: Some(Box::new(consequences)), ..problem }
     }
 
     /// A write conflict: another node's change was committed first.

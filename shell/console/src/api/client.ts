@@ -1,5 +1,6 @@
 // Typed admin API client. Every failed request rejects with an `ApiError`.
 import createClient from "openapi-fetch";
+import { askConsent } from "./consent";
 import { credentials } from "./credentials";
 import type { components, paths } from "./schema";
 
@@ -27,10 +28,22 @@ export const hasStatus = (error: unknown, status: number) => error instanceof Ap
 /** A mistake that the console finds before it sends a form. */
 export const fieldError = (field: string, message: string) => new ApiError("invalid", message, undefined, field);
 
-export const api = createClient<Routes>({
-  baseUrl: "api/v1",
-  fetch: (request) => fetch(request, { cache: "no-store", signal: AbortSignal.timeout(REQUEST_TIMEOUT_MS) }),
-});
+const sendOnce = (request: Request) =>
+  fetch(request, { cache: "no-store", signal: AbortSignal.timeout(REQUEST_TIMEOUT_MS) });
+
+const problemOf = (response: Response): Promise<Partial<Schemas["Problem"]> | null> =>
+  response.json().catch(() => null);
+
+/** Sends a request. If its change has consequences, it shows them, and repeats the request if the user accepts. */
+async function send(request: Request): Promise<Response> {
+  const response = await sendOnce(request.clone());
+  const consequences = response.status === 409 && (await problemOf(response.clone()))?.consequences;
+  if (!consequences || !(await askConsent(consequences))) return response;
+  request.headers.set("Mast-Confirm", consequences.confirmation);
+  return send(request);
+}
+
+export const api = createClient<Routes>({ baseUrl: "api/v1", fetch: send });
 
 api.use({
   onRequest({ request, params }) {
@@ -44,7 +57,10 @@ api.use({
   },
   async onResponse({ response }) {
     if (response.ok) return;
-    const problem: Partial<Schemas["Problem"]> | null = await response.json().catch(() => null);
+    const problem = await problemOf(response);
+    if (problem?.consequences) {
+      throw new ApiError("declined", "Nothing was saved, because the consequences were not accepted.");
+    }
     throw new ApiError(
       problem?.code ?? "http",
       problem?.message ?? `The request failed with HTTP status ${response.status}.`,

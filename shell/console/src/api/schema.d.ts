@@ -2142,6 +2142,7 @@ export interface components {
             cause?: string | null;
         };
         Applied: {
+            consequences?: components["schemas"]["Consequences"] | null;
             items: components["schemas"]["ResourceOutcome"][];
             warnings?: string[];
         };
@@ -2150,6 +2151,7 @@ export interface components {
             dry_run?: boolean;
             kind: components["schemas"]["ResourceKind"];
             resources: components["schemas"]["Resource"][];
+            with?: components["schemas"]["ResourceList"][] | null;
         };
         Approval: {
             tenant?: string;
@@ -2369,6 +2371,20 @@ export interface components {
             shared?: boolean;
             type: string;
             warnings?: string[];
+        };
+        Consequence: {
+            count: number;
+            effect: components["schemas"]["ConsequenceEffect"];
+            is_lower_bound: boolean;
+            message: string;
+            object: string;
+            tenant: string;
+        };
+        ConsequenceEffect: "deletes" | "locks_out" | "opens";
+        Consequences: {
+            confirmation: string;
+            items: components["schemas"]["Consequence"][];
+            total: number;
         };
         ConsoleLoginView: {
             expires: number;
@@ -3552,6 +3568,7 @@ export interface components {
         PreviewOutcome: "sent" | "filtered" | "no_route" | "rejected";
         Problem: {
             code: string;
+            consequences?: components["schemas"]["Consequences"] | null;
             field?: string | null;
             hint: string;
             message: string;
@@ -3665,6 +3682,10 @@ export interface components {
         };
         ResourceAction: "none" | "create" | "update" | "delete";
         ResourceKind: "plan" | "assignment" | "tenant" | "limit" | "presence" | "branding" | "rule" | "ban" | "user" | "operator" | "token" | "authenticator" | "identity" | "stream" | "group" | "listener" | "chain" | "connector" | "sparkplug" | "receipts" | "enrollment" | "shared_connector" | "service";
+        ResourceList: {
+            kind: components["schemas"]["ResourceKind"];
+            resources: components["schemas"]["Resource"][];
+        };
         ResourceOutcome: {
             action: components["schemas"]["ResourceAction"];
             changes: components["schemas"]["KeyChange"][];
@@ -4125,6 +4146,7 @@ export interface operations {
         parameters: {
             query?: never;
             header?: {
+                "Mast-Confirm"?: string;
                 "X-CSRF-Token"?: string;
             };
             path?: never;
@@ -7185,6 +7207,7 @@ export interface operations {
             query?: never;
             header?: {
                 "If-Match"?: string;
+                "Mast-Confirm"?: string;
                 "X-CSRF-Token"?: string;
             };
             path: {
@@ -7232,6 +7255,7 @@ export interface operations {
             query?: never;
             header?: {
                 "If-Match"?: string;
+                "Mast-Confirm"?: string;
                 "X-CSRF-Token"?: string;
             };
             path: {
@@ -7272,6 +7296,7 @@ export interface operations {
             query?: never;
             header?: {
                 "If-Match"?: string;
+                "Mast-Confirm"?: string;
                 "X-CSRF-Token"?: string;
             };
             path: {
@@ -7478,6 +7503,7 @@ export interface operations {
         parameters: {
             query?: never;
             header?: {
+                "Mast-Confirm"?: string;
                 "X-CSRF-Token"?: string;
             };
             path?: never;
@@ -7685,6 +7711,7 @@ export interface operations {
             query?: never;
             header?: {
                 "If-Match"?: string;
+                "Mast-Confirm"?: string;
                 "X-CSRF-Token"?: string;
             };
             path?: never;
@@ -7730,6 +7757,7 @@ export interface operations {
             query?: never;
             header?: {
                 "If-Match"?: string;
+                "Mast-Confirm"?: string;
                 "X-CSRF-Token"?: string;
             };
             path?: never;
@@ -7882,6 +7910,7 @@ export interface operations {
             query?: never;
             header?: {
                 "If-Match"?: string;
+                "Mast-Confirm"?: string;
                 "X-CSRF-Token"?: string;
             };
             path: {
@@ -7929,6 +7958,7 @@ export interface operations {
             query?: never;
             header?: {
                 "If-Match"?: string;
+                "Mast-Confirm"?: string;
                 "X-CSRF-Token"?: string;
             };
             path: {
@@ -7969,6 +7999,7 @@ export interface operations {
             query?: never;
             header?: {
                 "If-Match"?: string;
+                "Mast-Confirm"?: string;
                 "X-CSRF-Token"?: string;
             };
             path: {
@@ -8179,6 +8210,7 @@ export interface operations {
             query?: never;
             header?: {
                 "If-Match"?: string;
+                "Mast-Confirm"?: string;
                 "X-CSRF-Token"?: string;
             };
             path: {
@@ -8222,6 +8254,7 @@ export interface operations {
             query?: never;
             header?: {
                 "If-Match"?: string;
+                "Mast-Confirm"?: string;
                 "X-CSRF-Token"?: string;
             };
             path: {
@@ -9519,6 +9552,7 @@ export interface operations {
             query?: never;
             header?: {
                 "If-Match"?: string;
+                "Mast-Confirm"?: string;
                 "X-CSRF-Token"?: string;
             };
             path: {
@@ -9567,6 +9601,7 @@ export interface operations {
             query?: never;
             header?: {
                 "If-Match"?: string;
+                "Mast-Confirm"?: string;
                 "X-CSRF-Token"?: string;
             };
             path: {
@@ -9608,6 +9643,7 @@ export interface operations {
             query?: never;
             header?: {
                 "If-Match"?: string;
+                "Mast-Confirm"?: string;
                 "X-CSRF-Token"?: string;
             };
             path: {
@@ -10205,6 +10241,7 @@ export interface operations {
             query?: never;
             header?: {
                 "If-Match"?: string;
+                "Mast-Confirm"?: string;
                 "X-CSRF-Token"?: string;
             };
             path: {
@@ -10253,6 +10290,7 @@ export interface operations {
             query?: never;
             header?: {
                 "If-Match"?: string;
+                "Mast-Confirm"?: string;
                 "X-CSRF-Token"?: string;
             };
             path: {
@@ -10294,6 +10332,7 @@ export interface operations {
             query?: never;
             header?: {
                 "If-Match"?: string;
+                "Mast-Confirm"?: string;
                 "X-CSRF-Token"?: string;
             };
             path: {
@@ -10920,6 +10959,7 @@ export interface operations {
             query?: never;
             header?: {
                 "If-Match"?: string;
+                "Mast-Confirm"?: string;
                 "X-CSRF-Token"?: string;
             };
             path: {
@@ -10967,6 +11007,7 @@ export interface operations {
             query?: never;
             header?: {
                 "If-Match"?: string;
+                "Mast-Confirm"?: string;
                 "X-CSRF-Token"?: string;
             };
             path: {
@@ -11457,6 +11498,7 @@ export interface operations {
             query?: never;
             header?: {
                 "If-Match"?: string;
+                "Mast-Confirm"?: string;
                 "X-CSRF-Token"?: string;
             };
             path: {
@@ -11505,6 +11547,7 @@ export interface operations {
             query?: never;
             header?: {
                 "If-Match"?: string;
+                "Mast-Confirm"?: string;
                 "X-CSRF-Token"?: string;
             };
             path: {
@@ -11546,6 +11589,7 @@ export interface operations {
             query?: never;
             header?: {
                 "If-Match"?: string;
+                "Mast-Confirm"?: string;
                 "X-CSRF-Token"?: string;
             };
             path: {

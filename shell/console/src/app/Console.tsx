@@ -3,6 +3,7 @@ import { useSuspendedTenants, useTenantNames } from "../api/tenants";
 import { FirstAccount } from "../pages/accounts/FirstAccount";
 import { Profile } from "../pages/accounts/Profile";
 import { SuspensionNotice } from "../pages/tenants/suspension";
+import { ConsentDialog } from "../ui/ConsentDialog";
 import { DialogHost } from "../ui/dialog";
 import { Loading, Page } from "../ui/Page";
 import { Frame } from "./Frame";
@@ -34,6 +35,7 @@ export function Console({ caller }: { caller: Schemas["Scope"] }) {
           {caller.bootstrap && ["overview", "accounts", "profile"].includes(route.page) && <FirstAccount />}
           <View />
         </DialogHost>
+        <ConsentDialog />
       </Frame>
     </ScopeContext>
   );

@@ -4,7 +4,7 @@
 mod admission;
 pub mod copies;
 
-use crate::changes::reconcile::{Cause, Resource};
+use crate::changes::reconcile::{Cause, Resource, stage_limits};
 use crate::objects::plans::{AssignmentObject, PlanObject, SetupObject};
 use crate::{Admin, Batch};
 use mast_base::model::problem::Problem;
@@ -20,14 +20,23 @@ impl Resource for PlanObject {
         if plans.is_empty() {
             return Ok(());
         }
+        stage_own_settings(admin, cause).await;
         admin.control.forget_deleted_plans(&admin.state());
-        let tenants = Vec::from_iter(plans.iter().flat_map(|plan| admin.state().tenants_of_plan(plan)));
+        let mut tenants = cause.changed::<AssignmentObject>().concat();
+        tenants.extend(plans.iter().flat_map(|plan| admin.state().tenants_of_plan(plan)));
         admin.control.follow_plans(&admin.state(), &tenants);
         admin.apply_share_limits();
         admin.control.update_shards();
         admin.apply_tenant_policies().await?;
         admin.settle().await
     }
+}
+
+/// A commit can move rules or limits between a plan and its tenants, and the shards must get both halves in one update.
+async fn stage_own_settings(admin: &Arc<Admin>, cause: Cause<'_>) {
+    // An invalid list is reported when the rules are reconciled.
+    super::rules::stage(admin, cause).await.unwrap_or_default();
+    stage_limits(admin, cause);
 }
 
 /// Prepares all plans, without sending them to the shards. The kinds that follow send them together with the tenants' own
@@ -48,6 +57,9 @@ fn load(admin: &Admin) {
 impl Resource for AssignmentObject {
     async fn reconcile(admin: &Arc<Admin>, cause: Cause<'_>) -> Result<(), Problem> {
         let tenants = cause.changed::<Self>().concat();
+        if !tenants.is_empty() {
+            stage_own_settings(admin, cause).await;
+        }
         // A tenant that is not served yet gets the rest when it is admitted.
         admin.control.follow_plans(&admin.state(), &tenants);
         let is_running =
@@ -98,8 +110,18 @@ pub fn assign(
         }
         return Ok(());
     };
-    let stored = admin.state().get::<PlanObject>(&[name]).cloned();
-    let plan = stored.ok_or_else(|| unknown_plan(name))?.value;
+    add_assignment(admin, batch, tenant, name)?.add_to(admin, batch, joining)
+}
+
+/// Adds only a tenant's assignment to a plan, which the batch may have changed. Returns the copies that the tenant then lacks.
+pub fn add_assignment(
+    admin: &Admin,
+    batch: &mut Batch,
+    tenant: &str,
+    name: &str,
+) -> Result<copies::Missing, Problem> {
+    let stored = || admin.state().get::<PlanObject>(&[name]).map(|stored| stored.value.clone());
+    let plan = batch.written::<PlanObject>(name).or_else(stored).ok_or_else(|| unknown_plan(name))?;
     let missing = copies::Missing::find(&admin.state(), &admin.control.config(), &plan, tenant);
     if let Some(conflict) = missing.conflicts().first() {
         let hint = "delete the tenant's own one, or choose another plan";
@@ -107,5 +129,5 @@ pub fn assign(
     }
     let assignment = AssignmentObject { tenant: tenant.to_owned(), plan: plan.name };
     batch.put(&admin.state(), assignment)?;
-    missing.add_to(admin, batch, joining)
+    Ok(missing)
 }

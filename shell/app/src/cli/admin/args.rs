@@ -28,6 +28,9 @@ pub struct Access {
     #[arg(long, global = true, value_name = "SECONDS", num_args = 0..=1, require_equals = true,
         default_missing_value = "2", value_parser = clap::value_parser!(u64).range(1..))]
     pub watch: Option<u64>,
+    /// Do not ask, and accept the consequences of a change: deleted messages, locked-out clients and opened topics.
+    #[arg(short, long, global = true)]
+    pub yes: bool,
 }
 
 /// The tenant that a command applies to.
@@ -113,9 +116,6 @@ pub enum TenantCommand {
         /// How long to wait.
         #[arg(long, value_name = "DURATION", default_value = "1h", value_parser = duration, requires = "wait")]
         timeout: Duration,
-        /// Do not ask for confirmation in a terminal.
-        #[arg(short, long)]
-        yes: bool,
     },
     /// Show a tenant's resource usage.
     Usage {
@@ -444,9 +444,6 @@ pub struct RuleArgs {
     pub plan: super::plans::PlanArg,
     #[command(subcommand)]
     pub command: RuleCommand,
-    /// Do not ask in a terminal before changing the node's rules, which affect every tenant.
-    #[arg(short, long, global = true)]
-    pub yes: bool,
 }
 
 #[derive(Debug, Subcommand)]

@@ -1,5 +1,6 @@
 //! A small HTTP client for the admin API. It opens one connection per request.
 
+use super::consequences;
 use super::progress::while_waiting;
 use crate::cli::Failure;
 use bytes::Bytes;
@@ -8,6 +9,7 @@ use hyper::header::{AUTHORIZATION, CONTENT_TYPE, HeaderValue, IF_MATCH};
 use mast_admin::objects::alarms::Alarm;
 use mast_api::tokens::Scope;
 pub use mast_api::wire::escape;
+use mast_base::model::consequences::{CONFIRM_HEADER, Consequences, NEEDS_CONFIRMATION};
 use mast_net::auth::http::client::{HttpClient, HttpError};
 use serde::{Serialize, de::DeserializeOwned};
 use serde_json::{Value, json};
@@ -26,12 +28,20 @@ const LARGE_BODY_BYTES: usize = 64 << 10;
 /// The pauses before each retry of a change that failed with a write conflict.
 const CONFLICT_PAUSES_MS: [u64; 4] = [20, 50, 100, 200];
 
+/// How often one request is confirmed. Its consequences can change while the user reads them.
+const MAX_CONFIRMATIONS: usize = 3;
+
 /// A client for one admin API address and token.
+#[derive(Clone)]
 pub struct Client {
     pub address: String,
     pub token: String,
     /// Sent as `If-Match`.
     pub revision: Option<u64>,
+    /// The user has accepted all consequences in advance.
+    pub yes: bool,
+    /// Sent as `Mast-Confirm`.
+    pub confirmation: Option<String>,
 }
 
 /// Reads a response into its type. `--json` prints the original, whose fields depend on the broker's version.
@@ -54,13 +64,29 @@ impl Client {
         parse(&self.get(path)?)
     }
 
+    /// The same client, whose requests accept these consequences.
+    pub(super) fn confirming<'a>(&self, accepted: impl IntoIterator<Item = &'a Consequences>) -> Client {
+        let confirmations = Vec::from_iter(accepted.into_iter().map(|one| one.confirmation.as_str()));
+        Client { confirmation: (!confirmations.is_empty()).then(|| confirmations.join(",")), ..self.clone() }
+    }
+
     /// Sends a request, and returns the body of a successful response. A write conflict with another edge changes
-    /// nothing, so the request is then retried. `&()` sends no body.
+    /// nothing, so the request is then retried. So it is if it has consequences that the user accepts. `&()` sends no body.
     pub fn send(&self, method: &str, path: &str, body: &impl Serialize) -> Result<Value, Failure> {
         let body = Some(json!(body)).filter(|body| !body.is_null());
         let mut pauses = CONFLICT_PAUSES_MS.into_iter();
+        let mut client = self.clone();
+        let mut confirmations = 0;
         loop {
-            let (status, value) = self.send_once(method, path, body.as_ref())?;
+            let (status, value) = client.send_once(method, path, body.as_ref())?;
+            if value["code"] == NEEDS_CONFIRMATION && confirmations < MAX_CONFIRMATIONS {
+                let shown: Consequences = parse(&value["consequences"])?;
+                eprint!("{}", consequences::text([&shown]));
+                consequences::get_consent(self.yes)?;
+                client = self.confirming([&shown]);
+                confirmations += 1;
+                continue;
+            }
             if (200..300).contains(&status) {
                 return Ok(value);
             }
@@ -227,6 +253,9 @@ impl Client {
             .header(CONTENT_TYPE, "application/json")
             .body(Full::from(body))?;
         request.headers_mut().extend(self.revision.map(|revision| (IF_MATCH, HeaderValue::from(revision))));
+        if let Some(confirmation) = &self.confirmation {
+            request.headers_mut().insert(CONFIRM_HEADER, HeaderValue::from_str(confirmation)?);
+        }
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
         Ok((
             runtime,

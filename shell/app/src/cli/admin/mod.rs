@@ -6,6 +6,7 @@ mod backups;
 mod bans;
 mod cluster;
 mod connectors;
+mod consequences;
 mod contexts;
 mod devices;
 mod enrollments;
@@ -123,7 +124,7 @@ impl Access {
             }
         };
         Ok(Job {
-            client: Client { address, token, revision: None },
+            client: Client { address, token, revision: None, yes: self.yes, confirmation: None },
             json: self.json,
             scope: Default::default(),
         })
@@ -400,8 +401,8 @@ pub fn tenant(args: TenantArgs) -> Result<(), Failure> {
         TenantCommand::Resume { name } => {
             job.remove(&format!("{}/suspension", at(&name)), format!("resumed the tenant {name}"))
         }
-        TenantCommand::Delete { name, wait, timeout, yes } => {
-            if !yes && job.client.exists(&at(&name))? {
+        TenantCommand::Delete { name, wait, timeout } => {
+            if !args.access.yes && job.client.exists(&at(&name))? {
                 confirm(&format!("Delete the tenant {name} with its users, sessions and messages?"))?;
             }
             let answer = job.client.send("DELETE", &at(&name), &())?;

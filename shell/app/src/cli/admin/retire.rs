@@ -46,9 +46,6 @@ pub struct EraseArgs {
     /// Count what would be erased, and change nothing.
     #[arg(long)]
     dry_run: bool,
-    /// Do not ask in a terminal.
-    #[arg(short, long)]
-    yes: bool,
     /// List the erasures, and when their data left the disk.
     #[arg(long, conflicts_with_all = ["client", "filter", "everything", "dry_run"])]
     list: bool,
@@ -129,7 +126,7 @@ pub fn erase(args: EraseArgs) -> Result<(), Failure> {
     let found = counts.as_ref().and_then(|counts| parse::<ErasureResult>(counts).ok());
     let matches = found.as_ref().and_then(describe_matches);
     let matches = matches.as_deref().unwrap_or("data that could not be counted");
-    if !args.dry_run && !args.yes {
+    if !args.dry_run && !args.access.yes {
         confirm(&format!("Erase {selection}, with {matches}? It cannot be undone."))?;
     }
     // A device that has left may still have messages in queues.

@@ -66,7 +66,9 @@ pub fn rule(args: RuleArgs) -> Result<(), Failure> {
     let rules = format!("{base}/rules");
     let files_path = of_tenant("/api/v1/configured-rules", tenant.clone());
     let configured = || job.client.read::<ConfiguredRules>(&files_path);
-    if tenant.is_none() && !args.yes && matches!(args.command, RuleCommand::Set { .. } | RuleCommand::Delete)
+    if tenant.is_none()
+        && !args.access.yes
+        && matches!(args.command, RuleCommand::Set { .. } | RuleCommand::Delete)
     {
         confirm("Without -t, this changes the node's rules, which apply to every tenant. Continue?")?;
     }

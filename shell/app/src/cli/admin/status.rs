@@ -1,5 +1,6 @@
 //! `mast status` and `mast reload`.
 
+use super::consequences;
 use super::{Access, named_tenant, of_tenant, parse, print, show};
 use crate::cli::Failure;
 use clap::Args;
@@ -7,6 +8,7 @@ use mast_admin::objects::alarms::Alarm;
 use mast_api::nodes::Gathered;
 use mast_api::reload::Reloaded;
 use mast_api::wire::Page;
+use mast_base::model::consequences::Consequences;
 use serde_json::json;
 
 #[derive(Debug, Args)]
@@ -47,7 +49,17 @@ pub fn status(args: StatusArgs) -> Result<(), Failure> {
 
 pub fn reload(access: &Access) -> Result<(), Failure> {
     let job = access.job()?;
-    let outcome = job.client.send("POST", "/api/v1/reload", &())?;
+    let mut outcome = job.client.send("POST", "/api/v1/reload", &())?;
+    let unconfirmed: Option<Vec<Consequences>> = parse(&outcome["unconfirmed"])?;
+    // Without consent, the reload has kept the data, and its warnings say how to confirm.
+    if let Some(unconfirmed) = &unconfirmed
+        && (access.yes || consequences::can_ask())
+    {
+        eprint!("{}", consequences::text(unconfirmed));
+        if consequences::get_consent(access.yes).is_ok() {
+            outcome = job.client.confirming(unconfirmed).send("POST", "/api/v1/reload", &())?;
+        }
+    }
     let Gathered::<Page<Reloaded>> { body, missing } = parse(&outcome)?;
     let mut text = String::new();
     let unresponsive = missing.iter().flatten();

@@ -64,6 +64,7 @@ export function EditTenant({ tenant }: { tenant: Schemas["TenantView"] }) {
     const body = ofFile ? { plan } : { description, plan };
     return api
       .PATCH("/tenants/{tenant}", { params: { path: { tenant: tenant.name } }, headers: ifMatch(tenant), body })
+      .then(({ data }) => warningsDialog(data?.warnings))
       .catch(warnIfStarting);
   }
   return (

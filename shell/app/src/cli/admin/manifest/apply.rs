@@ -2,20 +2,22 @@
 
 use super::change::Change;
 use super::cycles::LocalConnectors;
+use super::execution::{self, Preview};
 use super::plan_conflicts;
 use super::read::{Declared, Report, label, read, read_plan};
 use super::references::Resolver;
+use super::schedule::Schedule;
 use super::unread::{self, UnreadFile};
 use super::{BROKER_FILE, Failure, Job, Progress, escape, failed, file_of, plans_in, stored, tenants_in};
 use crate::cli::admin::http::parse;
-use crate::cli::admin::{Access, confirm, plans, print, rules, show};
+use crate::cli::admin::report::counted;
+use crate::cli::admin::{Access, confirm, consequences, plans, print, rules, show};
 use clap::Args;
 use mast_api::manifest::format::LimitTotals;
 use mast_api::manifest::format::{
     Action, Applied, ApplyRequest, Kind, MAX_RESOURCES, NOTHING_TO_KEEP, Outcome, RULES, Resource,
 };
 use mast_base::model::operators::Role;
-use mast_net::auth::client_binding::MAX_WARNINGS;
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
@@ -44,14 +46,11 @@ pub struct ApplyArgs {
     /// Let tenants' files use references in keys that a tenant can read, and files outside the directory.
     #[arg(long)]
     trust_references: bool,
-    /// Do not ask in a terminal before deleting tenants, streams, groups or connectors.
-    #[arg(short, long)]
-    yes: bool,
 }
 
 /// Divides resources of one kind into requests. A tenant's resources stay together if they fit, so that the broker can
 /// compare them with each other.
-fn requests(resources: Vec<Resource>, max: usize) -> Vec<Vec<Resource>> {
+pub(super) fn requests(resources: Vec<Resource>, max: usize) -> Vec<Vec<Resource>> {
     let (mut all, mut bytes) = (Vec::<Vec<Resource>>::new(), 0);
     for of_tenant in resources.chunk_by(|a, b| a.tenant == b.tenant) {
         let mut room_needed = of_tenant.len().min(max);
@@ -69,7 +68,7 @@ fn requests(resources: Vec<Resource>, max: usize) -> Vec<Vec<Resource>> {
     all
 }
 
-fn send(
+pub(super) fn send(
     job: &Job,
     route: &str,
     kind: Kind,
@@ -79,7 +78,7 @@ fn send(
     // A broker without local connectors refuses this field, so it is sent only with them.
     let mut specs = resources.iter().filter_map(|resource| resource.spec.as_ref());
     let cycles_checked = kind == Kind::Connector && specs.any(|spec| spec.contains_key("to"));
-    let request = ApplyRequest { kind, resources, dry_run, cycles_checked };
+    let request = ApplyRequest { kind, resources, dry_run, cycles_checked, with: None };
     let response = job.client.send("POST", &format!("/api/v1/{route}"), &request)?;
     parse(&response)
 }
@@ -231,6 +230,9 @@ impl<'a> Planner<'a> {
         }
         self.check_plans(prune);
         plan_conflicts::check(self.job, &self.declared, &mut self.report);
+        // A stream or group that a tenant's plan takes over keeps its messages.
+        let mut plans = plan_conflicts::Plans::new(self.job, &self.declared);
+        self.extra.retain(|(kind, ..), resource| !plans.takes_over(*kind, resource));
         self.check_listener_tenants(prune)
     }
 
@@ -377,42 +379,11 @@ impl<'a> Planner<'a> {
     }
 }
 
-fn apply_changes(job: &Job, changes: &[&Change]) -> Result<(), Failure> {
-    let (mut progress, mut done) = (Progress::start(), 0);
-    let mut shown_warnings = BTreeSet::new();
-    for alike in changes.chunk_by(|a, b| a.order() == b.order()) {
-        let (kind, resources) = (alike[0].kind, alike.iter().map(|change| change.resource.clone()).collect());
-        for request in requests(resources, if kind.is_slow() { 1 } else { MAX_RESOURCES }) {
-            let stopped = |resource: &Resource, cause: &str| {
-                let (name, total) = (label(kind, resource), changes.len());
-                Failure::new(format!(
-                    "{name}: {cause}\nmast: stopped after {done} of {total} changes; apply again to make the rest"
-                ))
-            };
-            let applied = send(job, "apply", kind, request.clone(), false)
-                .map_err(|failure| stopped(&request[0], &failure.message))?;
-            for (resource, outcome) in request.iter().zip(applied.items) {
-                outcome
-                    .mistakes
-                    .first()
-                    .map_or(Ok(()), |mistake| Err(stopped(resource, &mistake.message)))?;
-            }
-            for warning in applied.warnings {
-                if shown_warnings.len() < MAX_WARNINGS && shown_warnings.insert(warning.clone()) {
-                    eprintln!("mast: warning: {}", show::printable(&warning));
-                }
-            }
-            done += request.len();
-            progress.update(format_args!("made {done} of {} changes", changes.len()));
-        }
-    }
-    Ok(())
-}
-
 pub fn run(args: ApplyArgs) -> Result<(), Failure> {
     let job = args.access.job()?;
     let mut planner = Planner::load(&job, &args)?;
     planner.check(args.prune)?;
+    let route = planner.route;
     let (mut changes, kept) = planner.finish(args.prune)?;
     for change in changes.iter_mut().filter(|change| args.prune && change.action == Action::Delete) {
         change.describe_data(&job);
@@ -437,6 +408,10 @@ pub fn run(args: ApplyArgs) -> Result<(), Failure> {
     }
     let wanted =
         Vec::from_iter(changes.iter().filter(|change| args.prune || change.action != Action::Delete));
+    let schedule =
+        Schedule::of(&wanted).map_err(|mistake| Failure::new(format!("{mistake}; nothing was changed")))?;
+    let preview = Preview::load(&job, route, &schedule)?;
+    let to_accept = preview.consequences();
     if job.json {
         let shown = |change: &Change| {
             let Change { kind, resource: Resource { tenant, name, .. }, action, keys, deletes, .. } = change;
@@ -450,14 +425,21 @@ pub fn run(args: ApplyArgs) -> Result<(), Failure> {
             shown
         };
         job.show(&changes.iter().map(shown).collect())?;
+        eprint!("{}", consequences::text(to_accept.iter().copied()));
     } else {
         print(changes.iter().map(|change| change.text(args.prune)).collect::<String>().as_bytes())?;
+        print(consequences::text(to_accept.iter().copied()).as_bytes())?;
     }
-    if !args.dry_run {
-        if !args.yes && wanted.iter().any(|change| change.deletes.is_some()) {
+    if args.dry_run {
+        preview.warnings.iter().for_each(|warning| eprintln!("mast: warning: {}", show::printable(warning)));
+    } else {
+        if !to_accept.is_empty() {
+            consequences::get_consent(args.access.yes)?;
+        }
+        if !args.access.yes && wanted.iter().any(|change| change.deletes.is_some()) {
             confirm("Delete these resources with their messages and other data?")?;
         }
-        apply_changes(&job, &wanted)?;
+        execution::run(&job, &schedule, &preview, wanted.len())?;
     }
     let count = |action: Action| wanted.iter().filter(|change| change.action == action).count();
     let (created, updated, deleted) = (count(Action::Create), count(Action::Update), count(Action::Delete));
@@ -465,6 +447,12 @@ pub fn run(args: ApplyArgs) -> Result<(), Failure> {
         _ if changes.is_empty() => "No changes.\n".to_owned(),
         _ if wanted.is_empty() => {
             format!("Nothing to change without --prune; {} not in the files.\n", changes.len())
+        }
+        true if !to_accept.is_empty() => {
+            let to_confirm = counted(to_accept.iter().map(|one| one.total).sum::<usize>(), "consequence");
+            format!(
+                "{created} to create, {updated} to update, {deleted} to delete; {to_confirm} to confirm.\n"
+            )
         }
         true => format!("{created} to create, {updated} to update, {deleted} to delete.\n"),
         false => format!("{created} created, {updated} updated, {deleted} deleted.\n"),

@@ -29,6 +29,10 @@ impl Change {
         }
     }
 
+    pub fn label(&self) -> &str {
+        &self.label
+    }
+
     /// Whether it stores a permanent global admin token.
     pub fn replaces_bootstrap(&self) -> bool {
         let is_permanent_admin = self.resource.spec.as_ref().is_some_and(|spec| {

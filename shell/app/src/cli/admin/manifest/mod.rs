@@ -3,10 +3,12 @@
 mod apply;
 mod change;
 mod cycles;
+mod execution;
 mod export;
 mod plan_conflicts;
 mod read;
 mod references;
+mod schedule;
 mod unread;
 
 use super::contexts::failed;

@@ -4,7 +4,7 @@
 use super::Job;
 use super::read::{Declared, Report};
 use crate::cli::admin::plans;
-use mast_api::manifest::format::{Kind, plan_part};
+use mast_api::manifest::format::{Kind, Resource, plan_part};
 use mast_core::topic;
 use serde_json::Value;
 use std::collections::BTreeMap;
@@ -42,19 +42,50 @@ fn stored_entries(job: &Job, plan: &str) -> Vec<Entry> {
     entries
 }
 
+/// The streams and groups of each tenant's plan, as the files would leave them.
+pub(super) struct Plans<'a> {
+    job: &'a Job,
+    name_by_tenant: BTreeMap<&'a Option<String>, &'a str>,
+    entries: BTreeMap<&'a str, Vec<Entry>>,
+}
+
+impl<'a> Plans<'a> {
+    pub fn new<Id>(job: &'a Job, declared: &'a BTreeMap<Id, Declared>) -> Plans<'a> {
+        let of_kind = |kind: Kind| declared.values().filter(move |one| one.kind == kind);
+        Plans {
+            job,
+            name_by_tenant: of_kind(Kind::Assignment)
+                .filter_map(|one| Some((&one.resource.tenant, text(one, "plan")?)))
+                .collect(),
+            entries: of_kind(Kind::Plan)
+                .map(|plan| (plan.resource.name.as_str(), entries_in_file(plan)))
+                .collect(),
+        }
+    }
+
+    /// The name and entries of the plan of a resource's tenant.
+    fn of(&mut self, resource: &Resource) -> Option<(&'a str, &[Entry])> {
+        let plan = *self.name_by_tenant.get(&resource.tenant)?;
+        Some((plan, self.entries.entry(plan).or_insert_with(|| stored_entries(self.job, plan))))
+    }
+
+    /// Whether a resource is a stream or group that its tenant's plan declares too.
+    pub fn takes_over(&mut self, kind: Kind, own: &Resource) -> bool {
+        let Some(filter) = own.spec.as_ref().and_then(|spec| spec.get("filter")?.as_str()) else {
+            return false;
+        };
+        self.of(own).is_some_and(|(_, entries)| {
+            entries.iter().any(|entry| entry.kind == kind && entry.name == own.name && entry.filter == filter)
+        })
+    }
+}
+
 pub(super) fn check<Id>(job: &Job, declared: &BTreeMap<Id, Declared>, report: &mut Report) {
-    let of_kind = |kind: Kind| declared.values().filter(move |one| one.kind == kind);
-    let plan_of = BTreeMap::from_iter(
-        of_kind(Kind::Assignment).filter_map(|one| Some((&one.resource.tenant, text(one, "plan")?))),
-    );
-    let mut entries = BTreeMap::from_iter(
-        of_kind(Kind::Plan).map(|plan| (plan.resource.name.as_str(), entries_in_file(plan))),
-    );
-    for own in of_kind(Kind::Stream).chain(of_kind(Kind::Group)) {
-        let (Some(plan), Some(filter)) = (plan_of.get(&own.resource.tenant), text(own, "filter")) else {
+    let mut plans = Plans::new(job, declared);
+    for own in declared.values().filter(|one| matches!(one.kind, Kind::Stream | Kind::Group)) {
+        let (Some((plan, of_plan)), Some(filter)) = (plans.of(&own.resource), text(own, "filter")) else {
             continue;
         };
-        let of_plan = entries.entry(plan).or_insert_with(|| stored_entries(job, plan));
         let conflict = of_plan.iter().filter(|entry| entry.kind == own.kind).find(|entry| {
             if entry.name == own.resource.name {
                 entry.filter != filter

@@ -1,0 +1,191 @@
+//! The hazards of a change that keeps fewer messages: in a stream, a group, a service's backlog or a tenant's queues.
+
+use super::Hazard;
+use super::counting::{Count, EdgeProbe, GroupNames, HistoryLimit, Probe, QueueLimit};
+use super::view::View;
+use crate::node::limit_layers::{LimitLayers, ResolvedLimit};
+use crate::objects::kinds::{GroupObject, LimitObject, ServiceObject, StreamObject};
+use mast_base::model::consequences::Effect;
+use mast_config::WhenFull;
+use mast_config::declared::{given_group, given_stream};
+use mast_config::kind::{show_size, show_time};
+use mast_config::tenant_limits::node_default;
+use mast_core::declared::service_group;
+use mast_core::tenant::limits::{Limit, Row};
+use std::time::Duration;
+
+fn deletion(tenant: &str, object: String, cause: String, probe: Probe) -> Hazard {
+    Hazard { effect: Effect::Deletes, tenant: tenant.to_owned(), object, cause, probe, users: Count::ZERO }
+}
+
+/// The settings that a stored stream has, or is about to get from its tenant's plan.
+fn stream_in(view: View<'_>, stored: &StreamObject) -> Option<StreamObject> {
+    let StreamObject { tenant, name, filter, .. } = stored;
+    let is_of_file =
+        view.config.declared.streams.iter().any(|own| own.tenant == *tenant && own.name == *name);
+    if !is_of_file
+        && let Some(settings) = view.plan_of(tenant).and_then(|plan| plan.streams.get(name))
+        && let Ok(of_plan) = given_stream(tenant, name, settings)
+        && of_plan.filter == *filter
+    {
+        return Some(of_plan);
+    }
+    view.get::<StreamObject>(&[tenant, name]).cloned()
+}
+
+/// Like [`stream_in`], for a group.
+fn group_in(view: View<'_>, stored: &GroupObject) -> Option<GroupObject> {
+    let GroupObject { tenant, name, filter, .. } = stored;
+    let is_of_file = view.config.declared.groups.iter().any(|own| own.tenant == *tenant && own.name == *name);
+    if !is_of_file
+        && let Some(settings) = view.plan_of(tenant).and_then(|plan| plan.groups.get(name))
+        && let Ok(of_plan) = given_group(tenant, name, settings)
+        && of_plan.filter == *filter
+    {
+        return Some(of_plan);
+    }
+    view.get::<GroupObject>(&[tenant, name]).cloned()
+}
+
+fn of_streams(before: View<'_>, after: View<'_>, tenant: &str, hazards: &mut Vec<Hazard>) {
+    let changes_plan = before.plan_name_of(tenant) != after.plan_name_of(tenant);
+    let keeps_declarations =
+        before.plan_of(tenant).map(|plan| &plan.streams) == after.plan_of(tenant).map(|plan| &plan.streams);
+    for stored in before.state.of_tenant::<StreamObject>(tenant).map(|stored| &stored.value) {
+        let name = &stored.name;
+        if keeps_declarations && !after.changes::<StreamObject>(&[tenant, name]) {
+            continue;
+        }
+        let (Some(old), Some(new)) = (stream_in(before, stored), stream_in(after, stored)) else { continue };
+        let mut add = |cause, limit| {
+            let probe = Probe::History { stream: Box::new(stored.clone()), limit };
+            hazards.push(deletion(tenant, format!("stream/{name}"), cause, probe));
+        };
+        if new.keep_ms < old.keep_ms {
+            let [from, to] = [old.keep_ms, new.keep_ms].map(|ms| show_time(Duration::from_millis(ms)));
+            let cause = format!("keep of the stream {name} falls from {from} to {to}");
+            if changes_plan {
+                // The sender has not asked for a shorter time, so the messages that expire later count too.
+                add(format!("{cause}, so its history expires early"), HistoryLimit::Age(0));
+            } else {
+                add(cause, HistoryLimit::Age(new.keep_ms));
+            }
+        }
+        if new.max_bytes < old.max_bytes {
+            let [from, to] = [old.max_bytes, new.max_bytes].map(show_size);
+            let cause = format!("max_size of the stream {name} falls from {from} to {to}");
+            add(cause, HistoryLimit::Bytes(new.max_bytes));
+        }
+    }
+}
+
+/// The limits of a group's backlog.
+#[derive(Clone, Copy)]
+struct BacklogLimits {
+    messages: u64,
+    bytes: u64,
+}
+
+/// `kind` and `name` are those of the group, or of the service that owns the groups.
+fn of_backlog(
+    tenant: &str,
+    kind: &str,
+    name: &str,
+    groups: &GroupNames,
+    [old, new]: [BacklogLimits; 2],
+    hazards: &mut Vec<Hazard>,
+) {
+    let mut add = |key: &str, [from, to]: [String; 2], limit| {
+        let cause = format!("{key} of the {kind} {name} falls from {from} to {to}");
+        let probe = EdgeProbe::Groups { tenant: tenant.to_owned(), names: groups.clone(), limit };
+        hazards.push(deletion(tenant, format!("{kind}/{name}"), cause, Probe::Edges(probe)));
+    };
+    if new.messages < old.messages {
+        let values = [old.messages, new.messages].map(|count| count.to_string());
+        add("max_messages", values, QueueLimit::Messages(new.messages));
+    }
+    if new.bytes < old.bytes {
+        add("max_size", [old.bytes, new.bytes].map(show_size), QueueLimit::Bytes(new.bytes));
+    }
+}
+
+fn of_groups(before: View<'_>, after: View<'_>, tenant: &str, hazards: &mut Vec<Hazard>) {
+    let keeps_declarations =
+        before.plan_of(tenant).map(|plan| &plan.groups) == after.plan_of(tenant).map(|plan| &plan.groups);
+    for stored in before.state.of_tenant::<GroupObject>(tenant).map(|stored| &stored.value) {
+        if keeps_declarations && !after.changes::<GroupObject>(&[tenant, &stored.name]) {
+            continue;
+        }
+        let (Some(old), Some(new)) = (group_in(before, stored), group_in(after, stored)) else { continue };
+        let limits =
+            [old, new].map(|group| BacklogLimits { messages: group.max_messages, bytes: group.max_bytes });
+        of_backlog(tenant, "group", &stored.name, &GroupNames::Exactly(stored.name.clone()), limits, hazards);
+    }
+}
+
+fn of_services(before: View<'_>, after: View<'_>, tenants: &[String], hazards: &mut Vec<Hazard>) {
+    for old in before.state.services().filter(|service| after.changes::<ServiceObject>(&[&service.name])) {
+        let Some(new) = after.get::<ServiceObject>(&[&old.name]) else { continue };
+        let limits = [old, new].map(|one| BacklogLimits { messages: one.max_messages, bytes: one.max_bytes });
+        let groups = GroupNames::StartingWith(service_group(&old.name, ""));
+        // A tenant that is no longer selected can still have a backlog.
+        for tenant in tenants {
+            of_backlog(tenant, "service", &old.name, &groups, limits, hazards);
+        }
+    }
+}
+
+/// The value that is enforced for a tenant.
+fn limit_in(view: View<'_>, tenant: &str, row: Row) -> u64 {
+    let stored = view.get::<LimitObject>(&[tenant, row.name()]);
+    let stored = stored.map(|limit| Limit { value: limit.value, observe: limit.observe });
+    let of_plan = view.plan_of(tenant).and_then(|plan| plan.limit(row));
+    let layers = LimitLayers::new(view.config, tenant, row, stored, of_plan);
+    match layers.resolve().and_then(ResolvedLimit::active) {
+        Some(limit) if !limit.observe => limit.value,
+        Some(_) | None => node_default(view.config, row).unwrap_or(u64::MAX),
+    }
+}
+
+fn of_limits(before: View<'_>, after: View<'_>, tenant: &str, hazards: &mut Vec<Hazard>) {
+    let drops_oldest = before.config.offline.when_full == WhenFull::DropOldest;
+    let keeps_plan_limits =
+        before.plan_of(tenant).map(|plan| &plan.limits) == after.plan_of(tenant).map(|plan| &plan.limits);
+    for row in [Row::OfflineMessages, Row::OfflineBytes, Row::ApplicationBytes, Row::LogBytes] {
+        let name = row.name();
+        if keeps_plan_limits && !after.changes::<LimitObject>(&[tenant, name]) {
+            continue;
+        }
+        let max = limit_in(after, tenant, row);
+        if max >= limit_in(before, tenant, row) {
+            continue;
+        }
+        let queues = |of_applications, limit| {
+            Probe::Edges(EdgeProbe::Queues { tenant: tenant.to_owned(), of_applications, limit })
+        };
+        let probe = match row {
+            Row::LogBytes => Probe::Log { tenant: tenant.to_owned(), max_bytes: max },
+            _ if !drops_oldest => continue,
+            Row::OfflineMessages => queues(false, QueueLimit::Messages(max)),
+            _ => queues(row == Row::ApplicationBytes, QueueLimit::Bytes(max)),
+        };
+        let value = if row == Row::OfflineMessages { max.to_string() } else { show_size(max) };
+        hazards.push(deletion(
+            tenant,
+            format!("limit/{name}"),
+            format!("the limit {name} falls to {value}"),
+            probe,
+        ));
+    }
+}
+
+pub(super) fn hazards(before: View<'_>, after: View<'_>, tenants: &[String]) -> Vec<Hazard> {
+    let mut hazards = Vec::new();
+    for tenant in tenants {
+        of_streams(before, after, tenant, &mut hazards);
+        of_groups(before, after, tenant, &mut hazards);
+        of_limits(before, after, tenant, &mut hazards);
+    }
+    of_services(before, after, tenants, &mut hazards);
+    hazards
+}

@@ -1,0 +1,25 @@
+import { expect } from "@playwright/test";
+import { test } from "./fixtures";
+
+test("lists the consequences of a change, and saves it only once they are accepted", async ({ page, ui, broker }) => {
+  await broker.api("PUT", "/plans/pro", { rules: [{ effect: "allow", topics: ["meters/#"] }] });
+  await broker.api("POST", "/tenants", { name: "acme", plan: "pro" });
+  await broker.api("PUT", "/services/backend", { plans: ["pro"], topics: ["meters/#"] });
+  await ui.logIn(broker.consoleUrl, broker.token());
+  await ui.open("Tenants");
+  await ui.press("Edit", ui.row("acme"));
+  await ui.dialog.getByLabel("Plan").selectOption("");
+  await ui.submit();
+
+  const question = page.getByRole("dialog", { name: "Accept these consequences?" });
+  await expect(question).toContainText("tenant acme: it loses the rules of the plan pro");
+  await ui.expectAccessible();
+  await ui.press("Go back");
+  await expect(ui.dialog).toContainText("Nothing was saved");
+  expect(await broker.api("GET", "/tenants/acme")).toMatchObject({ plan: "pro" });
+
+  await ui.submit();
+  await ui.press("Accept and save");
+  await ui.dismiss("the tenant acme leaves the service backend");
+  expect(await broker.api("GET", "/tenants/acme")).not.toHaveProperty("plan");
+});
