@@ -1,5 +1,8 @@
 //! The features that a tenant has turned on or declared, apart from its rules and limits.
 
+pub mod gap;
+
+use self::gap::Gap;
 use crate::declared::{Declared, GroupPolicy, StreamPolicy};
 use crate::erasure::{Erasure, is_erased};
 use crate::history::StreamIdentity;
@@ -49,7 +52,7 @@ pub struct TenantPolicy {
     pub service: Option<ServicePolicy>,
     /// The QoS 0 messages that are stored and queued.
     pub queued_qos0: FilterSet,
-    /// The QoS 0 messages that streams keep. They are not queued for clients.
+    /// The QoS 0 messages that streams and connectors keep. They are not queued for clients.
     pub history_qos0: FilterSet,
     /// New messages follow the erasure with this number, whether or not that has finished.
     pub erasure_number: u64,
@@ -59,6 +62,8 @@ pub struct TenantPolicy {
     declared: Option<Declared>,
     /// By the stream's filter.
     histories: BTreeMap<Box<str>, History>,
+    /// By the name of a group, or the client ID of a session. Oldest first.
+    gaps: BTreeMap<Box<str>, Vec<Gap>>,
 }
 
 impl TenantPolicy {
@@ -71,6 +76,17 @@ impl TenantPolicy {
     pub fn declare_stream(&mut self, policy: StreamPolicy, history: History) {
         self.histories.insert(policy.filter.clone(), history);
         self.declared.get_or_insert_default().streams.push(policy);
+    }
+
+    /// Makes a declared group, or the session with this client ID, skip a part of the log that follows its other gaps. A session
+    /// skips only what it reads from the log.
+    pub fn add_gap(&mut self, reader: &str, gap: Gap) {
+        self.gaps.entry(reader.into()).or_default().push(gap);
+    }
+
+    #[inline]
+    pub(crate) fn gaps_of(&self, reader: &str) -> &[Gap] {
+        self.gaps.get(reader).map_or(&[], Vec::as_slice)
     }
 
     /// Makes the messages that an erasure covers unreadable.
@@ -143,6 +159,7 @@ impl TenantPolicies {
             erasures: None,
             declared: None,
             histories: BTreeMap::new(),
+            gaps: BTreeMap::new(),
         };
         self.0.get(tenant).map_or(&NOTHING, Arc::as_ref)
     }
@@ -176,6 +193,6 @@ crate::field::fields! {
     History { identity, start, gap_before }
     TenantPolicy {
         presence, receipts, sparkplug, client_events, service, queued_qos0, history_qos0, erasure_number, erasures, declared,
-        histories,
+        histories, gaps,
     }
 }

@@ -46,6 +46,8 @@ fn every_injected_bug_is_found() {
             Bug::DeletionSkipsErasures | Bug::RestartSkipsRetained | Bug::FailedRoundFinishes => {
                 (Job::Tenants, "erased from the disk")
             }
+            Bug::LeavingDropsBacklog => (Job::Readers, "accepted is delivered"),
+            Bug::ReturnForgetsGap => (Job::Readers, "nothing in between"),
             Bug::RestartNotAnnounced => (Job::Ownership, "stable owner"),
             Bug::ClaimAnnouncedLate | Bug::TakenConnectorReclaimed => (Job::Ownership, "one claim"),
             Bug::CutOffEdgeDelivers => (Job::Ownership, "cut-off edge"),

@@ -11,18 +11,15 @@ SHARED_FILTER = "m/#"
 
 @dataclass
 class Period:
-    """The numbers of the messages that were published while the tenant was selected, or was still leaving."""
+    """The numbers of the messages that were published while the tenant was selected."""
 
     start: int
     end: float = float("inf")
-    is_owed: bool = True
 
 
 class Membership:
     def __init__(self) -> None:
         self.periods: list[Period] = []
-        # It may still have a backlog from its last period.
-        self.is_leaving = False
         self.copies = Counter()
         # For each event that can repeat deliveries, the number of the next message.
         self.interruptions: list[int] = []
@@ -34,15 +31,11 @@ class Membership:
         return bool(self.periods) and self.periods[-1].end == float("inf")
 
     def join(self, number: int) -> None:
-        if self.is_leaving:
-            self.periods.append(Period(int(self.periods[-1].end), number, is_owed=False))
         self.periods.append(Period(number))
-        self.is_leaving = False
         self.interruptions.append(number)
 
     def leave(self, number: int) -> None:
         self.periods[-1].end = number
-        self.is_leaving = True
         self.interruptions.append(number)
 
     def period_of(self, message) -> Period | None:
@@ -63,4 +56,4 @@ class Membership:
         """Those of the matching messages that it has yet to deliver."""
         stored = (each for each in messages if each.qos and each.is_acknowledged and not each.forbidden)
         waiting = (each for each in stored if not self.copies[each] and each not in self.trimmed)
-        return [each for each in waiting if (period := self.period_of(each)) and period.is_owed]
+        return [each for each in waiting if self.period_of(each)]

@@ -5,7 +5,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 import mqtt
 from client_steps import CLIENTS, FILTERS
-from model import CONNECTOR, DEVICES, GENERATED_BYTES, GROUP_FILTERS, RETAINED_TOPICS, RULES, matches
+from model import CONNECTOR, DEVICES, GENERATED_BYTES, GROUP_FILTERS, RETAINED_TOPICS, RULES
 from steps import only_if, step
 from waiting import instant, require, wait_while
 from world import FAILING_TOPIC, TENANT
@@ -193,7 +193,6 @@ def interrupt_connector(world):
 @step("connector", weight=4, routes=["PUT connectors/{name}", "PATCH connectors/{name}"], route=FILTERS)
 def connector(world, route):
     tenant = world.tenant
-    account = tenant.accounts[CONNECTOR]
     former = tenant.route
     if former:
         interrupt_connector(world)
@@ -202,10 +201,10 @@ def connector(world, route):
     else:
         world.target_path = f"/{instant()}"
         world.note_earlier_drops()
-    with world:
-        account.may_drop("purged", [each for each in account.owed if not matches(route, each.topic)])
     url = f"http://{world.target.address}{world.target_path}"
     settings = {"url": [url], "topics": [route], "batch": 100, "retry_min": "100ms", "retry_max": "500ms"}
+    # The model covers the QoS 0 messages that wait in memory.
+    settings["keep_qos0"] = False
     world.api("PATCH" if former else "PUT", f"{TENANT}/connectors/hook", {"settings": settings})
     tenant.route = route
 

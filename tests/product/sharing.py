@@ -85,4 +85,3 @@ class Sharing:
         wait_while("lost", self.missing)
         if not world.tenant.membership.is_selected:
             wait_while("stalled", lambda: world.deployment.call("GET", IN_TENANT)[0] != 404 and "acme has not left")
-            world.tenant.membership.is_leaving = False

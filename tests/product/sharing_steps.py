@@ -34,6 +34,8 @@ def share(world: World, by: str, edge: int) -> None:
     sharing.path = f"/{instant()}"
     url = f"http://{sharing.target.address}{sharing.path}"
     settings = {"url": [url], "topics": [SHARED_FILTER], "batch": 100, "retry_min": "100ms", "retry_max": "500ms"}
+    # The model does not count stored QoS 0 messages towards a tenant's storage.
+    settings["keep_qos0"] = False
     world.api("PUT", PATH, {"settings": settings | SELECTORS[by]}, edge=edge)
 
 

@@ -346,8 +346,6 @@ class World:
             self.unlisted[item["reason"]] -= item["count"]
             earlier = self.earlier_drops[drop_key(item)]
             name = READER if item["client"].startswith("$since") else WORKERS.get(item["client"], item["client"])
-            if (name, item["reason"]) == (f"{CONNECTOR}/dead", "offline_limit"):
-                item["reason"] = "too many dead letters"
             name = CONNECTOR if name.startswith(CONNECTOR) else name
             if name in counted and item.get("qos") != 0:
                 counted[name][item["reason"]] += item["count"]
@@ -404,9 +402,6 @@ class World:
         account.buffered.difference_update(failing)
         for message in failing * 3:
             self.tenant.store(message, GENERATED_BYTES)
-        copies = sum(account.owed[message] + account.optional[message] for message in failing) + len(account.deletions)
-        if copies > self.tenant.active_limits.get("offline_messages", copies):
-            account.may_drop("too many dead letters", failing)
 
     def settle(self):
         """Waits until each consumer that takes messages has received them all, apart from counted drops."""

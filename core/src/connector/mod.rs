@@ -14,7 +14,7 @@ mod session;
 pub use bridge::{Bridge, BridgeError, BridgeOptions};
 pub use route::{Direction, Route, RouteError, Routes};
 pub use session::{
-    Counts, DeadLetter, Delivery, Inbound, Incoming, Prepared, Session, SessionError, SessionOptions,
+    Counts, DeadLetter, Delivery, Inbound, Incoming, Prepared, Room, Session, SessionError, SessionOptions,
 };
 
 pub use crate::identity::CONNECTOR_PREFIX;

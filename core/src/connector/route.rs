@@ -1,5 +1,8 @@
 //! Which topics a connector carries, in which direction, and their names on the other side.
 
+use super::EVENT_TOPIC;
+use crate::codec::Publish;
+use crate::identity::RESERVED_PREFIX;
 use crate::message::QoS;
 use crate::topic;
 use alloc::format;
@@ -176,6 +179,10 @@ impl Route {
         self.qos
     }
 
+    pub(super) fn local_filter(&self) -> &str {
+        &self.local.filter
+    }
+
     /// Whether topics have another name on the other side.
     #[must_use]
     pub fn renames(&self) -> bool {
@@ -207,19 +214,40 @@ impl fmt::Display for Route {
     }
 }
 
+/// How a message reaches the target.
+enum Path<'a> {
+    Route(&'a Route),
+    /// Its route is gone, and was not recorded because it renamed nothing.
+    Unchanged,
+}
+
 /// A connector's routes. The first that matches a topic applies.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Routes(Arc<[Route]>);
+pub struct Routes {
+    current: Arc<[Route]>,
+    /// They apply only to the messages that were accepted earlier.
+    former: Arc<[Route]>,
+}
 
 impl FromIterator<Route> for Routes {
     fn from_iter<I: IntoIterator<Item = Route>>(routes: I) -> Routes {
-        Routes(routes.into_iter().collect())
+        Routes { current: routes.into_iter().collect(), former: Arc::default() }
     }
 }
 
 impl Routes {
+    /// The same, with the result of [`Session::record_routes`](super::Session::record_routes).
+    #[must_use]
+    pub fn with_former(&self, former: Vec<Route>) -> Routes {
+        Routes { current: Arc::clone(&self.current), former: former.into() }
+    }
+
     fn except(&self, direction: Direction) -> impl Iterator<Item = &Route> {
-        self.0.iter().filter(move |route| route.direction != direction)
+        self.current.iter().filter(move |route| route.direction != direction)
+    }
+
+    pub(super) fn outbound(&self) -> impl Iterator<Item = &Route> {
+        self.except(Direction::In)
     }
 
     /// The filters to subscribe to on this broker.
@@ -254,10 +282,36 @@ impl Routes {
         })
     }
 
-    /// The highest QoS to send a local topic with; `None` if no route carries it.
-    pub(super) fn outbound_qos(&self, topic: &str) -> Option<QoS> {
-        let route = self.except(Direction::In).find(|route| topic::matches(&route.local.filter, topic))?;
-        Some(route.qos.min(QoS::AtLeastOnce))
+    /// The route of a message that the connector has received. A stored one keeps the route that selected it.
+    fn route_of(&self, publish: &Publish<'_>) -> Option<Path<'_>> {
+        let matches = |route: &&Route| topic::matches(&route.local.filter, publish.topic);
+        if let Some(route) = self.outbound().find(matches) {
+            return Some(Path::Route(route));
+        }
+        let is_internal = publish.topic == EVENT_TOPIC || publish.topic.starts_with(RESERVED_PREFIX);
+        if publish.qos == QoS::AtMostOnce || is_internal {
+            return None;
+        }
+        Some(self.former.iter().find(matches).map_or(Path::Unchanged, Path::Route))
+    }
+
+    /// The highest QoS to send a received message with; `None` if it is not for the target.
+    pub(super) fn outbound_qos(&self, publish: &Publish<'_>) -> Option<QoS> {
+        Some(match self.route_of(publish)? {
+            Path::Route(route) => route.qos.min(QoS::AtLeastOnce),
+            Path::Unchanged => QoS::AtLeastOnce,
+        })
+    }
+
+    /// Like [`Routes::to_remote`], for a message that the connector has received, perhaps under a former route.
+    #[must_use]
+    pub fn forward(&self, publish: &Publish<'_>) -> Option<(String, QoS)> {
+        Some(match self.route_of(publish)? {
+            Path::Route(route) => {
+                (route.local.rename(publish.topic, &route.remote), route.qos.min(QoS::AtLeastOnce))
+            }
+            Path::Unchanged => (publish.topic.into(), QoS::AtLeastOnce),
+        })
     }
 
     /// The target's name for a local topic, and the highest QoS to send it with.

@@ -9,7 +9,7 @@ mod routes;
 mod side_queue;
 mod subscriptions;
 
-pub use dead_letters::DeadLetter;
+pub use dead_letters::{DeadLetter, Room};
 pub use delivery::{Delivery, Prepared};
 pub use flow::Incoming;
 
@@ -181,7 +181,6 @@ pub struct Session {
     dispatcher: Dispatcher,
     retained: Retained,
     dead_letters: dead_letters::DeadLetters,
-    route_change: routes::RouteChange,
     side: side_queue::SideQueue,
     previews: previews::Previews,
     erasures: erasures::Erasures,
@@ -215,7 +214,6 @@ impl Session {
             dispatcher: Dispatcher::default(),
             retained: Retained::Sent,
             dead_letters: dead_letters::DeadLetters::default(),
-            route_change: routes::RouteChange::new(now),
             side: side_queue::SideQueue::default(),
             previews: previews::Previews::default(),
             erasures: erasures::Erasures::default(),
@@ -434,7 +432,7 @@ impl Session {
                 Outcome::Skipped if self.pending.front().is_some_and(Delivery::is_erased) => {
                     self.skip_erased()
                 }
-                Outcome::Skipped => self.skip_unrouted(),
+                Outcome::Skipped => self.skip(),
                 Outcome::Filtered => {
                     self.filtered += 1;
                     self.skip();

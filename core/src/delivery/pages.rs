@@ -8,6 +8,7 @@
 use crate::clients::{Clients, Followup};
 use crate::context::Context;
 use crate::delivery::{flow_control, qos};
+use crate::identity::RESERVED_PREFIX;
 use crate::ids::{OpId, SessionId, TenantId};
 use crate::invariant::DebugExpect;
 use crate::message::{Message, QoS};
@@ -15,6 +16,7 @@ use crate::peer::PeerMsg;
 use crate::pending::ops::Op;
 use crate::pending::timer::Timer;
 use crate::planted::{Planted, is_planted};
+use crate::policy::gap::is_in_gap;
 use crate::quota::Quotas;
 use crate::session::feed::{Queued, Source};
 use crate::session::outgoing::Grant;
@@ -265,7 +267,7 @@ pub(crate) fn page_read(cx: &mut Context, quotas: &Quotas, op: OpId, id: Session
 pub(crate) fn take_page(
     cx: &mut Context,
     id: SessionId,
-    page: LogPage,
+    mut page: LogPage,
     mut take: impl FnMut(&mut Context, Queued),
 ) {
     cx.clients.dropped_of(id, Role::Receiver, Drop::LogTrimmed, &Lost::unseen(page.trimmed, None));
@@ -287,6 +289,13 @@ pub(crate) fn take_page(
         }
     }
     let Some(session) = cx.clients.live_session(id) else { return };
+    let gaps = cx.policies.of(session.tenant()).gaps_of(session.client_id());
+    if !gaps.is_empty() {
+        // A dead letter can be sent again during a gap.
+        page.entries.retain(|entry| {
+            entry.message.topic().starts_with(RESERVED_PREFIX) || !is_in_gap(gaps, entry.seq, &entry.message)
+        });
+    }
     // A connector's window holds thousands of messages, so it is searched once for the whole page.
     let first = page.entries.iter().map(|entry| entry.seq.located()).min();
     let in_flight = first.map(|first| session.window().copies_from(first)).unwrap_or_default();

@@ -75,11 +75,9 @@ pub(crate) fn finish_confirmed(cx: &mut Context, id: SessionId, packet_id: u16) 
     }
 }
 
-/// Counts a message in flight that its connector has dropped, because it has no route any more, was erased or is too large
-/// for a service.
+/// Counts a message in flight that its connector has dropped, because it was erased or is too large for a service.
 pub(crate) fn count_dropped_by_connector(cx: &mut Context, id: SessionId, packet_id: u16, code: Reason) {
     let reason = match code {
-        Reason::NO_MATCHING_SUBSCRIBERS => Drop::Purged,
         Reason::NOT_AUTHORIZED => Drop::NotAuthorized,
         Reason::QUOTA_EXCEEDED => Drop::TooLargeForClient,
         _ => return,

@@ -14,6 +14,7 @@ use crate::group::{Finished, Group, Groups};
 use crate::ids::{OpId, TenantId};
 use crate::message::QoS;
 use crate::pending::ops::{GroupRead, Op};
+use crate::policy::gap::is_stopped;
 use crate::session::feed::Queued;
 use crate::store::read::{Measured, Measurement, ReadResult};
 use crate::sys::Drop;
@@ -154,6 +155,10 @@ impl Group {
         }
         let now = cx.clients.now.mono;
         if !self.kind.is_declared() {
+            return;
+        }
+        // Its backlog cannot grow, and a measurement would count the messages that it skips.
+        if is_stopped(cx.policies.of(self.tenant).gaps_of(&self.name)) {
             return;
         }
         let Some(managed) = self.kind.managed_mut() else { return };

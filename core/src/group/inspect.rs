@@ -58,7 +58,7 @@ impl Group {
         let is_unread = |entry: &&LogEntry| {
             let is_read = self.feed.read_pos().covers(entry.seq.partition(), entry.seq)
                 || (entry.spilled && self.rewinds.has_reread(&entry.message));
-            !is_read && self.finished.admit(cx, self.uid, &mut rewinds, entry)
+            !is_read && !self.skips(cx, entry) && self.finished.admit(cx, self.uid, &mut rewinds, entry)
         };
         let sent = self.outstanding.values().map(|sent| (&sent.queued.message, true));
         let waiting = self.parked().chain(self.feed.pending()).map(|queued| &queued.message);

@@ -21,6 +21,7 @@ use crate::message::QoS;
 use crate::peer::delivery::{Delivery, Order, Outcome, Recall};
 use crate::peer::{GroupJoin, GroupRef, MemberRef, PeerMsg};
 use crate::pending::timer::Timer;
+use crate::policy::gap::{is_in_gap, is_stopped};
 use crate::quota::Quotas;
 use crate::session::feed::{Feed, Queued, Source};
 use crate::session::outgoing::Outgoing;
@@ -507,6 +508,10 @@ impl Groups {
             return;
         }
         if let Some(managed) = group.kind.managed_mut() {
+            let gaps = cx.policies.of(group.tenant).gaps_of(&group.name);
+            if is_stopped(gaps) && item.pos.is_none_or(|(_, seq)| is_in_gap(gaps, seq, &item.message())) {
+                return;
+            }
             managed.backlog.add(item.parts.size());
         }
         let source = if item.pos.is_some() { Source::Log } else { Source::Live };

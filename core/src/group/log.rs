@@ -13,6 +13,7 @@ use crate::invariant::DebugExpect;
 use crate::message::{Message, QoS};
 use crate::pending::ops::Op;
 use crate::planted::ClusterBug;
+use crate::policy::gap::is_in_gap;
 use crate::session::feed::{Queued, Source};
 use crate::session::record::{GroupCursor, UnfinishedDelivery};
 use crate::session::rewinds::Rewinds;
@@ -59,6 +60,11 @@ impl Finished {
 }
 
 impl Group {
+    /// Whether an entry is from a time in which the group took no messages.
+    pub(super) fn skips(&self, cx: &Context, entry: &LogEntry) -> bool {
+        is_in_gap(cx.policies.of(self.tenant).gaps_of(&self.name), entry.seq, &entry.message)
+    }
+
     pub(crate) fn reader(&self, clients: &Clients) -> Reader {
         self.reader_from(clients, self.feed.read_pos())
     }
@@ -267,6 +273,7 @@ impl Groups {
             page.trimmed = trimmed.len() as u64;
         }
         let lost = page.lost.iter().filter(|seq| !is_known(group, **seq)).count();
+        page.entries.retain(|entry| !group.skips(cx, entry));
         let mut queued_keys = QueuedKeys::default();
         for entry in core::mem::take(&mut page.entries) {
             group.rewound_holds.note_read(entry.seq);

@@ -34,7 +34,6 @@ impl Admin {
         task::spawn(bans::remove_expired(Arc::clone(self)));
         task::spawn(rotations::remove_ended(Arc::clone(self)));
         task::spawn(ended_logins::keep_deleting(Arc::clone(self)));
-        task::spawn(crate::jobs::service_groups::run(Arc::clone(self)));
         task::spawn(erasures::run(Arc::clone(self)));
         task::spawn(plans::run(Arc::clone(self)));
         task::spawn(memberships::run(Arc::clone(self)));

@@ -6,7 +6,7 @@ use axum::Extension;
 use axum::middleware::from_fn_with_state;
 use axum::response::Response;
 use mast_admin::changes::reconcile::Cause;
-use mast_admin::resources::connectors::shared::membership::{self, Scope};
+use mast_admin::resources::membership::{self, Scope};
 use mast_base::model::problem::Problem;
 use serde::{Deserialize, Serialize};
 use utoipa_axum::router::UtoipaMethodRouterExt;

@@ -8,8 +8,9 @@ use mast_admin::Admin;
 use mast_admin::access::tokens;
 use mast_admin::objects::plans::PlanObject;
 use mast_admin::objects::services::ServiceObject;
+use mast_admin::resources::membership::{self, Scope};
 use mast_admin::resources::plans::unknown_plan;
-use mast_admin::resources::services::{check_new, groups};
+use mast_admin::resources::services::check_new;
 use mast_admin::state::{Kind, Stored};
 use mast_base::model::problem::Problem;
 use mast_config::given::Settings;
@@ -24,6 +25,8 @@ use utoipa_axum::routes;
 
 /// How long a request waits for the tenants to get their groups. The rest continues in the background.
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(15);
+/// The most backlogs that a warning names.
+const MAX_NAMED_BACKLOGS: usize = 10;
 
 /// A service.
 #[derive(Serialize, ToSchema)]
@@ -147,6 +150,20 @@ pub(super) fn check_plan_unused(admin: &Admin, plan: &str) -> Result<(), Problem
     Err(Problem::new(409, "in_use", message, "remove it there with `mast service set`"))
 }
 
+/// Names the backlogs of tenants and filters that a service no longer selects.
+fn former_backlogs(admin: &Admin, service: &str) -> Option<String> {
+    let state = admin.state();
+    let groups = state.service_groups().filter(|group| group.service == service && group.phase.is_leaving());
+    let all = Vec::from_iter(groups.map(|group| format!("{}/{}", group.tenant, group.filter)));
+    let named = all[..all.len().min(MAX_NAMED_BACKLOGS)].join(", ");
+    let rest = match all.len().saturating_sub(MAX_NAMED_BACKLOGS) {
+        0 => String::new(),
+        count => format!(" and {count} more"),
+    };
+    (!all.is_empty())
+        .then(|| format!("it no longer selects {named}{rest}, and delivers only the backlog there"))
+}
+
 fn view(admin: &Admin, stored: Stored<ServiceObject>) -> ServiceView {
     let service = stored.value;
     let mut selected = admin.control.tenant_names();
@@ -165,6 +182,7 @@ fn view(admin: &Admin, stored: Stored<ServiceObject>) -> ServiceView {
             "it has left the configuration file, and has no secret until `mast service rotate`".to_owned(),
         );
     }
+    warnings.extend(former_backlogs(admin, &service.name));
     ServiceView {
         secret: None,
         groups: service
@@ -193,7 +211,7 @@ fn view(admin: &Admin, stored: Stored<ServiceObject>) -> ServiceView {
 /// Waits until the tenants have their groups. The work continues after an error, or if the request is cancelled.
 pub(super) async fn settle(admin: &Arc<Admin>) -> Result<(), Problem> {
     let admin = Arc::clone(admin);
-    let task = mast_base::task::spawn(async move { groups::settle(&admin, None).await });
+    let task = mast_base::task::spawn(async move { membership::settle(&admin, Scope::Services).await });
     match tokio::time::timeout(SETTLE_TIMEOUT, task).await {
         Ok(Ok(outcome)) => outcome,
         Ok(Err(_)) | Err(_) => {
@@ -301,7 +319,7 @@ async fn put_service(
     write(caller, name, change, Mode::Replace).await
 }
 
-/// Changes some of a service's settings. A tenant or a filter that leaves loses its backlog.
+/// Changes some of a service's settings. A tenant or a filter that leaves still delivers its backlog.
 #[utoipa::path(patch, path = "/api/v1/services/{name}", tag = "services", request_body = ServiceChange,
     params(("name" = String, Path, description = "The service")),
     responses((status = 200, body = ServiceView), (status = "4XX", body = Problem)))]

@@ -14,7 +14,7 @@ use mast_admin::Admin;
 use mast_admin::jobs::restore::online;
 use mast_admin::jobs::{tenant_deletion, unloaded_tenants};
 use mast_admin::objects::restores::RestoreObject;
-use mast_admin::resources::connectors::shared::membership;
+use mast_admin::resources::membership;
 use mast_admin::resources::plans::copies::roll_out;
 use mast_admin::resources::plans::{self, Joining};
 use mast_base::model::problem::Problem;
@@ -216,12 +216,11 @@ async fn finish(
     status: u16,
     warnings: Vec<String>,
 ) -> Result<Response, Problem> {
-    let (of_plan, of_connectors) = tokio::join!(
+    let (of_plan, of_readers) = tokio::join!(
         roll_out(admin, std::slice::from_ref(&name)),
         membership::settle(admin, membership::Scope::Tenant(&name))
     );
-    let of_services = mast_admin::resources::services::groups::settle(admin, Some(&name)).await;
-    if let Err(problem) = of_plan.and(of_connectors).and(of_services) {
+    if let Err(problem) = of_plan.and(of_readers) {
         let message = format!("the tenant is stored, but not set up yet: {}", problem.message);
         let hint = format!("the broker keeps trying; {}", problem.hint);
         return Err(Problem::new(problem.status, "not_started", message, hint));

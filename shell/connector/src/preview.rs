@@ -18,6 +18,7 @@ pub struct Preview {
 
 /// The error says why the message would not be sent.
 pub fn preview(connector: &Connector, input: &Input<'_>) -> Result<Preview, Outcome> {
+    connector.routes.to_remote(input.publish.topic).ok_or(Outcome::Skipped)?;
     let record = Record::of_message(connector, input, &mut 0)?;
     let body = if connector.kind.has_key("columns") { record.row_as_json(connector) } else { record.body };
     Ok(Preview { topic: record.topic, body, ddl: table::ddl(connector, Some(&record.row)) })

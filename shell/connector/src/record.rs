@@ -187,7 +187,7 @@ impl Record {
 
     /// Like [`Record::new`], for a message that is not a client event.
     pub fn of_message(connector: &Connector, input: &Input<'_>, work: &mut usize) -> Result<Record, Outcome> {
-        let (topic, _) = connector.routes.to_remote(input.publish.topic).ok_or(Outcome::Skipped)?;
+        let (topic, _) = connector.routes.forward(&input.publish).ok_or(Outcome::Skipped)?;
         let row =
             connector.mapping.apply(input, work).map_err(|error| Outcome::Rejected(error.to_string()))?;
         let (row, fields) = (row.ok_or(Outcome::Filtered)?, connector.mapping.fields());

@@ -45,10 +45,14 @@ pub enum Bug {
     LoadNotGuarded,
     /// A restore replaces one that is running on another edge.
     RunningRestoreReplaced,
+    /// A tenant leaves its reader without waiting for the backlog.
+    LeavingDropsBacklog,
+    /// A tenant that returns while it drains continues at its old position.
+    ReturnForgetsGap,
 }
 
 impl Bug {
-    pub const ALL: [Bug; 17] = [
+    pub const ALL: [Bug; 19] = [
         Bug::SilentEdgesNotFenced,
         Bug::LateEdgeKeepsSessions,
         Bug::StaleEdgePurges,
@@ -66,6 +70,8 @@ impl Bug {
         Bug::FailedLoadRepeated,
         Bug::LoadNotGuarded,
         Bug::RunningRestoreReplaced,
+        Bug::LeavingDropsBacklog,
+        Bug::ReturnForgetsGap,
     ];
 
     pub(crate) fn is_injected(self) -> bool {

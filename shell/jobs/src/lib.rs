@@ -6,9 +6,10 @@
 pub mod alarms;
 pub mod bug;
 pub mod erasures;
+pub mod file_versions;
+pub mod gaps;
 pub mod membership;
 pub mod ownership;
 pub mod responsible;
-pub mod service_groups;
 pub mod tenant_deletion;
 pub mod tenant_restore;

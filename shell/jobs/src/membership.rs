@@ -1,13 +1,17 @@
-//! Decides how a tenant joins and leaves a shared connector.
+//! Decides how a tenant joins and leaves a reader of many tenants: a shared connector, or one filter of a service.
 //!
 //! Each membership is a stored record, which exists before its session does and until that is deleted. So no session is
 //! forgotten, whenever a node dies. The next step follows from the record alone, and any node can take it.
+//!
+//! A reader that no longer selects a tenant stops taking its messages, and delivers those that it has. Only the reader's deletion
+//! drops them. A tenant that returns meanwhile leaves a [gap](crate::gaps).
 //!
 //! ```text
 //! none -> Joining -> Active -> Leaving -> Draining -> Ending -> none
 //!            ^---------------------+----------+
 //! ```
 
+use crate::bug::Bug;
 use serde::{Deserialize, Serialize};
 
 /// The stored state of a membership.
@@ -19,7 +23,7 @@ pub enum Phase {
     Active,
     /// It is no longer selected, but may still be collecting messages.
     Leaving,
-    /// It only delivers its backlog.
+    /// It only delivers its backlog, and keeps its dead letters.
     Draining,
     /// It does not run, and its sessions are to be deleted.
     Ending,
@@ -40,16 +44,16 @@ pub enum Work {
     Pending,
     /// The broker has stored or refused that change.
     Subscribed,
-    /// It is leaving, and has delivered its backlog.
+    /// It is leaving, and has neither a backlog nor dead letters.
     Drained,
 }
 
-/// What the connector's definition says about a tenant.
+/// What the reader's definition says about a tenant.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Choice {
     Selected,
     Excluded,
-    /// The operator has deleted the connector.
+    /// The operator has deleted the reader.
     Deleted,
     /// This node does not know the connector. Another edge's configuration, or a later one, may define it.
     Unknown,
@@ -63,7 +67,7 @@ pub enum Step {
     Remove,
 }
 
-/// What a node knows about one tenant and one connector.
+/// What a node knows about one tenant and one reader.
 #[derive(Clone, Copy, Debug)]
 pub struct Membership {
     pub choice: Choice,
@@ -72,8 +76,11 @@ pub struct Membership {
 }
 
 impl Membership {
-    pub const fn next_step(self) -> Option<Step> {
+    pub fn next_step(self) -> Option<Step> {
         let next = match (self.choice, self.phase, self.work) {
+            (Choice::Excluded, Some(Phase::Draining), _) if Bug::LeavingDropsBacklog.is_injected() => {
+                Phase::Ending
+            }
             (_, Some(Phase::Ending), _) => return Some(Step::Remove),
             (Choice::Selected, None | Some(Phase::Leaving | Phase::Draining), _) => Phase::Joining,
             (Choice::Selected, Some(Phase::Joining), Work::Subscribed) => Phase::Active,
@@ -89,19 +96,42 @@ impl Membership {
         Some(Step::Store(next))
     }
 
+    /// The step that repairs what a node has done for `late`, if another node has changed the record meanwhile.
+    pub const fn repair(self, late: Step) -> Option<Step> {
+        match (late, self.phase) {
+            // It may have deleted the session of a new membership.
+            (Step::Remove, Some(Phase::Joining | Phase::Active)) => Some(Step::Store(Phase::Joining)),
+            // It may have created a session after the record was removed.
+            (Step::Store(Phase::Active | Phase::Draining), None) => Some(Step::Store(Phase::Ending)),
+            (Step::Remove | Step::Store(_), _) => None,
+        }
+    }
+
+    /// Whether the next step waits for a change of its subscriptions.
+    pub const fn awaits_subscription(self) -> bool {
+        matches!(
+            (self.choice, self.phase),
+            (Choice::Selected, Some(Phase::Joining)) | (Choice::Excluded, Some(Phase::Leaving))
+        )
+    }
+
+    /// Whether the next step waits for its backlog.
+    pub const fn awaits_backlog(self) -> bool {
+        matches!((self.choice, self.phase), (Choice::Excluded, Some(Phase::Draining)))
+    }
+
     /// Whether some node should run the connector for this tenant.
     pub const fn runs(self) -> bool {
         matches!(self.choice, Choice::Selected | Choice::Excluded)
             && !matches!(self.phase, None | Some(Phase::Ending))
     }
 
-    /// Whether the connector takes exactly the messages that it should, and has no step left but to deliver them.
-    pub const fn is_settled(self) -> bool {
-        let is_leaving = matches!((self.choice, self.phase), (Choice::Excluded, Some(Phase::Leaving)));
-        self.next_step().is_none() && !self.is_missing() && !is_leaving
+    /// Whether the reader takes exactly the messages that it should, and has no step left but to deliver them.
+    pub fn is_settled(self) -> bool {
+        self.next_step().is_none() && !self.awaits_subscription()
     }
 
-    /// Whether the connector should get the tenant's messages, but could still miss one.
+    /// Whether the reader should get the tenant's messages, but could still miss one.
     pub const fn is_missing(self) -> bool {
         matches!(self.choice, Choice::Selected) && !matches!(self.phase, Some(Phase::Active))
     }

@@ -4,6 +4,7 @@
 mod alarms;
 mod cluster;
 mod ownership;
+mod readers;
 mod restores;
 mod tenants;
 
@@ -20,6 +21,8 @@ pub enum Job {
     Alarms,
     /// The restore of a tenant into a running broker.
     Restores,
+    /// A tenant that joins and leaves a service or shared connector.
+    Readers,
 }
 
 /// Coverage points that the tests' seeds must reach.
@@ -41,6 +44,8 @@ pub const COVERAGE: &[&str] = &[
     "an alarm was superseded",
     "a deleted tenant's alarm was cleared",
     "a crash lost waiting alarm events",
+    "a tenant returned while it drained",
+    "a late step of a membership was repaired",
     "a second restore was refused",
     "an interrupted restore was repeated",
     "a running restore was replaced",
@@ -60,7 +65,7 @@ pub struct Report {
 
 impl Job {
     /// All of them.
-    pub const ALL: [Job; 4] = [Job::Tenants, Job::Ownership, Job::Alarms, Job::Restores];
+    pub const ALL: [Job; 5] = [Job::Tenants, Job::Ownership, Job::Alarms, Job::Restores, Job::Readers];
 
     /// Runs one seed, on a single node or on up to four edges.
     #[must_use]
@@ -70,6 +75,7 @@ impl Job {
             Job::Ownership => cluster::run(ownership::Connectors::new(seed)),
             Job::Alarms => cluster::run(alarms::Chat::new(seed)),
             Job::Restores => cluster::run(restores::Restores::new(seed)),
+            Job::Readers => cluster::run(readers::Readers::new(seed)),
         }
     }
 }

@@ -44,8 +44,7 @@ impl World {
     /// Starts a relay for all tenants, which are named by their numbers, and subscribes. Returns its number and output.
     fn join(&mut self, properties: &[Property<'_>]) -> (u64, Vec<u8>) {
         let relay = self.connect(V5, properties, 5_000);
-        let tenant =
-            |number: u32| Tenant { id: TenantId(number), name: number.to_string().into(), erasure_number: 0 };
+        let tenant = |number: u32| Tenant::selected(TenantId(number), &number.to_string());
         let tenants = Vec::from_iter((0..self.devices.len() as u32).map(tenant));
         let now = self.node.now.mono;
         self.relay(relay).set_tenants(now, &tenants);

@@ -152,11 +152,12 @@ impl Scenario {
     }
 
     fn announce_tenants(&mut self) {
-        let tenants = Vec::from_iter(self.oracle.selected.iter().map(|(name, id)| Tenant {
-            id: *id,
-            name: name.as_str().into(),
-            erasure_number: self.erasures,
-        }));
+        let tenants = Vec::from_iter(
+            self.oracle
+                .selected
+                .iter()
+                .map(|(name, id)| Tenant { erasure_number: self.erasures, ..Tenant::selected(*id, name) }),
+        );
         for relay in self.world.relays.values_mut() {
             relay.set_tenants(self.world.node.now.mono, &tenants);
         }

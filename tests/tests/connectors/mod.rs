@@ -18,6 +18,7 @@ mod rejections;
 mod route_changes;
 mod runs;
 mod shared_admin;
+mod shared_changes;
 mod shared_crashes;
 mod shared_formats;
 mod shared_joining;

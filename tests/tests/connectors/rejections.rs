@@ -8,6 +8,7 @@ use mast_tests::http::{Response, Server};
 use mast_tests::postgres::Postgres;
 use mast_tests::{Api, Broker};
 use serde_json::{Value, json};
+use std::collections::BTreeSet;
 
 #[test]
 fn a_target_that_rejects_everything_raises_an_alarm_and_gets_the_backlog_later() {
@@ -54,20 +55,41 @@ fn dead_letters_that_are_rejected_again_do_not_block_the_backlog() {
 }
 
 #[test]
-fn dead_letters_are_not_billed_and_those_that_overflow_are_the_connectors_drops() {
+fn a_connector_whose_dead_letters_are_full_keeps_its_backlog() {
+    for (limit, is_by_size) in [("max_messages = 20", false), ("max_bytes = '4KiB'", true)] {
+        for broker in node_and_cluster(&format!("[offline]\n{limit}")).take(if is_by_size { 1 } else { 2 }) {
+            let server = Server::start(|_| Response::ok(""));
+            let api = Api::bootstrap(&broker);
+            create(&api, json!({ "url": [server.url("/")], "topics": ["t"], "where": "payload.missing" }));
+            send_numbers(&broker, 50, |_| "t".into());
+            broker.until("the connector to stop", || {
+                let view = api.get(PATH).ok();
+                let [kept, backlog] = ["dead_letters", "backlog"].map(|key| view[key].as_u64().unwrap_or(0));
+                let is_full = view["last_error"].to_string().contains("dead letters are full");
+                is_full && kept + backlog == 50 && if is_by_size { kept < 20 } else { kept == 20 }
+            });
+            sh(&broker, "mast connector set c where=; mast connector resend c");
+            broker.until("all messages", || {
+                let requests = server.seen();
+                let all = requests.iter().flat_map(|request| envelopes(&request.body));
+                BTreeSet::from_iter(all.map(|envelope| envelope["payload"].to_string())).len() == 50
+            });
+            assert_eq!(api.get(PATH).ok()["dropped"], 0);
+        }
+    }
+}
+
+#[test]
+fn dead_letters_are_not_billed_and_a_purge_makes_room_for_more() {
     let server = Server::start(|_| Response::ok(""));
     let broker = Broker::with("[offline]\nmax_messages = 20");
     let api = Api::bootstrap(&broker);
     create(&api, json!({ "url": [server.url("/")], "topics": ["t"], "where": "payload.missing" }));
-    send_numbers(&broker, 50, |_| "t".into());
-    until_counts(&broker, &api, 0, 50);
-    broker.until("the published messages", || broker.metric_sum("mast_tenant_publish_total") == 50.0);
-
-    broker.until("the drops", || {
-        let view = api.get(PATH).ok();
-        let [kept, dropped] = ["dead_letters", "dropped"].map(|key| view[key].as_u64().expect("a count"));
-        dropped > 0 && kept + dropped == 50
-    });
+    send_numbers(&broker, 30, |_| "t".into());
+    broker.until("20 dead letters", || api.get(PATH).ok()["dead_letters"] == 20);
+    sh(&broker, "mast connector purge c");
+    until_counts(&broker, &api, 0, 30);
+    broker.until("the published messages", || broker.metric_sum("mast_tenant_publish_total") == 30.0);
 }
 
 #[test]

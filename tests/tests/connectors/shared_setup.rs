@@ -74,16 +74,19 @@ impl Deployment {
     }
 
     pub fn configure(&self, config: &str) {
+        (0..self.nodes.len()).for_each(|index| self.configure_node(index, config));
+    }
+
+    pub fn configure_node(&self, index: usize, config: &str) {
         let cluster = self.servers.as_ref().map_or_else(String::new, |servers| {
             format!("[cluster]\nrole = 'edge'\nnats = '{}'\nreplicas = 1\nlease = '5s'\n", servers.urls()[0])
         });
         let secret = self.secret.path().display();
-        for (node, name) in self.nodes.iter().zip(["a", "b"]) {
-            node.configure(&format!(
-                "[jwt]\nalgorithms = ['HS256']\nsecret_file = '{secret}'\n\
-                 [node]\nname = '{name}'\nshards = 2\n{cluster}{config}\n"
-            ));
-        }
+        let name = ["a", "b"][index];
+        self.nodes[index].configure(&format!(
+            "[jwt]\nalgorithms = ['HS256']\nsecret_file = '{secret}'\n\
+             [node]\nname = '{name}'\nshards = 2\n{cluster}{config}\n"
+        ));
     }
 
     pub fn launch(&mut self) {

@@ -13,6 +13,7 @@ mod limits;
 mod ownership;
 mod references;
 mod removal;
+mod service_changes;
 mod services;
 mod shard_time;
 mod side_effects;

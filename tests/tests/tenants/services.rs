@@ -10,16 +10,16 @@ use mast_tests::ws::{self, Ws};
 use mast_tests::{Api, Broker, Client, Connect};
 use serde_json::{Value, json};
 
-const LISTENER: &str = "[listener.main]\nbind = ['{ip}']\nport = 1883\nservices = true\n";
-const USER: &str = "_global:backend";
-const SECRET: &str = "mast_0123456789abcdefghijklmnopqrstuvwxyz";
+pub const LISTENER: &str = "[listener.main]\nbind = ['{ip}']\nport = 1883\nservices = true\n";
+pub const USER: &str = "_global:backend";
+pub const SECRET: &str = "mast_0123456789abcdefghijklmnopqrstuvwxyz";
 
-fn add_tenant(api: &Api, name: &str, plan: Option<&str>) {
+pub fn add_tenant(api: &Api, name: &str, plan: Option<&str>) {
     api.post("/api/v1/tenants", &json!({ "name": name, "plan": plan })).ok();
     api.post(&format!("/api/v1/tenants/{name}/users"), &json!({ "name": "dev", "password": "pw" })).ok();
 }
 
-fn device(broker: &Broker, tenant: &str) -> Client {
+pub fn device(broker: &Broker, tenant: &str) -> Client {
     Connect::v5("").login(&format!("{tenant}:dev"), "pw").open(broker)
 }
 
@@ -30,7 +30,7 @@ fn secret_of(api: &Api, arguments: &str) -> String {
 }
 
 /// Creates the tenant acme with the plan pro, the tenant other without one, and a service for that plan. Returns its secret.
-fn set_up(api: &Api) -> String {
+pub fn set_up(api: &Api) -> String {
     api.run(&["plan", "create", "pro"]);
     add_tenant(api, "acme", Some("pro"));
     add_tenant(api, "other", None);
@@ -49,7 +49,7 @@ fn replica(broker: &Broker, secret: &str) -> Client {
     subscribed(Connect::v5("").login(USER, secret).open(broker))
 }
 
-fn assert_next(client: &mut Client, topic: &str, payload: &str) {
+pub fn assert_next(client: &mut Client, topic: &str, payload: &str) {
     let message = client.message();
     assert_eq!((message.topic.as_str(), message.text()), (topic, payload));
 }
@@ -134,7 +134,6 @@ fn tenants_come_and_go_and_a_reused_name_inherits_nothing() {
         assert!(backend.publish("acme/cmd/1", "while suspended", 1) < 0x80);
         api.run(&["tenant", "resume", "acme"]);
         backend.disconnect();
-        device(&broker, "acme").publish("tele/1", "dropped", 1);
         api.patch("/api/v1/tenants/acme", &json!({ "plan": null })).ok();
         let mut backend = replica(&broker, &secret);
         assert_eq!(backend.publish("acme/cmd/1", "x", 1), 0x87);
@@ -142,7 +141,6 @@ fn tenants_come_and_go_and_a_reused_name_inherits_nothing() {
         api.patch("/api/v1/tenants/acme", &json!({ "plan": "pro" })).ok();
         device(&broker, "acme").publish("tele/1", "again", 1);
         assert_next(&mut backend, "acme/tele/1", "again");
-        broker.until("the counted drop", || api.get("/api/v1/tenants/acme/drops").text.contains("purged"));
     }
 }
 

@@ -216,7 +216,7 @@ impl Bridge {
 
     fn describe(&mut self, delivery: &Delivery, limits: Limits) -> (Message, Option<Outcome>) {
         let publish = delivery.publish();
-        let (topic, qos) = (publish.topic, self.options.routes.outbound_qos(publish.topic));
+        let (topic, qos) = (publish.topic, self.options.routes.outbound_qos(&publish));
         let key = foldhash::fast::FixedState::with_seed(0).hash_one(topic) as u32;
         let message = Message {
             expires: delivery.expires_at(),
@@ -237,7 +237,7 @@ impl Bridge {
 
     fn send_delivery(&mut self, now: Mono, delivery: &Delivery, limits: Limits) -> Result<u16, &'static str> {
         let original = delivery.publish();
-        let (topic, qos) = self.options.routes.to_remote(original.topic).ok_or("it has no route")?;
+        let (topic, qos) = self.options.routes.forward(&original).ok_or("it has no route")?;
         let is_v5 = self.options.version.is_v5();
         let mut props = if is_v5 { forwarded(original.props, delivery.expiry(now)) } else { PropsBuf::new() };
         if is_v5 && let Some(mark) = self.loops.mark_for(now, &original) {

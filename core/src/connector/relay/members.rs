@@ -2,16 +2,15 @@
 
 use super::grants::Grants;
 use super::links::{LinkId, Links, Role};
-use super::subscriptions::{ALL_TENANTS, Filter, Subscriptions};
+use super::subscriptions::{ALL_TENANTS, Subscriptions};
+use super::tenant::Tenant;
 use crate::codec::{FiltersBuf, NamesBuf, Packet, Property, Props, SubOptions, Subscribe, Unsubscribe};
 use crate::connector::next_id;
-use crate::declared::service_group;
 use crate::ids::TenantId;
 use crate::message::QoS;
 use crate::time::Mono;
 use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
-use alloc::format;
 use alloc::string::String;
 use alloc::vec;
 use alloc::vec::Vec;
@@ -25,17 +24,6 @@ const RESPONSE_TIMEOUT_MS: u64 = 30_000;
 const MIN_RETRY_MS: u64 = 100;
 /// Also the pause before a refused filter is sent again.
 const MAX_RETRY_MS: u64 = 5_000;
-
-/// A tenant that a service's selector names.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Tenant {
-    /// A tenant that reuses a name has another ID.
-    pub id: TenantId,
-    /// The first level of its topics.
-    pub name: Box<str>,
-    /// The number of its latest erasure. When this changes, its messages are read again.
-    pub erasure_number: u64,
-}
 
 #[derive(Debug)]
 struct Connection {
@@ -76,46 +64,55 @@ pub(super) struct Wanted<'a> {
 }
 
 impl Wanted<'_> {
-    fn internal_filter(&self, inner: &str) -> String {
-        if self.grants.is_durable(inner) {
-            format!("$share/{}/{inner}", service_group(self.service, inner))
-        } else {
-            inner.into()
-        }
+    pub fn internal_filter(&self, tenant: &Tenant, inner: &str) -> Option<String> {
+        tenant.internal_filter(self.service, self.grants, inner)
     }
 }
 
 impl Connection {
-    /// Sends SUBSCRIBE, unless the backend no longer wants the filter in this tenant.
-    fn subscribe(&mut self, now: Mono, links: &mut Links, wanted: &Wanted<'_>, filter: Filter<'_>) {
-        let own = wanted.subscriptions.of_tenant(filter.tenant).filter(|(inner, _)| *inner == filter.inner);
+    /// Sends SUBSCRIBE, unless the backend no longer wants the filter or it gets nothing in this tenant.
+    fn subscribe(&mut self, now: Mono, links: &mut Links, wanted: &Wanted<'_>, tenant: &Tenant, inner: &str) {
+        let own = wanted.subscriptions.of_tenant(&tenant.name).filter(|(other, _)| *other == inner);
         let Some((_, subscription)) = own.last() else { return };
+        let Some(internal) = wanted.internal_filter(tenant, inner) else { return };
         // The relay itself applies the QoS and No Local.
         let options = SubOptions { qos: QoS::AtLeastOnce, no_local: false, ..subscription.options };
         let mut filters = FiltersBuf::new();
-        filters.push(&wanted.internal_filter(filter.inner), options).unwrap_or_default();
+        filters.push(&internal, options).unwrap_or_default();
         self.last_id = next_id(self.last_id);
         if self.requests.is_empty() {
             self.due = now.after_millis(RESPONSE_TIMEOUT_MS);
         }
-        self.requests.insert(self.last_id, filter.inner.into());
+        self.requests.insert(self.last_id, inner.into());
         let packet =
             Subscribe { packet_id: self.last_id, props: Props::EMPTY, filters: filters.as_filters() };
         links.send(self.link, &Packet::Subscribe(packet));
     }
 }
 
+/// What a publish needs to know about the tenant that it names.
+#[derive(Debug)]
+struct Named {
+    id: TenantId,
+    is_selected: bool,
+}
+
 #[derive(Debug, Default)]
 pub(super) struct Members {
     all: BTreeMap<TenantId, Member>,
-    ids: BTreeMap<Box<str>, TenantId>,
+    ids: BTreeMap<Box<str>, Named>,
     queued: VecDeque<TenantId>,
     connecting: BTreeSet<TenantId>,
 }
 
 impl Members {
-    pub fn id_of(&self, name: &str) -> Option<TenantId> {
-        self.ids.get(name).copied()
+    fn id_of(&self, name: &str) -> Option<TenantId> {
+        self.ids.get(name).map(|known| known.id)
+    }
+
+    /// The tenant of this name, unless the service only has a backlog there.
+    pub fn selected_id(&self, name: &str) -> Option<TenantId> {
+        self.ids.get(name).filter(|known| known.is_selected).map(|known| known.id)
     }
 
     pub fn tenant(&self, id: TenantId) -> Option<&Tenant> {
@@ -138,16 +135,22 @@ impl Members {
         }
     }
 
-    /// Adds a tenant, or notes its erasure number.
+    /// Adds or updates a tenant. The link of one that has changed must be closed first.
     pub fn insert(&mut self, tenant: &Tenant, subscriptions: &Subscriptions) {
+        self.ids.insert(tenant.name.clone(), Named { id: tenant.id, is_selected: tenant.is_selected });
         if let Some(member) = self.all.get_mut(&tenant.id) {
-            member.tenant.erasure_number = tenant.erasure_number;
+            if member.tenant != *tenant {
+                member.tenant = tenant.clone();
+                if matches!(member.state, State::Unused) {
+                    member.state = State::Queued;
+                    self.queued.push_back(tenant.id);
+                }
+            }
             return;
         }
         let is_wanted = subscriptions.of_tenant(&tenant.name).next().is_some();
         let state = if is_wanted { State::Queued } else { State::Unused };
         self.queued.extend(is_wanted.then_some(tenant.id));
-        self.ids.insert(tenant.name.clone(), tenant.id);
         self.all.insert(tenant.id, Member { tenant: tenant.clone(), state, retry_ms: MIN_RETRY_MS });
     }
 
@@ -170,9 +173,12 @@ impl Members {
         inner: &str,
     ) -> bool {
         let Some(member) = self.all.get_mut(&id) else { return false };
+        if wanted.internal_filter(&member.tenant, inner).is_none() {
+            return false;
+        }
         match &mut member.state {
             State::Open(connection) => {
-                connection.subscribe(now, links, wanted, Filter { tenant: &member.tenant.name, inner });
+                connection.subscribe(now, links, wanted, &member.tenant, inner);
             }
             State::Unused => {
                 member.state = State::Queued;
@@ -184,16 +190,18 @@ impl Members {
         true
     }
 
-    /// Ends a subscription in a tenant, unless another of the backend's has the same inner filter.
+    /// Ends a subscription in a tenant, unless another of the backend's needs it.
     pub fn unsubscribe(&mut self, links: &mut Links, wanted: &Wanted<'_>, id: TenantId, inner: &str) {
         let Some(Member { tenant, state: State::Open(connection), .. }) = self.all.get_mut(&id) else {
             return;
         };
-        if wanted.subscriptions.of_tenant(&tenant.name).any(|(other, _)| other == inner) {
+        let Some(internal) = wanted.internal_filter(tenant, inner) else { return };
+        let mut others = wanted.subscriptions.of_tenant(&tenant.name);
+        if others.any(|(other, _)| wanted.internal_filter(tenant, other).as_ref() == Some(&internal)) {
             return;
         }
         let mut names = NamesBuf::new();
-        names.push(&wanted.internal_filter(inner)).unwrap_or_default();
+        names.push(&internal).unwrap_or_default();
         connection.last_id = next_id(connection.last_id);
         let packet =
             Unsubscribe { packet_id: connection.last_id, props: Props::EMPTY, filters: names.as_names() };
@@ -213,8 +221,10 @@ impl Members {
             && let Some(id) = self.queued.pop_front()
         {
             let Some(member) = self.all.get_mut(&id) else { continue };
-            let tenant = &*member.tenant.name;
-            let filters = BTreeSet::from_iter(wanted.subscriptions.of_tenant(tenant).map(|(inner, _)| inner));
+            let tenant = &member.tenant;
+            let mut filters =
+                BTreeSet::from_iter(wanted.subscriptions.of_tenant(&tenant.name).map(|(inner, _)| inner));
+            filters.retain(|inner| wanted.internal_filter(tenant, inner).is_some());
             if filters.is_empty() {
                 member.state = State::Unused;
                 unused.push(id);
@@ -231,7 +241,7 @@ impl Members {
                 retry_at: now,
             };
             for inner in filters {
-                connection.subscribe(now, links, wanted, Filter { tenant, inner });
+                connection.subscribe(now, links, wanted, tenant, inner);
             }
             member.state = State::Open(connection);
             self.connecting.insert(id);
@@ -291,12 +301,7 @@ impl Members {
                 }
                 State::Open(connection) if now >= connection.retry_at => {
                     for inner in core::mem::take(&mut connection.refused) {
-                        connection.subscribe(
-                            now,
-                            links,
-                            wanted,
-                            Filter { tenant: &member.tenant.name, inner: &inner },
-                        );
+                        connection.subscribe(now, links, wanted, &member.tenant, &inner);
                     }
                 }
                 State::Unused | State::Queued | State::Open(_) | State::Failed { .. } => {}

@@ -15,10 +15,11 @@ mod members;
 mod publishes;
 mod requests;
 mod subscriptions;
+mod tenant;
 
 pub use grants::Grants;
 pub use links::{Action, LinkId};
-pub use members::Tenant;
+pub use tenant::Tenant;
 
 use self::backend::{Backend, Source};
 use self::crossing::Outbound;
@@ -171,7 +172,7 @@ impl Relay {
         relay
     }
 
-    /// Replaces the selected tenants, whose names must differ. Nothing more is sent to or from one that has left.
+    /// Replaces the tenants, whose names must differ. Nothing more is sent to or from one that is missing.
     pub fn set_tenants(&mut self, now: Mono, tenants: &[Tenant]) {
         if self.end().is_some() {
             return;
@@ -185,10 +186,7 @@ impl Relay {
             self.settled(id);
         }
         for tenant in tenants {
-            if self
-                .members
-                .tenant(tenant.id)
-                .is_some_and(|known| known.erasure_number != tenant.erasure_number)
+            if self.members.tenant(tenant.id).is_some_and(|known| known != tenant)
                 && let Some(link) = self.members.link_of(tenant.id)
             {
                 self.drop_link(now, link);
@@ -496,9 +494,10 @@ impl Relay {
         received_at: Mono,
     ) -> Option<Reason> {
         let (id, _) = self.links.owner(source.link)?;
-        let tenant = &*self.members.tenant(id)?.name;
+        let member = self.members.tenant(id)?;
+        let tenant = &*member.name;
         // The link has subscribed only within the grants, so this is a second line of defence.
-        if !self.options.grants.may_receive(publish.topic) {
+        if !member.may_receive(&self.options.grants, publish.topic) {
             return Some(Reason::NOT_AUTHORIZED);
         }
         let (_, has_origin) = message_id::decode(publish.props.subscription_ids());

@@ -81,7 +81,7 @@ impl Relay {
         }
         let inbound = Inbound::parse(name, publish.props)
             .filter(|inbound| self.options.grants.may_publish(inbound.topic));
-        let target = inbound.and_then(|inbound| Some((self.members.id_of(inbound.tenant)?, inbound)));
+        let target = inbound.and_then(|inbound| Some((self.members.selected_id(inbound.tenant)?, inbound)));
         let Some((tenant, inbound)) = target else {
             self.counts.refused += 1;
             self.publishes.refuse(publish, Reason::NOT_AUTHORIZED);
@@ -119,8 +119,15 @@ impl Relay {
             return Filter::parse(text).ok_or(Reason::NOT_AUTHORIZED);
         }
         let filter = Filter::parse(text).ok_or(Reason::NOT_AUTHORIZED)?;
-        let is_selected = filter.tenant == ALL_TENANTS || self.members.id_of(filter.tenant).is_some();
-        if is_selected && self.options.grants.may_subscribe(filter.inner) {
+        let wanted = Wanted::of(&self.options, &self.subscriptions);
+        let is_served = |id| {
+            self.members
+                .tenant(id)
+                .is_some_and(|tenant| wanted.internal_filter(tenant, filter.inner).is_some())
+        };
+        let is_granted_in_all =
+            filter.tenant == ALL_TENANTS && self.options.grants.may_subscribe(filter.inner);
+        if is_granted_in_all || self.members.chosen_by(filter.tenant).into_iter().any(is_served) {
             Ok(filter)
         } else {
             Err(Reason::NOT_AUTHORIZED)

@@ -99,7 +99,8 @@ impl Subscriptions {
         if found.is_some() || is_withheld {
             return found;
         }
-        // It was on its way when the backend unsubscribed [MQTT-3.10.4-3]. Its group would never send it again.
+        // It is from a former, wider group, or was on its way when the backend unsubscribed [MQTT-3.10.4-3]. Its group would never
+        // send it again.
         Some(Matched { qos: QoS::AtLeastOnce, ids: SmallVec::new() })
     }
 }

@@ -2,6 +2,8 @@
 //!
 //! They are published to the connector's dead-letter topic, and to a reserved topic on which an offline session collects
 //! them. To send one again, that session publishes it to a second reserved topic, to which the connector subscribes.
+//!
+//! While that session is full, a rejected message stays at the front of the backlog.
 
 use super::{Awaited, Delivery, Session, SessionError, forwarded, subscription_options};
 use crate::codec::{Packet, Place, Property, Props, PropsBuf, Publish, Reason, Version};
@@ -20,6 +22,9 @@ use alloc::vec::Vec;
 const CHECK_INTERVAL_MS: u64 = 3_600_000;
 /// The same after it was refused.
 const REFUSED_INTERVAL_MS: u64 = 60_000;
+
+/// About what the properties of a dead letter add to its message, besides the reason.
+const FIELD_BYTES: usize = 256;
 
 /// What a dead letter says about its message.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -136,6 +141,23 @@ impl<'a> DeadLetter<'a> {
     }
 }
 
+/// How much more the collecting session takes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Room {
+    /// The number of dead letters.
+    pub messages: u64,
+    /// Their size. The last one may exceed it.
+    pub bytes: u64,
+}
+
+impl Room {
+    /// Whether no dead letter fits.
+    #[must_use]
+    pub const fn is_used_up(self) -> bool {
+        self.messages == 0 || self.bytes == 0
+    }
+}
+
 /// Whether the collecting session exists.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 enum Collector {
@@ -145,10 +167,11 @@ enum Collector {
     Unchecked,
     /// A message waits until the connector has subscribed to the retry topic.
     Subscribing,
-    /// A message waits until the caller has created the session.
+    /// A message waits until the caller has created the session, and found room in it.
     Wanted,
     Checked {
-        exists: bool,
+        /// `None` if the session was refused.
+        room: Option<Room>,
         until: Mono,
     },
 }
@@ -175,7 +198,7 @@ impl DeadLetters {
         let is_retry_topic = filter == self.retry_topic;
         if is_retry_topic && self.collector == Collector::Subscribing {
             let refused =
-                Collector::Checked { exists: false, until: self.clock.1.after_millis(REFUSED_INTERVAL_MS) };
+                Collector::Checked { room: None, until: self.clock.1.after_millis(REFUSED_INTERVAL_MS) };
             self.collector = if code.is_error() { refused } else { Collector::Wanted };
         }
         is_retry_topic && !filter.ends_with(SIDE_QUEUE_SUFFIX)
@@ -239,17 +262,19 @@ impl Session {
         };
     }
 
-    /// Whether a dead letter waits for a session that subscribes to [`DeadLetter::queue_topic`].
+    /// Whether a dead letter waits for room in a session that subscribes to [`DeadLetter::queue_topic`]. The earlier ones are
+    /// stored by then.
     #[must_use]
     pub fn wants_collector(&self) -> bool {
         self.dead_letters.collector == Collector::Wanted
+            && !self.awaited.iter().any(|awaited| matches!(awaited, Awaited::DeadLetter(_)))
     }
 
-    /// Reports whether that session exists, or was refused.
-    pub fn collector_checked(&mut self, exists: bool) {
-        let interval = if exists { CHECK_INTERVAL_MS } else { REFUSED_INTERVAL_MS };
+    /// Reports the room in that session, or `None` if it was refused.
+    pub fn collector_checked(&mut self, room: Option<Room>) {
+        let interval = if room.is_some() { CHECK_INTERVAL_MS } else { REFUSED_INTERVAL_MS };
         self.dead_letters.collector =
-            Collector::Checked { exists, until: self.dead_letters.clock.1.after_millis(interval) };
+            Collector::Checked { room, until: self.dead_letters.clock.1.after_millis(interval) };
         self.settle();
     }
 
@@ -264,6 +289,11 @@ impl Session {
             self.dead_letters.collector = Collector::Subscribing;
             self.subscribe_to_returns();
         }
+        if matches!(self.dead_letters.collector, Collector::Checked { room: Some(room), .. } if room.is_used_up())
+        {
+            self.dead_letters.collector = Collector::Wanted;
+            self.has_news = true;
+        }
         matches!(self.dead_letters.collector, Collector::Off | Collector::Checked { .. })
     }
 
@@ -274,7 +304,12 @@ impl Session {
         let (topic, retain, time) =
             (original.topic, original.retain, Wall(start.wall.0 + now.micros_since(start.mono) / 1000));
         let (id, origin) = (delivery.id(), delivery.origin());
-        let is_collected = matches!(self.dead_letters.collector, Collector::Checked { exists: true, .. });
+        let mut is_collected = false;
+        if let Collector::Checked { room: Some(room), .. } = &mut self.dead_letters.collector {
+            room.messages = room.messages.saturating_sub(1);
+            room.bytes = room.bytes.saturating_sub((delivery.size() + why.len() + FIELD_BYTES) as u64);
+            is_collected = true;
+        }
         let queue = is_collected.then(|| DeadLetter::queue_topic(&self.dead_letters.connector));
         let topics = Vec::from_iter(queue.into_iter().chain(self.options.dead_letter_topic.clone()));
         let mut is_sent = false;

@@ -3,7 +3,9 @@
 use super::{Awaited, Delivery, Session, SessionError, SessionOptions};
 use crate::codec::{self, PacketType, Property, PropsBuf};
 use crate::conn::flow_control::{METHOD, WindowUpdate};
+use crate::connector::Routes;
 use crate::time::Mono;
+use crate::topic;
 use alloc::vec::Vec;
 use bytes::{Buf, Bytes, BytesMut};
 
@@ -23,13 +25,30 @@ pub(super) struct Flow {
     grown_window: u16,
     unwritten: usize,
     finished: u64,
-    /// See [`Session::stop_collecting`].
-    ignores_qos0: bool,
+    /// After [`Session::stop_collecting`], the only routes whose QoS 0 messages are wanted.
+    qos0_routes: Option<Routes>,
+}
+
+/// The topic of the PUBLISH at the start of `input`, once it has arrived.
+fn topic_of(input: &[u8]) -> Option<&str> {
+    let length_bytes = input.get(1..)?.iter().position(|byte| byte & 0x80 == 0)? + 1;
+    let (length, rest) = input.get(1 + length_bytes..)?.split_first_chunk()?;
+    core::str::from_utf8(rest.get(..usize::from(u16::from_be_bytes(*length)))?).ok()
 }
 
 impl Flow {
-    pub const fn ignore_qos0(&mut self) {
-        self.ignores_qos0 = true;
+    pub fn limit_qos0_to(&mut self, routes: Routes) {
+        self.qos0_routes = Some(routes);
+    }
+
+    /// Whether the QoS 0 message at the start of `input` is from a filter that has stopped collecting.
+    fn ignores_qos0(&self, input: &[u8]) -> bool {
+        let Some(routes) = &self.qos0_routes else { return false };
+        let mut filters = routes.local_filters();
+        match topic_of(input) {
+            Some(name) => !filters.any(|filter| topic::matches(filter, name)),
+            None => filters.next().is_none(),
+        }
     }
 
     pub const fn unwritten(&self) -> usize {
@@ -234,7 +253,7 @@ impl Session {
                 {
                     self.flow.discarding = message.packet_bytes;
                 }
-                Some(message) if !message.is_stored && self.flow.ignores_qos0 => {
+                Some(message) if !message.is_stored && self.flow.ignores_qos0(input) => {
                     self.flow.discarding = message.packet_bytes;
                 }
                 message => return message.is_none_or(|message| self.has_room_for(message)),

@@ -1,10 +1,10 @@
 //! Changes a connector's subscriptions, one request at a time.
 
+use super::routes::recorded_route;
 use super::{Retained, SUBSCRIPTION_ID, Session, SessionError, subscription_options};
 use crate::codec::{
     FiltersBuf, NamesBuf, Packet, Props, Reason, SubOptions, Subscribe, Unsubscribe, Version,
 };
-use crate::message::QoS;
 use crate::time::Mono;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
@@ -24,16 +24,6 @@ impl Session {
         let removed = existing.iter().filter(|filter| !wanted.contains(filter));
         self.changes.extend(removed.map(|filter| (filter.to_string(), None)));
         self.send_change();
-    }
-
-    /// Keeps the backlog of these filters, but takes no later message. Unsubscribing would discard the backlog, so it lowers
-    /// them to QoS 0, which the broker applies from its current position in the log, and ignores all that arrives at QoS 0.
-    pub fn stop_collecting(&mut self, filters: &[&str]) {
-        self.flow.ignore_qos0();
-        let options = SubOptions { qos: QoS::AtMostOnce, ..subscription_options(2) };
-        for filter in filters {
-            self.change(filter.to_string(), Some(options));
-        }
     }
 
     /// Whether a new subscription has asked for the retained messages, and none has been sent yet.
@@ -125,8 +115,9 @@ impl Session {
         let changes = Vec::from_iter(self.changes.drain(..codes.len()));
         self.send_change();
         for ((filter, _), code) in changes.into_iter().zip(codes.iter().copied().map(Reason)) {
-            let is_optional =
-                self.dead_letters.subscribed(&filter, code) || self.slot_recorded(now, &filter, code);
+            let is_optional = self.dead_letters.subscribed(&filter, code)
+                || self.slot_recorded(now, &filter, code)
+                || recorded_route(&filter).is_some();
             if !is_optional && code.is_error() {
                 return Err(SessionError::Filter(filter, code));
             }

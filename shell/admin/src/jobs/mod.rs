@@ -12,7 +12,6 @@ pub(crate) mod memberships;
 pub(crate) mod plans;
 pub mod restore;
 pub mod s3;
-pub(crate) mod service_groups;
 pub mod tenant_changes;
 pub mod tenant_deletion;
 pub mod unloaded_tenants;

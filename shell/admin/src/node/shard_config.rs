@@ -3,6 +3,7 @@
 use crate::Admin;
 use crate::objects::restores::RestoreObject;
 use crate::objects::services::Phase;
+use crate::objects::shared_connectors::MemberObject;
 use crate::state::Kind;
 use crate::state::State;
 use mast_base::model::declared::StreamObject;
@@ -11,7 +12,9 @@ use mast_base::model::erasure::ErasureObject;
 use mast_base::model::problem::Problem;
 use mast_base::sync::lock;
 use mast_config::Config;
+use mast_config::connector::shared::marked_name;
 use mast_core::config::ShardConfig;
+use mast_core::connector::CONNECTOR_PREFIX;
 use mast_core::declared::StreamPolicy;
 use mast_core::ids::NodeId;
 use mast_core::policy::{History, ServicePolicy, TenantPolicies, TenantPolicy};
@@ -38,6 +41,8 @@ pub struct Sources {
 pub(crate) struct ConnectorNeeds {
     /// The tenants and filters whose QoS 0 messages are stored.
     pub qos0_filters: Vec<(String, String)>,
+    /// The same for those that are also queued for offline clients.
+    pub queued_qos0_filters: Vec<(String, String)>,
     /// By tenant, the bits of the wanted client events.
     pub client_events: BTreeMap<String, u8>,
 }
@@ -94,6 +99,9 @@ impl Inputs {
             }
         };
         for (tenant, filter) in &self.connectors.qos0_filters {
+            edit(tenant, &|policy| policy.history_qos0.insert(filter));
+        }
+        for (tenant, filter) in &self.connectors.queued_qos0_filters {
             edit(tenant, &|policy| policy.queued_qos0.insert(filter));
         }
         for (tenant, kinds) in &self.connectors.client_events {
@@ -108,7 +116,17 @@ impl Inputs {
         for group in state.service_groups().filter(|group| group.phase != Phase::Ending) {
             let Some(service) = state.service(&group.service) else { continue };
             let declared = service.group(&group.tenant, &group.filter);
-            edit(&group.tenant, &|policy| policy.declare_group(&declared.name, declared.policy()));
+            edit(&group.tenant, &|policy| {
+                policy.declare_group(&declared.name, declared.policy());
+                group.gaps.iter().for_each(|gap| policy.add_gap(&declared.name, gap));
+            });
+        }
+        for member in MemberObject::table(state).values().map(|stored| &stored.value) {
+            // Until the gap ends, its lowered subscriptions keep it from collecting.
+            for gap in member.gaps.iter().filter(|gap| gap.end.is_some()) {
+                let session = format!("{CONNECTOR_PREFIX}{}", marked_name(&member.connector));
+                edit(&member.tenant, &|policy| policy.add_gap(&session, gap.clone()));
+            }
         }
         for tenant in config.declared.presence.iter().chain(state.presence.keys().flatten()) {
             edit(tenant, &|policy| policy.presence = true);

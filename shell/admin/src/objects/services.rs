@@ -1,5 +1,6 @@
 //! The stored form of services, and of their groups in each tenant. See docs/services.md.
 
+use super::shared_connectors::StoredSelector;
 use mast_base::model::declared::GroupObject;
 use mast_base::model::records::Object;
 use mast_config::given::Settings;
@@ -8,18 +9,13 @@ use mast_config::selector::Selector;
 use mast_config::service::Service;
 use mast_core::connector::relay::Grants;
 use mast_core::declared::service_group;
+use mast_jobs::file_versions::FileVersions;
+use mast_jobs::gaps::Gaps;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use std::time::Duration;
 
-pub use mast_jobs::service_groups::Phase;
-
-#[derive(Serialize, Deserialize)]
-#[serde(remote = "Selector")]
-struct StoredSelector {
-    tenants: Vec<String>,
-    plans: Vec<String>,
-}
+pub use mast_jobs::membership::Phase;
 
 /// A service. One of the configuration file is stored too, so that its backlog outlives a mistake in that file.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -36,6 +32,9 @@ pub struct ServiceObject {
     pub ack_timeout_ms: u64,
     /// The SHA-256 of its secret. That of the configuration file is not stored, so it ends when it leaves the file.
     pub digest: Option<String>,
+    /// For a service of the configuration file, in a cluster.
+    #[serde(default, skip_serializing_if = "FileVersions::is_empty")]
+    pub file_versions: FileVersions,
 }
 
 impl ServiceObject {
@@ -51,6 +50,7 @@ impl ServiceObject {
             max_bytes: keys.max_size,
             ack_timeout_ms: keys.ack_timeout.as_millis() as u64,
             digest,
+            file_versions: FileVersions::default(),
         }
     }
 
@@ -114,11 +114,44 @@ impl Object for ServiceObject {
 
 /// A tenant's group for one filter of a service's `topics`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(from = "StoredGroup", into = "StoredGroup")]
 pub struct ServiceGroupObject {
     pub tenant: String,
     pub service: String,
     pub filter: String,
     pub phase: Phase,
+    /// The number of the change with which it last started to join.
+    pub joined: u64,
+    pub gaps: Gaps,
+}
+
+/// Release 0.1.5 refuses a leaving phase in `phase`, so that has a field of its own.
+#[derive(Serialize, Deserialize)]
+struct StoredGroup {
+    tenant: String,
+    service: String,
+    filter: String,
+    phase: Phase,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    leaving: Option<Phase>,
+    #[serde(default)]
+    joined: u64,
+    #[serde(default, skip_serializing_if = "Gaps::is_empty")]
+    gaps: Gaps,
+}
+
+impl From<StoredGroup> for ServiceGroupObject {
+    fn from(StoredGroup { tenant, service, filter, phase, leaving, joined, gaps }: StoredGroup) -> Self {
+        ServiceGroupObject { tenant, service, filter, phase: leaving.unwrap_or(phase), joined, gaps }
+    }
+}
+
+impl From<ServiceGroupObject> for StoredGroup {
+    fn from(ServiceGroupObject { tenant, service, filter, phase, joined, gaps }: ServiceGroupObject) -> Self {
+        let leaving = phase.is_leaving().then_some(phase);
+        let phase = if phase.is_leaving() { Phase::Active } else { phase };
+        StoredGroup { tenant, service, filter, phase, leaving, joined, gaps }
+    }
 }
 
 impl Object for ServiceGroupObject {
@@ -130,5 +163,20 @@ impl Object for ServiceGroupObject {
 
     fn tenant(&self) -> Option<&str> {
         Some(&self.tenant)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_draining_group_is_stored_with_a_phase_that_earlier_releases_read() {
+        let earlier = json!({ "tenant": "acme", "service": "backend", "filter": "t/#", "phase": "active" });
+        let group: ServiceGroupObject = serde_json::from_value(earlier).expect("a record of 0.1.5");
+        let draining = ServiceGroupObject { phase: Phase::Draining, ..group };
+        let stored = json!(draining);
+        assert_eq!(stored["phase"], "active");
+        assert_eq!(serde_json::from_value::<ServiceGroupObject>(stored).expect("a record"), draining);
     }
 }

@@ -335,12 +335,12 @@ async fn store_all_configured<T: Declaration>(admin: &Arc<Admin>, warnings: &mut
     }
 }
 
-/// Stores the groups, streams and services of the configuration, and returns a warning for each that failed.
+/// Stores the groups, streams, services and shared connectors of the configuration, and returns a warning for each that failed.
 pub async fn apply_configured(admin: &Arc<Admin>) -> Vec<String> {
     let mut warnings = Vec::new();
     store_all_configured::<StreamObject>(admin, &mut warnings).await;
     store_all_configured::<GroupObject>(admin, &mut warnings).await;
-    warnings.extend(super::services::apply_configured(admin).await);
+    warnings.extend(super::membership::definitions::apply_configured(admin).await);
     warnings
 }
 

@@ -8,6 +8,7 @@ pub mod declared;
 pub(crate) mod enrollments;
 pub mod held_connectors;
 pub mod listeners;
+pub mod membership;
 pub mod plans;
 mod restores;
 pub mod rotations;

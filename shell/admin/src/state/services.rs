@@ -3,7 +3,7 @@
 use super::{Kind, State};
 use crate::objects::services::{ServiceGroupObject, ServiceObject};
 use mast_core::declared::service_group;
-use mast_jobs::service_groups::{Group, Phase};
+use mast_jobs::membership::{Choice, Membership, Phase, Work};
 
 impl State {
     pub fn services(&self) -> impl Iterator<Item = &ServiceObject> {
@@ -34,15 +34,21 @@ impl State {
         self.tenants.get(&vec![tenant.to_owned()]).is_some_and(|stored| stored.value.ending)
     }
 
-    pub(crate) fn service_group_phase(&self, tenant: &str, service: &str, filter: &str) -> Option<Phase> {
+    fn service_group_phase(&self, tenant: &str, service: &str, filter: &str) -> Option<Phase> {
         self.get::<ServiceGroupObject>(&[tenant, service, filter]).map(|stored| stored.value.phase)
     }
 
-    pub(crate) fn service_group(&self, tenant: &str, service: &str, filter: &str) -> Group {
-        let is_wanted = self.service(service).is_some_and(|service| {
-            service.topics.iter().any(|own| own == filter) && self.is_selected(service, tenant)
-        });
-        Group { is_wanted, phase: self.service_group_phase(tenant, service, filter) }
+    pub(crate) fn service_membership(&self, tenant: &str, name: &str, filter: &str) -> Membership {
+        let choice = match self.service(name) {
+            None => Choice::Deleted,
+            Some(service)
+                if service.topics.iter().any(|own| own == filter) && self.is_selected(service, tenant) =>
+            {
+                Choice::Selected
+            }
+            Some(_) => Choice::Excluded,
+        };
+        Membership { choice, phase: self.service_group_phase(tenant, name, filter), work: Work::Pending }
     }
 
     /// Whether a service that selects the tenant could miss its messages.

@@ -17,7 +17,7 @@ use mast_admin::objects::plans::PlanObject;
 use mast_admin::objects::shared_connectors::{MemberObject, Phase, SharedConnectorObject};
 use mast_admin::resources::connectors::identity_prefix;
 use mast_admin::resources::connectors::shared::Definition;
-use mast_admin::resources::connectors::shared::membership::{self, Scope};
+use mast_admin::resources::membership::{self, Scope};
 use mast_admin::resources::plans::unknown_plan;
 use mast_base::masking::mask_text;
 use mast_base::model::problem::Problem;
@@ -151,6 +151,7 @@ pub(crate) fn prepare(
     may_change(caller, name)?;
     check_valid_name(name)?;
     let stored = caller.admin.state().get::<SharedConnectorObject>(&[name]).cloned();
+    let stored = stored.filter(|stored| stored.value.is_of_api() || stored.value.is_deleted());
     let former = stored.as_ref().map(|stored| &stored.value);
     if former.is_some_and(SharedConnectorObject::is_deleted) {
         let hint = "wait for the deletion to finish; the name can then be reused";
@@ -198,8 +199,8 @@ pub(crate) fn selector_warnings(admin: &Admin, name: &str, selector: &Selector) 
 fn side_effects(connector: &Connector) -> Vec<String> {
     let effects = [
         (
-            connector.keys.keep_qos0,
-            "keep_qos0 stores the matching QoS 0 messages of every selected tenant, and they count against its storage limits",
+            connector.keys.keep_qos0 && connector.is_set("keep_qos0"),
+            "keep_qos0 also queues the matching QoS 0 messages for the offline clients of every selected tenant",
         ),
         (
             connector.events != 0,
@@ -304,7 +305,8 @@ async fn commit_deletion(caller: Caller, name: String) -> Result<(), Problem> {
     match stored {
         // The request waits for the deletion that is under way.
         Some(stored) if stored.value.is_deleted() => return Ok(()),
-        Some(stored) => caller.check_match(stored.revision)?,
+        Some(stored) if stored.value.is_of_api() => caller.check_match(stored.revision)?,
+        Some(_) => caller.check_match(0)?,
         None if has_members => caller.check_match(0)?,
         None => return Err(Problem::missing("shared connector")),
     }

@@ -32,11 +32,11 @@ impl Declarable for SharedConnectorObject {
 
     fn find(admin: &Admin, resource: &Resource) -> Option<Self> {
         let stored = admin.state().get::<Self>(&[resource.name.as_str()]).map(|stored| stored.value.clone());
-        stored.filter(|object| !object.is_deleted())
+        stored.filter(Self::is_of_api)
     }
 
     fn is_exported(&self, admin: &Admin) -> bool {
-        !self.is_deleted() && !shared::is_of_file(admin, self.connector_name())
+        self.is_of_api() && !shared::is_of_file(admin, self.connector_name())
     }
 
     async fn store(caller: &Caller, changes: Vec<Change<Self>>) -> Result<(), Problem> {

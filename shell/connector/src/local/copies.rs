@@ -183,7 +183,7 @@ fn select<'a>(
     input: &Input<'a>,
     work: &mut usize,
 ) -> Result<Vec<MessageCopy<'a>>, Outcome> {
-    let (routed, _) = connector.routes.to_remote(input.publish.topic).ok_or(Outcome::Skipped)?;
+    let (routed, _) = connector.routes.forward(&input.publish).ok_or(Outcome::Skipped)?;
     let is_deletion = input.publish.retain && input.publish.payload.is_empty() && connector.retains_copies();
     let values = if is_deletion {
         // Without the values of `payload` and `fields`, the copy is empty too.

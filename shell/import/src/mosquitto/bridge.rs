@@ -107,6 +107,8 @@ pub(super) fn convert(plan: &mut Plan<'_>, mut options: Options) -> Option<Bridg
     plan.checked(&connection, topics.first().ok_or("the bridge has no topic"));
     let routes = routes(plan, &topics, protocol);
     plan.table(table).set("topics", routes);
+    // Mosquitto forwards a QoS 0 message at QoS 0.
+    plan.table(table).set("keep_qos0", false);
 
     let given_id = options.take(plan, &["remote_clientid", "clientid"]);
     let local_id = options.take(plan, &["local_clientid"]);

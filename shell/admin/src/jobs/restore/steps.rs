@@ -8,8 +8,7 @@ use crate::changes::reconcile::Cause;
 use crate::jobs::tenant_deletion;
 use crate::objects::listeners::ListenerObject;
 use crate::objects::restores::{RestoreObject, Runner};
-use crate::resources::connectors::shared::membership;
-use crate::resources::{declared, plans, services};
+use crate::resources::{declared, membership, plans};
 use crate::state::Stored;
 use crate::{Admin, Batch};
 use bytes::Bytes;
@@ -549,7 +548,6 @@ impl Job {
         let results = [
             plans::copies::roll_out(admin, std::slice::from_ref(tenant)).await,
             membership::settle(admin, membership::Scope::Tenant(tenant)).await,
-            services::groups::settle(admin, Some(tenant)).await,
             admin.change(|admin| async move { admin.admit_ready_tenants().await }).await,
         ];
         let mut warnings = self.plan().map(|plan| plan.notes.clone()).unwrap_or_default();

@@ -1,15 +1,17 @@
 //! The offline session that collects a connector's dead letters, and sending them again.
 
 use super::session_identity;
-use super::task::{client_id, session_backlog};
+use super::task::client_id;
 use crate::Admin;
 use crate::node::internal_client::{ClientError, InternalClient};
 use futures_util::FutureExt;
-use mast_connector::{Link, Status};
+use mast_connector::{Link, Target};
+use mast_core::admin_request::{AdminRequest, AdminResponse, SessionInfo};
 use mast_core::codec::{Packet, Publish, Reason};
-use mast_core::connector::{DeadLetter, Session};
+use mast_core::connector::{DeadLetter, Room, Session};
 use mast_core::identity::ClientType;
 use mast_core::ids::TenantId;
+use mast_core::tenant::limits::Row;
 use mast_runtime::accept::local;
 use std::collections::BTreeMap;
 use std::io;
@@ -24,70 +26,144 @@ const RETRY_PAUSE: Duration = Duration::from_secs(1);
 /// One request sends for at most this long.
 const MAX_RESEND_TIME: Duration = Duration::from_secs(5);
 
-/// How often the limits are applied to new dead letters, and the time that the broker gets for that.
-const LIMIT_INTERVAL: Duration = Duration::from_secs(5);
-const LIMIT_TIME: Duration = Duration::from_millis(500);
-
 /// The client ID of the collecting session.
 pub fn collector_id(connector: &str) -> String {
     format!("{}/dead", client_id(connector))
 }
 
-/// Connects to the collecting session. It is a device's, whose limits bound the dead letters.
+/// Connects to the collecting session. It is an application's, so that the broker drops nothing at the limits of [`room_after`].
 fn open(admin: &Admin, tenant: TenantId, name: &str, window: u16) -> io::Result<InternalClient> {
     let connect = Session::connect_packet(&collector_id(name), window, false);
-    InternalClient::open(admin, session_identity(admin, tenant, name, ClientType::Device), &connect)
+    InternalClient::open(admin, session_identity(admin, tenant, name, ClientType::Application), &connect)
 }
 
-async fn create(admin: &Admin, tenant: TenantId, name: &str) -> Result<(), ClientError> {
-    let _turn = admin.connectors.collector_turn(tenant).await;
-    open(admin, tenant, name, 1)?.subscribe(&DeadLetter::queue_topic(name)).await
+/// The dead letters that are stored.
+#[derive(Clone, Copy, Default)]
+struct Usage {
+    messages: u64,
+    bytes: u64,
 }
 
-/// Creates the collecting session whenever the connector has a dead letter for it.
-pub(super) async fn provide_collector(admin: &Admin, tenant: TenantId, name: &str, link: &Link) -> ! {
+impl Usage {
+    /// `None` if the count has failed.
+    fn of(info: &SessionInfo) -> Option<Usage> {
+        let messages = u64::from(info.queued) + u64::from(info.inflight);
+        let is_counted = info.lag.is_none_or(|lag| lag <= info.queued.into());
+        is_counted.then_some(Usage { messages, bytes: info.queued_bytes })
+    }
+}
+
+/// Dead letters have the queue limits of a device, but there is always room for one.
+fn room_after(admin: &Admin, tenant: &str, usage: Usage) -> Room {
+    let node = &admin.control.config().offline;
+    let limit = |row, default| {
+        admin.limit(tenant, row).filter(|limit| !limit.observe).map_or(default, |limit| limit.value)
+    };
+    // A connector and its side queue can both use the whole room before they count again.
+    let unevicted = limit(Row::ApplicationBytes, node.application_max_bytes) / 2;
+    Room {
+        messages: limit(Row::OfflineMessages, node.max_messages).max(1).saturating_sub(usage.messages),
+        bytes: limit(Row::OfflineBytes, node.max_bytes).min(unevicted).max(1).saturating_sub(usage.bytes),
+    }
+}
+
+/// Counts a connector's dead letters, for which their session has to be on this node.
+pub(super) struct Collector<'a> {
+    admin: &'a Admin,
+    tenant: TenantId,
+    name: &'a str,
+    has_connected: bool,
+}
+
+impl<'a> Collector<'a> {
+    pub const fn new(admin: &'a Admin, tenant: TenantId, name: &'a str) -> Collector<'a> {
+        Collector { admin, tenant, name, has_connected: false }
+    }
+
+    /// Creates the session, or takes it over from another edge.
+    async fn connect(&mut self) -> Result<(), ClientError> {
+        let _turn = self.admin.connectors.collector_turn(self.tenant).await;
+        open(self.admin, self.tenant, self.name, 1)?.subscribe(&DeadLetter::queue_topic(self.name)).await?;
+        self.has_connected = true;
+        Ok(())
+    }
+
+    /// `None` if the session is not on this node.
+    async fn count_here(&self) -> io::Result<Option<Usage>> {
+        let client = collector_id(self.name);
+        let request =
+            AdminRequest::SessionWithBacklog { tenant: self.tenant, client: client.as_str().into() };
+        let uncounted = || io::Error::other("its dead letters cannot be counted");
+        match self.admin.request_for_client(self.tenant, &client, request).await {
+            Ok((AdminResponse::Session(info), _)) => Usage::of(&info).map(Some).ok_or_else(uncounted),
+            Ok((AdminResponse::Missing, _)) => Ok(None),
+            Ok(_) | Err(_) => Err(uncounted()),
+        }
+    }
+
+    async fn count(&mut self) -> Result<Usage, ClientError> {
+        if let Some(usage) = self.count_here().await? {
+            return Ok(usage);
+        }
+        if self.has_connected && self.admin.is_shared() {
+            // A request on another edge has probably taken the session, and would be interrupted.
+            tokio::time::sleep(MAX_RESEND_TIME).await;
+        }
+        self.connect().await?;
+        Ok(self.count_here().await?.ok_or_else(|| io::Error::other("its dead letters have moved"))?)
+    }
+
+    /// Whether there is known to be no dead letter. It connects only if it must, because that delays the session's expiry.
+    pub async fn is_empty(&mut self) -> bool {
+        let usage = if self.admin.is_shared() {
+            match self.count().await {
+                // The session is here, but has not subscribed.
+                Err(ClientError::Refused(_)) => self.count_here().await.ok().flatten(),
+                counted => counted.ok(),
+            }
+        } else {
+            self.count_here().await.ok().map(Option::unwrap_or_default)
+        };
+        usage.is_some_and(|usage| usage.messages == 0)
+    }
+}
+
+/// Returns once the collecting session exists and has room.
+async fn wait_for_room(
+    admin: &Admin,
+    tenant: TenantId,
+    target: &Target,
+    link: &Link,
+) -> Result<Room, ClientError> {
+    let mut collector = Collector::new(admin, tenant, &target.connector.name);
+    collector.connect().await?;
+    loop {
+        let room = room_after(admin, &target.tenant, collector.count().await?);
+        if !room.is_used_up() {
+            return Ok(room);
+        }
+        link.update(|session| {
+            session.warn("its dead letters are full, so its backlog waits; resend or purge them".to_owned());
+        });
+        tokio::time::sleep(RETRY_PAUSE).await;
+    }
+}
+
+/// Creates the collecting session and reports its room, whenever the connector has a dead letter that may not fit.
+pub(super) async fn provide_collector(admin: &Admin, tenant: TenantId, target: &Target, link: &Link) -> ! {
     loop {
         link.watch(Session::wants_collector).await;
-        match create(admin, tenant, name).boxed().await {
-            Ok(()) => link.update(|session| session.collector_checked(true)),
+        match wait_for_room(admin, tenant, target, link).boxed().await {
+            Ok(room) => link.update(|session| session.collector_checked(Some(room))),
             Err(error @ ClientError::Refused(Reason::QUOTA_EXCEEDED | Reason::NOT_AUTHORIZED)) => {
-                mast_base::warn!(connector = name, %error, "dead letters are not kept");
-                link.update(|session| session.collector_checked(false));
+                mast_base::warn!(connector = target.connector.name, %error, "dead letters are not kept");
+                link.update(|session| session.collector_checked(None));
             }
             Err(error) => {
                 link.update(|session| session.warn(error.to_string()));
                 tokio::time::sleep(RETRY_PAUSE).await;
             }
         }
-    }
-}
-
-/// Connects to the collecting session whenever it has overflowed, because only then does the broker drop and count the oldest.
-pub(super) async fn apply_limits(admin: &Admin, tenant: TenantId, name: &str, status: &Status) -> ! {
-    let client = collector_id(name);
-    let mut written = status.snapshot().counts.dead_lettered;
-    let mut expected = session_backlog(admin, tenant, &client).boxed().await.unwrap_or(0);
-    loop {
-        tokio::time::sleep(LIMIT_INTERVAL).await;
-        let added = status.snapshot().counts.dead_lettered - written;
-        if added == 0 {
-            continue;
-        }
-        written += added;
-        // The count leaves out the messages beyond the limits.
-        let Some(stored) = session_backlog(admin, tenant, &client).boxed().await else { continue };
-        if stored < std::mem::replace(&mut expected, stored) + added {
-            connect_briefly(admin, tenant, name).boxed().await;
-        }
-    }
-}
-
-async fn connect_briefly(admin: &Admin, tenant: TenantId, name: &str) {
-    let _turn = admin.connectors.collector_turn(tenant).await;
-    if let Ok(mut collector) = open(admin, tenant, name, 1)
-        && collector.receive().await.is_ok()
-    {
-        tokio::time::sleep(LIMIT_TIME).await;
     }
 }
 
@@ -135,6 +211,11 @@ pub(super) async fn take_from(
             // The remaining letters have expired.
             Err(ClientError::Io(error)) if error.kind() == io::ErrorKind::TimedOut && awaited.is_empty() => {
                 return Ok((sent, 0));
+            }
+            // The connector counts them on another edge. Those on their way are still stored here.
+            Err(ClientError::Refused(Reason::SESSION_TAKEN_OVER)) => {
+                let taken = sent - awaited.len() as u64;
+                return Ok((taken, count - taken));
             }
             packet => packet?,
         };

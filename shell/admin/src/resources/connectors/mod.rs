@@ -125,24 +125,24 @@ fn wanted(admin: &Admin) -> BTreeMap<ConnectorName, Target> {
 
 /// Tells the shards which client events and QoS 0 messages the connectors need stored.
 async fn apply_shard_inputs(admin: &Admin) -> Result<(), Problem> {
-    let mut events = BTreeMap::<String, u8>::new();
-    let mut filters = Vec::new();
+    let mut needs = ConnectorNeeds::default();
     for target in admin.connectors.targets(|connector| connector.events != 0 || connector.keys.keep_qos0) {
         let connector = &target.connector;
         if connector.events != 0 {
-            *events.entry(target.tenant.clone()).or_default() |= connector.events;
+            *needs.client_events.entry(target.tenant.clone()).or_default() |= connector.events;
         }
-        if connector.keys.keep_qos0 {
+        if connector.keys.keep_qos0 && !task::is_leaving(&target) {
+            // The default must not fill the queues of devices.
+            let filters = if connector.is_set("keep_qos0") {
+                &mut needs.queued_qos0_filters
+            } else {
+                &mut needs.qos0_filters
+            };
             let own = connector.routes.local_filters();
             filters.extend(own.map(|filter| (target.tenant.clone(), filter.to_owned())));
         }
     }
-    if admin.shard_config.set_connector_needs(ConnectorNeeds { qos0_filters: filters, client_events: events })
-    {
-        admin.apply_tenant_policies().await
-    } else {
-        Ok(())
-    }
+    if admin.shard_config.set_connector_needs(needs) { admin.apply_tenant_policies().await } else { Ok(()) }
 }
 
 impl Resource for ConnectorObject {

@@ -1,11 +1,12 @@
 //! Runs the connectors of this node. It drives [`mast_jobs::ownership`], which decides which those are.
 
-use super::shared::{Shared, membership};
+use super::shared::Shared;
 use super::task::{self, Reports};
 use crate::Admin;
 use crate::changes::propagation::Start;
 use crate::objects::connector_name::ConnectorName;
 use crate::objects::shared_connectors::MemberObject;
+use crate::resources::membership;
 use mast_base::sync::lock;
 use mast_cluster::members::{Question, Recipients};
 use mast_config::connector::Connector;
@@ -215,7 +216,7 @@ impl Connectors {
         lock(&self.table).update(admin, [Event::Ready]);
         // A tenant that has not joined its shared connectors stays closed, and the background job continues.
         if let Err(problem) = membership::settle(admin, membership::Scope::All).await {
-            mast_base::warn!(problem = problem.message, "a shared connector is not ready");
+            mast_base::warn!(problem = problem.message, "a shared connector or service is not ready");
         }
         self.ready(|_| true).await;
     }
@@ -245,7 +246,7 @@ impl Connectors {
     }
 
     /// How far this node has come with the phase that `record` is in. Its task can lag behind the record.
-    pub(super) fn work_of(&self, name: &ConnectorName, record: &MemberObject) -> Work {
+    pub(crate) fn work_of(&self, name: &ConnectorName, record: &MemberObject) -> Work {
         let is_current = |member: &Member| {
             member.joined() == record.joined && member.is_leaving() == record.phase.is_leaving()
         };

@@ -8,7 +8,6 @@ use mast_connector::{Link, LinkError, Target, side_queue};
 use mast_core::connector::Session;
 use mast_core::identity::ClientType;
 use mast_core::ids::TenantId;
-use mast_core::time::Wall;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -49,11 +48,7 @@ async fn run(
     link.share_target_state(main);
     let work = async {
         link.watch(Session::is_ready).await;
-        link.update(|session| {
-            // Every message had a route when it was set aside.
-            session.count_unrouted_until(Wall(u64::MAX));
-            session.become_side_queue(name);
-        });
+        link.update(|session| session.become_side_queue(name));
         link.watch(Session::is_ready).await;
         *was_open = true;
         tokio::select! {
@@ -64,7 +59,7 @@ async fn run(
     tokio::select! {
         error = link.pump(stream) => Err(error),
         () = work => Ok(()),
-        never = dead_letters::provide_collector(admin, tenant, name, &link) => match never {},
+        never = dead_letters::provide_collector(admin, tenant, target, &link) => match never {},
     }
 }
 

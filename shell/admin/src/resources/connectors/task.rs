@@ -13,7 +13,7 @@ use mast_connector::{Link, LinkError, Member, Status, Target};
 use mast_core::admin_request::{AdminRequest, AdminResponse};
 use mast_core::codec::Reason;
 use mast_core::connector::{
-    CONNECTOR_PREFIX, DeadLetter, EVENT_TOPIC, Session, SessionError, SessionOptions,
+    CONNECTOR_PREFIX, DeadLetter, EVENT_TOPIC, Route, Routes, Session, SessionError, SessionOptions,
 };
 use mast_core::identity::ClientType;
 use mast_core::ids::TenantId;
@@ -47,7 +47,7 @@ impl Reports {
         let mut known = lock(&self.work);
         if target.member.is_some() && *known < work {
             *known = work;
-            admin.connectors.shared.progress.note_done(&target.tenant);
+            admin.memberships.note_done(&target.tenant);
         }
     }
 }
@@ -162,19 +162,22 @@ async fn run(
             Ok(former) => former,
             Err(error) => return error,
         };
+        let target = &with_former_routes(target, former.routes);
         let maintain = async {
-            let former = report_subscribed(admin, tenant, target, reports, &link, former).boxed().await;
+            let former =
+                report_subscribed(admin, tenant, target, reports, &link, former.filters).boxed().await;
             let settle = async { settle(admin, tenant, target, reports, &link, former).boxed().await };
             tokio::join!(rewind::prepare(admin, &target.tenant, &link), settle);
         };
-        match tokio::join!(maintain, mast_connector::deliver(&link, target)).1 {}
+        tokio::select! {
+            (_, never) = async { tokio::join!(maintain, mast_connector::deliver(&link, target)) } => match never {},
+            error = side_queue::provide(admin, tenant, target, &link) => error,
+        }
     };
     let error = tokio::select! {
         error = link.pump(stream) => error,
         error = work => error,
-        error = side_queue::provide(admin, tenant, target, &link) => error,
-        never = dead_letters::provide_collector(admin, tenant, name, &link) => match never {},
-        never = dead_letters::apply_limits(admin, tenant, name, status) => match never {},
+        never = dead_letters::provide_collector(admin, tenant, target, &link) => match never {},
     };
     if link.update(|session| session.was_side_queue_refused()) {
         status.note_side_refused(admin.clock.mono());
@@ -182,7 +185,22 @@ async fn run(
     error
 }
 
-/// Requests the subscriptions that the connector's routes need. Returns the filters of its former routes.
+/// What a connector has selected earlier, and may still have messages of.
+struct Former {
+    filters: Vec<String>,
+    routes: Vec<Route>,
+}
+
+fn with_former_routes(target: &Arc<Target>, former: Vec<Route>) -> Arc<Target> {
+    let mut target = Arc::clone(target);
+    if !former.is_empty() {
+        let connector = Arc::make_mut(&mut Arc::make_mut(&mut target).connector);
+        connector.routes = connector.routes.with_former(former);
+    }
+    target
+}
+
+/// Requests the subscriptions that the connector's routes need, and stops the others from collecting.
 async fn subscribe(
     admin: &Arc<Admin>,
     tenant: TenantId,
@@ -190,7 +208,7 @@ async fn subscribe(
     status: &Status,
     link: &Link,
     new_session: &mut bool,
-) -> Result<Vec<String>, LinkError> {
+) -> Result<Former, LinkError> {
     let Connector { name, routes, events, kind, .. } = &*target.connector;
     let client = client_id(name);
     link.wait(|session| session.is_ready().then_some(())).await;
@@ -212,20 +230,47 @@ async fn subscribe(
             link.update(|session| session.suspend_side_queue(time));
         }
     }
-    link.update(|session| session.count_unrouted_until(mast_core::time::Wall(admin.now())));
+    let former_routes = link.update(|session| session.record_routes(name, routes, &mut existing));
     if is_leaving(target) {
-        leaving::stop_collecting(admin, tenant, link, &existing).await?;
-        return Ok(Vec::new());
+        stop_collecting(admin, tenant, link, &existing, Routes::default()).await?;
+        link.watch(Session::is_ready).await;
+        return Ok(Former { filters: Vec::new(), routes: former_routes });
     }
     let wanted = Vec::from_iter(routes.local_filters().chain((*events != 0).then_some(EVENT_TOPIC)));
     let known = if existing.is_empty() { &[] } else { &wanted[..] };
     // A delayed copy is often a command, which an old message must not repeat.
     let copies_retained = target.connector.retains_copies() && target.connector.keys.delay.is_zero();
     link.update(|session| session.subscribe(&wanted, known, kind.definition().is_bridge || copies_retained));
-    Ok(existing.into_iter().filter(|filter| !wanted.contains(filter)).map(str::to_owned).collect())
+    existing.retain(|filter| !wanted.contains(filter));
+    if !existing.is_empty() {
+        // The new filters must have started before the former ones end.
+        link.watch(Session::is_ready).await;
+        stop_collecting(admin, tenant, link, &existing, routes.clone()).await?;
+    }
+    Ok(Former { filters: existing.into_iter().map(str::to_owned).collect(), routes: former_routes })
 }
 
-fn is_leaving(target: &Target) -> bool {
+/// Ends the backlog of `filters` after all messages that have been acknowledged. The session continues with `routes`.
+async fn stop_collecting(
+    admin: &Admin,
+    tenant: TenantId,
+    link: &Link,
+    filters: &[&str],
+    routes: Routes,
+) -> io::Result<()> {
+    let unreadable = || io::Error::other("the end of its backlog cannot be read");
+    for filter in filters {
+        // Another edge may have stored a message that this one has not heard of.
+        if !admin.control.store().catch_up(tenant, filter).await {
+            return Err(unreadable());
+        }
+    }
+    admin.settle().await.map_err(|_| unreadable())?;
+    link.update(|session| session.stop_collecting(filters, routes));
+    Ok(())
+}
+
+pub(super) fn is_leaving(target: &Target) -> bool {
     target.member.as_ref().is_some_and(Member::is_leaving)
 }
 
@@ -259,7 +304,6 @@ async fn settle(
     former: Vec<String>,
 ) {
     let name = &target.connector.name;
-    let client = client_id(name);
     let former = Vec::from_iter(former.iter().map(String::as_str));
     let drain = async {
         if is_leaving(target) {
@@ -269,25 +313,32 @@ async fn settle(
     };
     tokio::join!(
         drain,
-        retire(admin, (tenant, &client), link, &former),
+        retire(admin, tenant, name, link, &former),
         side_queue::reclaim(admin, tenant, name, link)
     );
 }
 
 /// Unsubscribes from the filters of former routes once the backlog that they have collected is sent.
-async fn retire(admin: &Admin, (tenant, client): (TenantId, &str), link: &Link, filters: &[&str]) {
+async fn retire(admin: &Admin, tenant: TenantId, name: &str, link: &Link, filters: &[&str]) {
     if filters.is_empty() {
         return;
     }
+    let client = client_id(name);
     let mut poll = tokio::time::interval(RETIRE_POLL_INTERVAL);
     poll.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     loop {
         poll.tick().await;
+        // A message in flight can still return to the log, where only its subscription finds it.
         if let Ok((AdminResponse::Session(info), _)) = admin
-            .request_for_client(tenant, client, AdminRequest::Session { tenant, client: client.into() })
+            .request_for_client(
+                tenant,
+                &client,
+                AdminRequest::Session { tenant, client: client.as_str().into() },
+            )
             .await
             && info.lag.is_none()
             && info.queued == 0
+            && info.inflight == 0
         {
             return link.update(|session| session.unsubscribe(filters));
         }

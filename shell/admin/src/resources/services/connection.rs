@@ -4,7 +4,7 @@ use super::links::Links;
 use super::socket::BackendSocket;
 use super::statistics::Registration;
 use crate::Admin;
-use crate::objects::services::{Phase, ServiceObject};
+use crate::objects::services::{Phase, ServiceGroupObject, ServiceObject};
 use crate::state::{Kind, State};
 use mast_base::model::erasure::ErasureObject;
 use mast_core::codec::{Reason, Violation};
@@ -32,8 +32,9 @@ const fn revoked(why: &'static str) -> Violation {
     Violation::new(Reason::NOT_AUTHORIZED, why, "")
 }
 
-/// The tenants that a service's relays may reach. One whose earlier group is still ending must wait, or it would keep that alive.
-fn selected_tenants(state: &State, registry: &Registry, service: &ServiceObject) -> Vec<Tenant> {
+/// The tenants that a service selects or has a backlog in. One whose earlier group is still ending must wait, or a relay would
+/// keep that alive.
+fn reached_tenants(state: &State, registry: &Registry, service: &ServiceObject) -> Vec<Tenant> {
     let mut erasures = BTreeMap::<&str, u64>::new();
     for erasure in ErasureObject::table(state).values().map(|stored| &stored.value) {
         let latest = erasures.entry(erasure.tenant.as_str()).or_default();
@@ -41,14 +42,21 @@ fn selected_tenants(state: &State, registry: &Registry, service: &ServiceObject)
     }
     let mut tenants = Vec::new();
     for id in registry.ids() {
-        let Some(name) = registry.name(id).filter(|name| state.is_selected(service, name)) else { continue };
-        let is_deleting =
-            |filter: &String| state.service_group_phase(name, &service.name, filter) == Some(Phase::Ending);
-        if !service.topics.iter().any(is_deleting) {
+        let Some(name) = registry.name(id).filter(|name| !state.is_being_deleted(name)) else { continue };
+        let is_selected = state.is_selected(service, name);
+        let is_current = |group: &ServiceGroupObject| is_selected && service.topics.contains(&group.filter);
+        let groups = state.of_tenant::<ServiceGroupObject>(name).map(|stored| &stored.value);
+        let mut groups = Vec::from_iter(groups.filter(|group| group.service == service.name));
+        let must_wait = groups.iter().any(|group| is_current(group) && group.phase == Phase::Ending);
+        groups.retain(|group| !is_current(group) && group.phase != Phase::Ending);
+        groups.sort_by_key(|group| group.joined);
+        if !must_wait && (is_selected || !groups.is_empty()) {
             tenants.push(Tenant {
                 id,
                 name: name.into(),
                 erasure_number: erasures.get(name).copied().unwrap_or(0),
+                is_selected,
+                former_topics: groups.iter().map(|group| group.filter.clone()).collect(),
             });
         }
     }
@@ -102,7 +110,7 @@ impl Basis {
                 "",
             ));
         }
-        Ok(selected_tenants(&state, &registry, service))
+        Ok(reached_tenants(&state, &registry, service))
     }
 }
 

@@ -1,7 +1,7 @@
-//! Applies services. [`groups`] keeps their groups in the selected tenants, and `connection` runs the relay of each login.
+//! Applies services. [`membership`](super::membership) keeps their groups in the selected tenants, and `connection` runs the relay
+//! of each login.
 
 mod connection;
-pub mod groups;
 mod links;
 mod logins;
 mod socket;
@@ -9,18 +9,16 @@ mod statistics;
 
 pub use statistics::Services;
 
+use crate::Admin;
 use crate::access::tokens;
 use crate::changes::reconcile::{Cause, Resource};
 use crate::objects::services::{ServiceGroupObject, ServiceObject};
-use crate::{Admin, SELF};
 use mast_base::model::problem::Problem;
 use mast_base::sync::lock;
 use mast_config::service::ServiceKeys;
 use std::sync::Arc;
 
 pub const MAX_SERVICES: usize = 100;
-/// How often storing a service of the configuration is tried if other edges do the same.
-const MAX_ATTEMPTS: usize = 3;
 
 /// The digest that settings give, directly or as a secret.
 pub fn digest_in(keys: &ServiceKeys) -> Option<String> {
@@ -97,41 +95,4 @@ pub fn check_new(admin: &Admin, name: &str) -> Result<(), Problem> {
         return Err(Problem::new(409, "ending", message, "repeat the request in a few seconds"));
     }
     Ok(())
-}
-
-async fn store_configured(admin: Arc<Admin>, service: ServiceObject) -> Result<(), Problem> {
-    let former = admin.state().service(&service.name).cloned();
-    if former.as_ref() == Some(&service) {
-        return Ok(());
-    }
-    if former.is_none() {
-        check_new(&admin, &service.name)?;
-    }
-    let mut batch = admin.batch(SELF);
-    batch.put(&admin.state(), service)?;
-    admin.commit(batch).await.map(|_| ())
-}
-
-/// Stores the services of the configuration and sets up the groups of all services. Returns a warning for each failure.
-pub(crate) async fn apply_configured(admin: &Arc<Admin>) -> Vec<String> {
-    let mut warnings = Vec::new();
-    let config = admin.control.config();
-    for (name, service) in &config.services {
-        let object = ServiceObject::new(name, service.clone(), None);
-        let mut outcome = Err(Problem::write_conflict());
-        for _ in 0..MAX_ATTEMPTS {
-            if outcome.as_ref().is_err_and(Problem::is_write_conflict) {
-                let object = object.clone();
-                outcome = admin.change(move |admin| store_configured(admin, object)).await;
-            }
-        }
-        warnings.extend(
-            outcome.err().map(|problem| format!("the service {name} was not applied: {}", problem.message)),
-        );
-    }
-    warnings.extend(groups::settle(admin, None).await.err().map(|problem| problem.message));
-    for warning in &warnings {
-        mast_base::error!("{warning}");
-    }
-    warnings
 }

@@ -34,8 +34,6 @@ pub struct Services {
     counters: Mutex<BTreeMap<String, Arc<Counters>>>,
     /// Held from reading the secrets until they are applied.
     pub(super) login_lock: Mutex<()>,
-    /// Held for each batch of steps, or two callers would work on the same anchor.
-    pub(super) step_lock: tokio::sync::Mutex<()>,
     group_failure: Mutex<Option<String>>,
 }
 

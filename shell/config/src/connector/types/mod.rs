@@ -113,8 +113,8 @@ section! {
         each: Option<String> = "", Kind::Text;
         /// Fields, each "NAME=EXPRESSION". They replace the message with a JSON object, or are the fields of an InfluxDB point.
         fields: Vec<String> = "", Kind::List;
-        /// Store the QoS 0 messages of the outbound routes, and deliver them like those of QoS 1.
-        keep_qos0: bool = "false", Kind::Bool;
+        /// Store the QoS 0 messages of the outbound routes, and deliver them like those of QoS 1. If it is set explicitly, they are also queued for offline clients.
+        keep_qos0: bool = "true", Kind::Bool;
         /// A disabled connector keeps its backlog and does not contact the target.
         enabled: bool = "true", Kind::Bool;
         /// HTTP, Kafka, NATS: client events to send: `connect`, `disconnect`, `subscribe`.

@@ -55,11 +55,17 @@ impl Definitions {
         if self.config.as_ref().is_some_and(|own| Arc::ptr_eq(own, config)) && self.revisions == revisions {
             return false;
         }
-        let stored = Vec::from_iter(table.values().filter(|stored| !stored.value.is_deleted()).cloned());
-        drop(state);
+        let stored = Vec::from_iter(table.values().filter(|stored| stored.value.is_of_api()).cloned());
         let of_file = &config.shared_connectors;
-        let mut parsed =
-            Vec::from_iter(of_file.iter().map(|(name, shared)| (name.clone(), shared.clone(), None)));
+        let mut parsed = Vec::new();
+        for (name, shared) in of_file {
+            let mut shared = shared.clone();
+            if let Some(definition) = state.file_definition(config, name) {
+                definition.selection.apply_to(&mut shared);
+            }
+            parsed.push((name.clone(), shared, None));
+        }
+        drop(state);
         for stored in stored.iter().filter(|stored| !of_file.contains_key(stored.value.connector_name())) {
             let name = stored.value.connector_name();
             match stored.value.parse() {

@@ -1,10 +1,9 @@
 //! Runs a shared connector as one ordinary connector in each of its tenants. Only their connections are shared.
 //!
-//! [`membership`] stores which tenants those are, and this module starts and stops what is stored.
+//! [`membership`](crate::resources::membership) stores which tenants those are, and this module starts and stops what is stored.
 
 mod definitions;
 pub(super) mod leaving;
-pub mod membership;
 
 pub use definitions::Definition;
 
@@ -12,7 +11,8 @@ use super::apply_shard_inputs;
 use crate::Admin;
 use crate::changes::reconcile::{Cause, Resource};
 use crate::objects::connector_name::ConnectorName;
-use crate::objects::shared_connectors::{MemberObject, SharedConnectorObject};
+use crate::objects::shared_connectors::{MemberObject, Selection, SharedConnectorObject};
+use crate::resources::membership::definitions::checksum;
 use crate::state::{Kind, State};
 use mast_base::model::problem::Problem;
 use mast_base::sync::lock;
@@ -26,7 +26,17 @@ use std::sync::{Arc, Mutex};
 pub struct Shared {
     /// It is held from reading the stored objects until they are applied, because a reload does not take the change lock.
     definitions: Mutex<definitions::Definitions>,
-    pub(crate) progress: membership::Progress,
+}
+
+/// Whether this edge has yet to store a changed connector of its file that selects the tenant.
+fn is_about_to_be_selected(state: &State, config: &Config, tenant: &str) -> bool {
+    config.shared_connectors.iter().any(|(name, own)| {
+        state.file_definition(config, name).is_some_and(|stored| {
+            stored.selection.selector != own.selector
+                && own.selector.selects(tenant, state.plan_name_of(tenant))
+                && !stored.versions.has(&config.node_name, checksum(&Selection::of(own)))
+        })
+    })
 }
 
 impl Admin {
@@ -39,6 +49,7 @@ impl Admin {
     pub(crate) fn lacks_shared_connector(&self, state: &State, config: &Config, tenant: &str) -> bool {
         let mut connectors = state.connector_selectors(config);
         connectors.any(|(name, _)| state.membership(config, tenant, name).is_missing())
+            || is_about_to_be_selected(state, config, tenant)
     }
 
     /// Refuses the clients of the tenants that a new configuration adds, until its shared connectors have subscribed.
@@ -110,8 +121,14 @@ impl Resource for SharedConnectorObject {
             Cause::Ready | Cause::Reload | Cause::Local(_) | Cause::Remote(_) => {}
         }
         apply(admin, None, !matches!(cause, Cause::Remote(_))).await?;
-        if cause == Cause::Reload {
-            admin.connectors.shared.progress.request_pass();
+        let is_of_file = |name: &Vec<String>| {
+            name.iter().any(|name| admin.control.config().shared_connectors.contains_key(name))
+        };
+        // No request takes the steps that follow from a file.
+        let has_stored_file =
+            matches!(cause, Cause::Local(_)) && cause.changed::<Self>().iter().any(is_of_file);
+        if cause == Cause::Reload || has_stored_file {
+            admin.memberships.request_pass();
         }
         Ok(())
     }
@@ -123,6 +140,12 @@ impl Resource for MemberObject {
         let tenants = BTreeSet::from_iter(tenants);
         if tenants.is_empty() {
             return Ok(());
+        }
+        let has_gaps = |tenant: &String| {
+            admin.state().of_tenant::<Self>(tenant).any(|stored| !stored.value.gaps.is_empty())
+        };
+        if tenants.iter().any(has_gaps) {
+            admin.apply_tenant_policies().await?;
         }
         // The edge that stores a membership starts it, so that its request can wait for the subscriptions.
         apply(admin, Some(&tenants), matches!(cause, Cause::Local(_))).await

@@ -1,0 +1,92 @@
+//! A shared connector keeps what it has accepted while tenants leave and return, and while the files of the edges differ.
+
+use crate::connectors::shared_setup::{Deployment, Hook, deployments, first_client};
+use mast_tests::Connect;
+use serde_json::json;
+
+const SECRET: &str = "mast_0123456789abcdefghijklmnopqrstuvwxyz";
+
+#[test]
+fn a_tenant_that_returns_to_a_shared_connector_starts_at_a_new_position() {
+    for deployment in deployments() {
+        let hook = Hook::start();
+        deployment.add_tenants(&["acme"]);
+        // With a stream, a single node logs the messages in between too.
+        deployment.run("stream create all t/# -t acme");
+        hook.set_down(true);
+        deployment.share(json!({ "url": [hook.url()], "enabled": false }));
+        for round in ["first", "second"] {
+            deployment.send("acme", round);
+            deployment.change(&json!({ "tenants": ["default"] }));
+            deployment.send("acme", "in between");
+            deployment.change(&json!({ "tenants": ["*"] }));
+        }
+        deployment.send("acme", "third");
+        hook.set_down(false);
+        deployment.change(&json!({ "enabled": true }));
+        hook.expect(&deployment, "acme", &["first", "second", "third"]);
+    }
+}
+
+#[test]
+fn a_tenant_that_leaves_a_shared_connector_keeps_its_dead_letters() {
+    for deployment in deployments() {
+        let hook = Hook::start();
+        deployment.add_tenants(&["acme", "bolt"]);
+        deployment.share(json!({ "url": [hook.url()] }));
+        deployment.send("acme", "poison");
+        deployment.send("acme", "good");
+        deployment.until_counts("acme", 1, 1);
+        deployment.change(&json!({ "tenants": ["default"] }));
+        deployment.until_left("bolt");
+        deployment.until("the dead letter", || deployment.view("acme")["dead_letters"] == 1);
+
+        deployment.send("acme", "not selected");
+        hook.state().is_lenient = true;
+        deployment.run("connector resend @db -t acme");
+        deployment.until_left("acme");
+        assert_eq!(hook.payloads("acme"), ["good", "poison"]);
+    }
+}
+
+#[test]
+fn edges_with_different_files_follow_the_one_that_has_changed() {
+    let hook = Hook::start();
+    let file = |tenants: &str, topic: &str| {
+        let selection = format!("tenants = [{tenants}]\ntopics = ['{topic}']");
+        format!(
+            "[tenant.acme]\n[tenant.bolt]\n[listener.main]\nbind = ['{{ip}}']\nport = 1883\nservices = true\n\
+             [connector.db]\nurl = '{}'\n{selection}\n[service.backend]\nsecret = '{SECRET}'\n{selection}\n",
+            hook.url()
+        )
+    };
+    let (old, new) = (file("'acme'", "t/+"), file("'acme', 'bolt'", "t/#"));
+    let mut deployment = Deployment::stopped(true, &old);
+    deployment.launch();
+    let mut sent = Vec::new();
+    let mut send = |deployment: &Deployment, payload: &'static str| {
+        assert!(first_client(deployment.last(), "bolt").publish("t/1/deep", payload, 1) < 0x80);
+        sent.push(payload);
+    };
+    deployment.send("acme", "accepted");
+
+    deployment.configure_node(0, &new);
+    let reloaded = deployment.api().post("/api/v1/reload", &json!({})).text;
+    send(&deployment, "after both reloads");
+    deployment.api_of(deployment.last()).post("/api/v1/reload", &json!({})).ok();
+    send(&deployment, "after further reloads");
+    assert!(deployment.nodes[1].terminate().success());
+    deployment.nodes[1].launch();
+    send(&deployment, "after a restart");
+
+    hook.expect(&deployment, "bolt", &sent);
+    let mut backend = Connect::v5("").login("_global:backend", SECRET).open(deployment.last());
+    assert_eq!(backend.subscribe("bolt/t/#", 1), 1);
+    for payload in sent {
+        assert_eq!(backend.message().text(), payload);
+    }
+    assert_eq!(backend.subscribe("acme/t/#", 1), 1);
+    assert_eq!(backend.message().text(), "accepted");
+    let warnings = deployment.api().post("/api/v1/reload", &json!({})).text;
+    assert!(warnings.contains("follows another edge's file"), "{reloaded} {warnings}");
+}
