@@ -79,6 +79,19 @@ fn a_route_that_is_mistyped_and_put_back_keeps_its_backlog() {
 }
 
 #[test]
+fn a_route_that_a_node_rule_has_since_denied_can_be_removed() {
+    let hook = Hook::start();
+    let broker = Broker::with("[auth]\ndefault_access = 'allow'");
+    let api = Api::bootstrap(&broker);
+    create(&api, json!({ "url": [hook.url()], "topics": ["open", "closed"] }));
+    let deny = json!({ "name": "r", "effect": "deny", "action": "subscribe", "topics": ["closed"] });
+    api.put("/api/v1/rules", &json!({ "rules": [deny] })).ok();
+    set_routes(&api, &["open"]);
+    broker.client("").publish("open", "x", 1);
+    assert_eq!(accepted(&broker, &hook, 1), ["open x"]);
+}
+
+#[test]
 fn a_dead_letter_is_resent_under_its_former_route() {
     for (route, topic) in [("d/#", "d/1"), ("d/# out 1 \"\" site/", "site/d/1")] {
         let hook = Hook::start();

@@ -68,6 +68,37 @@ const fn is_refusal(error: &LinkError) -> bool {
     )
 }
 
+/// What a task has learned about its session.
+#[derive(Default)]
+struct Attempts {
+    /// It had no subscriptions.
+    is_new_session: bool,
+    /// Former filters that cannot be lowered, because the broker no longer permits them. They end with their backlog.
+    refused: Vec<String>,
+}
+
+impl Attempts {
+    /// Returns whether the error is a new one of those, which must not keep the connector from starting.
+    fn note_refused_former(&mut self, target: &Target, error: &LinkError) -> bool {
+        let LinkError::Session(SessionError::Filter(filter, _)) = error else { return false };
+        let is_former =
+            is_leaving(target) || target.connector.routes.local_filters().all(|own| own != filter);
+        let is_new = is_refusal(error) && is_former && !self.refused.contains(filter);
+        if is_new {
+            self.refused.push(filter.clone());
+        }
+        is_new
+    }
+
+    fn to_lower<'a>(&self, filters: &[&'a str]) -> Vec<&'a str> {
+        filters
+            .iter()
+            .copied()
+            .filter(|filter| self.refused.iter().all(|refused| refused != filter))
+            .collect()
+    }
+}
+
 /// Runs a connector until its session ends. `None` if its tenant is not served.
 pub(super) fn spawn(
     admin: &Arc<Admin>,
@@ -84,8 +115,13 @@ pub(super) fn spawn(
         .ok()?;
     let (admin, target, status) = (Arc::clone(admin), Arc::clone(target), Arc::clone(status));
     Some(mast_base::task::spawn_on(&runtime, async move {
-        let mut new_session = false;
-        let error = run(&admin, tenant, &target, &status, &reports, &mut new_session).await;
+        let mut attempts = Attempts::default();
+        let error = loop {
+            let error = run(&admin, tenant, &target, &status, &reports, &mut attempts).await;
+            if !attempts.note_refused_former(&target, &error) {
+                break error;
+            }
+        };
         // A tenant is not kept closed by a connector that the rules exclude from it. The connector's alarm reports that.
         if is_refusal(&error) {
             reports.note(&admin, &target, Work::Subscribed);
@@ -107,7 +143,7 @@ pub(super) fn spawn(
         if taken_over {
             start.send_replace(Start::Standby);
         } else if *start.borrow() == Start::Pending {
-            start.send_replace(Start::Failed { error: text, new_session });
+            start.send_replace(Start::Failed { error: text, new_session: attempts.is_new_session });
         }
         tokio::time::sleep(RESTART_PAUSE).await;
     }))
@@ -150,7 +186,7 @@ async fn run(
     target: &Arc<Target>,
     status: &Arc<Status>,
     reports: &Reports,
-    new_session: &mut bool,
+    attempts: &mut Attempts,
 ) -> LinkError {
     let name = &target.connector.name;
     let (link, stream) = match connect(admin, (tenant, &client_id(name)), target, Arc::clone(status), 0) {
@@ -158,7 +194,7 @@ async fn run(
         Err(error) => return error.into(),
     };
     let work = async {
-        let former = match subscribe(admin, tenant, target, status, &link, new_session).boxed().await {
+        let former = match subscribe(admin, tenant, target, status, &link, attempts).boxed().await {
             Ok(former) => former,
             Err(error) => return error,
         };
@@ -207,7 +243,7 @@ async fn subscribe(
     target: &Target,
     status: &Status,
     link: &Link,
-    new_session: &mut bool,
+    attempts: &mut Attempts,
 ) -> Result<Former, LinkError> {
     let Connector { name, routes, events, kind, .. } = &*target.connector;
     let client = client_id(name);
@@ -220,7 +256,7 @@ async fn subscribe(
     else {
         return Err(LinkError::Io(io::Error::other("its subscriptions cannot be read")));
     };
-    *new_session = subscriptions.is_empty();
+    attempts.is_new_session = subscriptions.is_empty();
     let retry_topic = DeadLetter::retry_topic(name);
     let filters = subscriptions.iter().map(|subscription| &*subscription.filter);
     let mut existing = Vec::from_iter(filters.filter(|filter| *filter != retry_topic));
@@ -232,7 +268,7 @@ async fn subscribe(
     }
     let former_routes = link.update(|session| session.record_routes(name, routes, &mut existing));
     if is_leaving(target) {
-        stop_collecting(admin, tenant, link, &existing, Routes::default()).await?;
+        stop_collecting(admin, tenant, link, &attempts.to_lower(&existing), Routes::default()).await?;
         link.watch(Session::is_ready).await;
         return Ok(Former { filters: Vec::new(), routes: former_routes });
     }
@@ -245,7 +281,7 @@ async fn subscribe(
     if !existing.is_empty() {
         // The new filters must have started before the former ones end.
         link.watch(Session::is_ready).await;
-        stop_collecting(admin, tenant, link, &existing, routes.clone()).await?;
+        stop_collecting(admin, tenant, link, &attempts.to_lower(&existing), routes.clone()).await?;
     }
     Ok(Former { filters: existing.into_iter().map(str::to_owned).collect(), routes: former_routes })
 }
