@@ -8,13 +8,10 @@ use mast_admin::Admin;
 use mast_admin::node::client_binding;
 use mast_admin::objects::plans::{AssignmentObject, PlanLimit, PlanObject};
 use mast_admin::objects::rules::RuleSpec;
-use mast_admin::resources::declared::Declaration;
 use mast_admin::resources::plans::copies::{Missing, roll_out};
 use mast_admin::state::{Kind, Stored};
-use mast_base::model::declared::StreamObject;
 use mast_base::model::problem::Problem;
 use mast_base::model::records::TenantObject;
-use mast_config::kind::show_time;
 use mast_config::limit_ceilings;
 use mast_core::tenant::limits::Row;
 use serde::{Deserialize, Serialize};
@@ -127,29 +124,6 @@ fn conflicts(admin: &Admin, plan: &PlanObject) -> Vec<String> {
     let tenants = tenants_of(admin, &plan.name);
     let missing = tenants.iter().filter_map(|tenant| Missing::of_tenant(admin, tenant));
     missing.flat_map(|missing| missing.conflicts().to_vec()).take(MAX_NAMED_TENANTS).collect()
-}
-
-/// Describes the streams that lose history if a tenant moves to a plan.
-pub(super) fn shortened_streams(admin: &Admin, tenant: &str, plan: &str) -> Vec<String> {
-    let config = admin.control.config();
-    let state = admin.state();
-    let Some(stored) = state.get::<PlanObject>(&[plan]) else { return Vec::new() };
-    let mut warnings = Vec::new();
-    for (name, settings) in &stored.value.streams {
-        if let Some(own) = state.get::<StreamObject>(&[tenant, name.as_str()])
-            && let Ok(wanted) = StreamObject::parse(tenant, name, settings)
-            && wanted.keep_ms < own.value.keep_ms
-            && !StreamObject::is_of_file(&config, &[tenant.to_owned(), name.clone()])
-        {
-            let keep = |stream: &StreamObject| show_time(Duration::from_millis(stream.keep_ms));
-            warnings.push(format!(
-                "the plan shortens keep of the stream {name} from {} to {}, so its older messages are deleted",
-                keep(&own.value),
-                keep(&wanted)
-            ));
-        }
-    }
-    warnings
 }
 
 /// Gives the tenants their streams and groups, and describes what is left.

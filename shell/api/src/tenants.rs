@@ -50,7 +50,7 @@ pub struct TenantView {
     /// Absent if it has no plan.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub plan: Option<String>,
-    /// In the response to a change of the plan: the streams whose history it shortens.
+    /// In the response to a change of the plan: the services and shared connectors that the tenant leaves.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub warnings: Vec<String>,
 }
@@ -210,12 +210,7 @@ async fn create(caller: Caller, Body(new): Body<NewTenant>) -> Result<Response, 
 }
 
 /// Starts the groups that a tenant has got from its plan and its shared connectors, and returns the tenant.
-async fn finish(
-    admin: &Arc<Admin>,
-    name: String,
-    status: u16,
-    warnings: Vec<String>,
-) -> Result<Response, Problem> {
+async fn finish(admin: &Arc<Admin>, name: String, status: u16) -> Result<Response, Problem> {
     let (of_plan, of_readers) = tokio::join!(
         roll_out(admin, std::slice::from_ref(&name)),
         membership::settle(admin, membership::Scope::Tenant(&name))
@@ -230,7 +225,7 @@ async fn finish(
         admin.change(|admin| async move { admin.admit_ready_tenants().await }).await?;
     }
     let view = find_tenant(admin, &name).ok_or_else(|| Problem::missing("tenant"))?;
-    Ok(json_with_etag(status, view.revision, &TenantView { warnings, ..view }))
+    Ok(json_with_etag(status, view.revision, &view))
 }
 
 pub(super) async fn add(caller: Caller, new: NewTenant) -> Result<Response, Problem> {
@@ -268,7 +263,7 @@ pub(super) async fn add(caller: Caller, new: NewTenant) -> Result<Response, Prob
             admin.settle().await
         })
         .await?;
-    finish(&caller.admin, name, 201, Vec::new()).await
+    finish(&caller.admin, name, 201).await
 }
 
 /// Returns a tenant.
@@ -315,12 +310,8 @@ pub(super) async fn update(caller: Caller, name: String, change: TenantChange) -
     }
     let admin = Arc::clone(&caller.admin);
     let tenant = name.clone();
-    let warnings = match &change.plan {
-        Some(Some(plan)) => super::plans::shortened_streams(&admin, &name, plan),
-        Some(None) | None => Vec::new(),
-    };
     caller.requester().change(move |_| commit_update(caller, tenant, change)).await?;
-    finish(&admin, name, 200, warnings).await
+    finish(&admin, name, 200).await
 }
 
 async fn commit_update(caller: Caller, name: String, change: TenantChange) -> Result<(), Problem> {

@@ -27,7 +27,7 @@ fn a_tenant_that_leaves_a_service_delivers_its_backlog_and_nothing_later() {
     for mut broker in node_and_cluster(LISTENER) {
         let api = Api::bootstrap(&broker);
         let secret = set_up(&api);
-        api.run(&["service", "set", "backend", "--tenants", "other", "--max-messages", "3"]);
+        api.run(&["service", "set", "backend", "--tenants", "other", "--max-messages", "3", "--yes"]);
         send(&broker, "tele/1", "accepted");
         api.patch("/api/v1/tenants/acme", &json!({ "plan": null })).ok();
         (0..5).for_each(|_| send(&broker, "tele/1", "later"));

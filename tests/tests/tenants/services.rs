@@ -317,7 +317,7 @@ fn a_tenant_whose_group_cannot_subscribe_stays_closed_and_raises_an_alarm() {
     let api = Api::bootstrap(&broker);
     set_up(&api);
     let deny = json!({ "name": "closed", "effect": "deny", "action": "subscribe", "topics": ["tele/#"] });
-    api.put("/api/v1/rules", &json!({ "rules": [deny] })).ok();
+    api.put_confirmed("/api/v1/rules", &json!({ "rules": [deny] })).ok();
     api.post("/api/v1/tenants", &json!({ "name": "late", "plan": "pro" })).is(409, "not_started");
     let has_alarm = || api.get("/api/v1/alarms").items("kind").contains(&"service".to_owned());
     let is_starting = || api.get("/api/v1/tenants/late").ok()["state"] == "starting";

@@ -4,7 +4,7 @@ use super::format::MAX_TRANSACTION_RESOURCES;
 // `of_kind!` needs the types of all kinds.
 use super::*;
 use crate::tenants::{self, TenantChange};
-use mast_admin::resources::connectors::shared::membership;
+use mast_admin::resources::membership;
 use mast_admin::resources::plans::copies::roll_out;
 use mast_admin::{Admin, Batch};
 
