@@ -1,6 +1,7 @@
 //! What the admin API needs from the process around the engine: health, certificates and reloads.
 
 use crate::Admin;
+use crate::changes::consequences::review::Review;
 use mast_base::model::records::Object;
 use mast_base::task;
 use mast_config::console::parse_mapping;
@@ -16,12 +17,17 @@ pub const ADMIN_LISTENER: &str = "(admin)";
 
 /// The warnings of a reload, or its error message.
 type Outcome = Result<Vec<String>, String>;
-pub type Reloads = mpsc::Receiver<oneshot::Sender<Outcome>>;
+pub type Reloads = mpsc::Receiver<ReloadRequest>;
+
+pub struct ReloadRequest {
+    pub review: Option<Arc<Review>>,
+    pub reply: oneshot::Sender<Outcome>,
+}
 
 pub struct Process {
     health: Health,
     tls: BTreeMap<String, Arc<TlsListener>>,
-    reloads: mpsc::Sender<oneshot::Sender<Outcome>>,
+    reloads: mpsc::Sender<ReloadRequest>,
     /// `admin.token` was unset at startup. A reload does not change that.
     metrics_open: bool,
 }
@@ -150,7 +156,7 @@ impl Admin {
     /// Reloads the configuration and returns the outcome. `None` while the process starts or stops.
     pub async fn reload(&self) -> Option<Outcome> {
         let (reply, outcome) = oneshot::channel();
-        self.process.get()?.reloads.send(reply).await.ok()?;
+        self.process.get()?.reloads.send(ReloadRequest { review: Review::current(), reply }).await.ok()?;
         outcome.await.ok()
     }
 }

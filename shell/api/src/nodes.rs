@@ -15,10 +15,12 @@ use hyper::service::Service;
 use hyper_util::service::TowerToHyperService;
 use mast_admin::Admin;
 use mast_admin::changes::consequences::counting;
+use mast_admin::changes::consequences::review::Review;
 use mast_admin::changes::propagation;
 use mast_admin::jobs::tenant_deletion;
 use mast_admin::node::edge::Edge;
 use mast_admin::objects::connector_name::ConnectorName;
+use mast_base::model::consequences::CONFIRM_HEADER;
 use mast_base::model::problem::Problem;
 use mast_cluster::members::{ApiRequest, Member, Part, Question, Recipients, Reply, token_of};
 use serde::de::DeserializeOwned;
@@ -60,6 +62,7 @@ pub struct Forwarded {
 pub async fn serve(router: Router, forwarded: ApiRequest) -> Reply {
     let body = if forwarded.body.is_null() { Body::empty() } else { Body::from(forwarded.body.to_string()) };
     let request = Request::builder().method(forwarded.method.as_str()).uri(&forwarded.uri);
+    let request = request.header(CONFIRM_HEADER, &forwarded.confirmations);
     let request = request.extension(Forwarded { token: forwarded.token }).body(body);
     let response = match request {
         Ok(request) => TowerToHyperService::new(router).call(request).await,
@@ -112,7 +115,13 @@ pub async fn forward_to_edge(
     let edge = super::cluster::edge_of(caller)?;
     let uri = format!("/api/v1/cluster/nodes/{}/{what}", escape(node));
     let token = caller.credential.clone();
-    let request = Question::Api(ApiRequest { method: method.to_owned(), uri, token, body });
+    let request = Question::Api(ApiRequest {
+        method: method.to_owned(),
+        uri,
+        token,
+        body,
+        confirmations: Review::current_confirmations(),
+    });
     let responses = edge.members.ask(Recipients::Edge(node), &request, WRITE_TIMEOUT).await;
     if let Some(reply) = responses.replies.into_values().next() {
         return Ok(respond(&reply));
@@ -154,7 +163,13 @@ fn path_and_query(request: &Request) -> String {
 
 fn forwarded_request(caller: &Caller, method: &Method, uri: String) -> Question {
     let token = caller.credential.clone();
-    Question::Api(ApiRequest { method: method.to_string(), uri, token, body: Value::Null })
+    Question::Api(ApiRequest {
+        method: method.to_string(),
+        uri,
+        token,
+        body: Value::Null,
+        confirmations: Review::current_confirmations(),
+    })
 }
 
 /// The body of a successful response.

@@ -534,6 +534,10 @@ impl Engine for AllInOne {
         })
     }
 
+    async fn check_reload(&self, config: &Config) -> Result<(), String> {
+        self.context.admin.check_reload(config).await
+    }
+
     fn reload(&mut self, config: &Arc<Config>) -> Vec<String> {
         self.context.admin.hold_added_tenants(config);
         self.context.admin.control.reload(config, active_config(config));

@@ -52,6 +52,11 @@ pub trait Engine {
         Box::new(|| true)
     }
 
+    /// Refuses a configuration whose consequences need a confirmation.
+    fn check_reload(&self, _config: &Config) -> impl Future<Output = Result<(), String>> {
+        async { Ok(()) }
+    }
+
     /// Applies a validated configuration. Its certificates, passwords and rules are already in use. Returns warnings for
     /// the log.
     fn reload(&mut self, config: &Arc<Config>) -> Vec<String>;

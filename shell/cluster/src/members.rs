@@ -91,6 +91,22 @@ pub struct ApiRequest {
     pub token: String,
     /// `Null` if there is no body.
     pub body: Value,
+    /// The caller's `Mast-Confirm` header.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub confirmations: String,
+}
+
+impl ApiRequest {
+    /// A request of an edge itself, which has no caller.
+    pub fn internal(uri: &str, body: Value) -> ApiRequest {
+        ApiRequest {
+            method: "POST".into(),
+            uri: uri.into(),
+            token: String::new(),
+            body,
+            confirmations: String::new(),
+        }
+    }
 }
 
 /// The response to a [`Question`].

@@ -1,7 +1,7 @@
 //! A change that would delete messages, lock out clients or open topics as a side effect waits for a confirmation.
 
 use crate::admin::apply::put;
-use crate::support::{assert_contains, edge, node_and_cluster, sh, sh_fails};
+use crate::support::{assert_contains, edge, node_and_cluster, sh, sh_fails, subscribe_and_leave};
 use mast_tests::api::Response;
 use mast_tests::nats::Servers;
 use mast_tests::{Api, Broker, Client, Connect};
@@ -197,6 +197,36 @@ fn a_start_or_reload_keeps_the_messages_that_its_file_would_delete() {
     assert_contains(&broker.log(), &["mast reload --yes"]);
     sh(&broker, "mast reload --yes");
     assert_eq!(max_messages(), 2);
+}
+
+#[test]
+fn a_reload_whose_rules_would_deny_every_topic_waits_for_a_confirmation() {
+    for broker in node_and_cluster("") {
+        sh(&broker, &format!("mast tenant create acme; {ANN}"));
+        let mut client = ann(&broker);
+        broker.configure("[[rule]]\neffect = 'deny'\ntopics = ['firmware/#']\n");
+        assert!(!broker.reload());
+        assert_contains(&sh_fails(&broker, "mast reload </dev/null"), &["tenant acme", "mast reload --yes"]);
+        assert!(client.publish("readings", "1", 1) < 0x80);
+        sh(&broker, "mast reload --yes");
+        assert_eq!(client.publish("readings", "2", 1), 0x87);
+    }
+}
+
+#[test]
+fn a_reload_whose_limit_would_cut_a_queue_waits_for_a_confirmation() {
+    let file = |max: u64| format!("[tenant_limits]\noffline_messages = {max}\n");
+    for broker in node_and_cluster(&file(100)) {
+        subscribe_and_leave(&broker, "sleeper", "t");
+        publish(&mut Connect::v5("device").open(&broker), "t", 5);
+        broker.configure(&file(2));
+        let refusal = sh_fails(&broker, "mast reload </dev/null");
+        assert_contains(&refusal, &["offline_messages falls to 2", "3 messages"]);
+        broker.configure(&file(5));
+        assert!(broker.reload());
+        broker.configure(&file(2));
+        sh(&broker, "mast reload --yes");
+    }
 }
 
 #[test]

@@ -119,8 +119,7 @@ pub async fn confirm(admin: &Admin, change: Change, connector: Option<&Connector
     let mut confirmation = Confirmation::default();
     let Some(members) = admin.edge.get().map(|edge| &*edge.members) else { return confirmation };
     let body = json!(Query { change, connector: connector.cloned() });
-    let request =
-        &Question::Api(ApiRequest { method: "POST".into(), uri: URI.into(), token: String::new(), body });
+    let request = &Question::Api(ApiRequest::internal(URI, body));
     let present = members.edges();
     let others = members.remembered().into_iter();
     let others = others.filter(|(member, ..)| member.part == Part::Edge && present.contains(&member.name));

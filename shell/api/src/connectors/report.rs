@@ -99,8 +99,7 @@ impl Report {
 /// The other edges' reports, and the names of those that gave none.
 async fn request_others(admin: &Admin, query: &Query) -> (Vec<Report>, Vec<String>) {
     let Some(edge) = admin.edge.get() else { return (Vec::new(), Vec::new()) };
-    let request =
-        ApiRequest { method: "POST".into(), uri: URI.into(), token: String::new(), body: json!(query) };
+    let request = ApiRequest::internal(URI, json!(query));
     let responses = edge.members.ask(Recipients::Edges, &Question::Api(request), REPLY_TIMEOUT).await;
     let mut missing = Vec::from_iter(responses.silent.into_iter().map(|member| member.name));
     let mut reports = Vec::new();

@@ -90,6 +90,10 @@ impl Engine for Edge {
         self.broker.pulse()
     }
 
+    async fn check_reload(&self, config: &Config) -> Result<(), String> {
+        self.broker.check_reload(config).await
+    }
+
     fn reload(&mut self, config: &Arc<Config>) -> Vec<String> {
         self.broker.reload(&fit_packets(config, self.max_packet))
     }

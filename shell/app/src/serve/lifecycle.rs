@@ -6,6 +6,7 @@ use super::http::{self, HttpState};
 use super::reload::Reloader;
 use super::{Context, Engine, LivenessCheck, ServeError, TlsByName, load_tls};
 use crate::{banner, identity};
+use mast_admin::changes::consequences::review;
 use mast_admin::process::{ADMIN_LISTENER, Process, Reloads};
 use mast_api::wire::AdminHandle;
 use mast_base::task;
@@ -142,7 +143,7 @@ impl Prepared {
         host.started(addresses, engine.pulse());
         let mut reloader = Reloader::new(self);
         if reload_requested {
-            reloader.reload(host, &mut engine).unwrap_or_default();
+            reloader.reload(host, &mut engine).await.unwrap_or_default();
         }
         let stopped = run_until_stopped(&mut engine, host, &mut reloader, &mut reloads, &listening).await;
         admin_endpoint.stop().await;
@@ -194,14 +195,15 @@ async fn run_until_stopped(
     loop {
         let request = tokio::select! {
             request = host.next_request() => request,
-            Some(reply) = reloads.recv() => {
-                reply.send(reloader.reload(host, engine).map_err(|error| error.to_string())).unwrap_or_default();
+            Some(request) = reloads.recv() => {
+                let outcome = review::within(request.review, reloader.reload(host, engine)).await;
+                request.reply.send(outcome.map_err(|error| error.to_string())).unwrap_or_default();
                 continue;
             }
             reason = engine.failed() => return Err(ServeError::Engine(reason)),
         };
         match request {
-            Request::Reload => drop(reloader.reload(host, engine)),
+            Request::Reload => drop(reloader.reload(host, engine).await),
             Request::Drain => break,
             Request::StopNow => return Ok(()),
         }

@@ -34,11 +34,13 @@ impl Reloader {
     }
 
     /// Logs and returns the outcome: the warnings, or the error.
-    pub fn reload(&mut self, host: &impl Host, engine: &mut impl Engine) -> Result<Vec<String>, ServeError> {
+    pub async fn reload(
+        &mut self,
+        host: &impl Host,
+        engine: &mut impl Engine,
+    ) -> Result<Vec<String>, ServeError> {
         host.report(Phase::Reloading);
-        // `remarks` are warnings about the configuration and its files.
-        let result =
-            self.load_and_apply(host).map(|(config, remarks)| [remarks, engine.reload(&config)].concat());
+        let result = self.load_and_apply(host, engine).await;
         match &result {
             Ok(remarks) => {
                 log_warnings(remarks);
@@ -50,14 +52,19 @@ impl Reloader {
         result
     }
 
-    /// Reads and validates everything before it changes anything. Returns the new configuration and the warnings.
-    fn load_and_apply(&mut self, host: &impl Host) -> Result<(Arc<Config>, Vec<String>), ServeError> {
+    /// Reads and validates everything before it changes anything. Returns the warnings.
+    async fn load_and_apply(
+        &mut self,
+        host: &impl Host,
+        engine: &mut impl Engine,
+    ) -> Result<Vec<String>, ServeError> {
         let mut config = host.load_config()?;
         if config.node.name.is_none() && self.started.node.name.is_none() {
             // The name may come from the identity file instead of the host.
             config.node_name.clone_from(&self.started.node_name);
         }
         let config = Arc::new(config);
+        engine.check_reload(&config).await.map_err(ServeError::Engine)?;
         let checked = Checked::read(&config)?;
         let mut prepared: Vec<(&TlsListener, PreparedTls)> = Vec::new();
         for listener in &config.listeners {
@@ -96,7 +103,8 @@ impl Reloader {
         host.set_log_level(config.node.log_level)?;
 
         self.config = Arc::clone(&config);
-        Ok((config, remarks))
+        remarks.extend(engine.reload(&config));
+        Ok(remarks)
     }
 }
 

@@ -333,8 +333,7 @@ async fn count_elsewhere(admin: &Admin, probes: &[&EdgeProbe]) -> Vec<Count> {
     if probes.is_empty() {
         return sums;
     }
-    let request =
-        ApiRequest { method: "POST".into(), uri: URI.into(), token: String::new(), body: json!(probes) };
+    let request = ApiRequest::internal(URI, json!(probes));
     let responses = edge.members.ask(Recipients::Edges, &Question::Api(request), REPLY_TIMEOUT).await;
     let replies =
         responses.replies.into_values().map(|reply| serde_json::from_value(reply.body).unwrap_or_default());

@@ -1,5 +1,6 @@
 //! Finds what a change would do beyond its evident purpose: the messages that it would delete, the clients that it would lock
-//! out and the topics that it would open. [`Admin::commit`] refuses such a change until its sender has confirmed that.
+//! out and the topics that it would open. [`Admin::commit`] refuses such a change until its sender has confirmed that,
+//! and [`Admin::check_reload`] such a configuration.
 //!
 //! The stored objects before and after a batch give its *hazards*. A hazard is a consequence unless its count is zero.
 
@@ -18,6 +19,7 @@ use aws_lc_rs::digest;
 use futures_util::future::BoxFuture;
 use mast_base::model::consequences::{Consequence, Consequences, Effect};
 use mast_base::model::problem::Problem;
+use mast_config::Config;
 
 /// The most consequences that a response lists.
 const MAX_LISTED: usize = 1000;
@@ -108,6 +110,36 @@ impl Admin {
         consequences_among(hazards, counting::count(self, &probes).await)
     }
 
+    /// The consequences, unless the current [`Review`] confirms them.
+    async fn unconfirmed(&self, hazards: &[Hazard]) -> Option<Consequences> {
+        let consequences = self.assess(hazards).await?;
+        if let Some(review) = Review::current() {
+            if review.confirms(&consequences) {
+                return None;
+            }
+            review.add_unconfirmed(consequences.clone());
+        }
+        Some(consequences)
+    }
+
+    /// Refuses a reload if the rules or limits of its configuration have consequences that the current [`Review`] does not confirm.
+    pub fn check_reload<'a>(&'a self, config: &Config) -> BoxFuture<'a, Result<(), String>> {
+        let current = self.control.config();
+        let tenants = self.control.tenant_names();
+        let state = self.state();
+        let before = View::current(&state, &current);
+        let after = View::current(&state, config);
+        let mut hazards = access::hazards(before, after, &self.catalog(), &tenants);
+        for tenant in &tenants {
+            retention::of_limits(before, after, tenant, &mut hazards);
+        }
+        Box::pin(async move {
+            let Some(consequences) = self.unconfirmed(&hazards).await else { return Ok(()) };
+            let message = Problem::needs_confirmation(consequences).message;
+            Err(format!("{message}; confirm it with `mast reload --yes`, or undo the edit"))
+        })
+    }
+
     /// The consequences that committing a batch would have now. The current [`Review`] gets its warnings.
     pub fn preview(&self, batch: Batch) -> BoxFuture<'_, Option<Consequences>> {
         let Findings { hazards, warnings } = self.examine(&batch);
@@ -126,13 +158,7 @@ impl Admin {
         // The broker's own changes have consequences only if they come from the configuration file.
         let is_of_file = batch.who == SELF;
         Box::pin(async move {
-            let Some(consequences) = self.assess(&hazards).await else { return Ok(warnings) };
-            if let Some(review) = Review::current() {
-                if review.confirms(&consequences) {
-                    return Ok(warnings);
-                }
-                review.add_unconfirmed(consequences.clone());
-            }
+            let Some(consequences) = self.unconfirmed(&hazards).await else { return Ok(warnings) };
             let mut problem = Problem::needs_confirmation(consequences);
             if is_of_file {
                 problem.message += "; the stored settings stay until `mast reload --yes` confirms it";

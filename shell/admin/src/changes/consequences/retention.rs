@@ -147,13 +147,14 @@ fn limit_in(view: View<'_>, tenant: &str, row: Row) -> u64 {
     }
 }
 
-fn of_limits(before: View<'_>, after: View<'_>, tenant: &str, hazards: &mut Vec<Hazard>) {
+pub(super) fn of_limits(before: View<'_>, after: View<'_>, tenant: &str, hazards: &mut Vec<Hazard>) {
     let drops_oldest = before.config.offline.when_full == WhenFull::DropOldest;
     let keeps_plan_limits =
         before.plan_of(tenant).map(|plan| &plan.limits) == after.plan_of(tenant).map(|plan| &plan.limits);
     for row in [Row::OfflineMessages, Row::OfflineBytes, Row::ApplicationBytes, Row::LogBytes] {
         let name = row.name();
-        if keeps_plan_limits && !after.changes::<LimitObject>(&[tenant, name]) {
+        if keeps_plan_limits && !after.is_reload_of(before) && !after.changes::<LimitObject>(&[tenant, name])
+        {
             continue;
         }
         let max = limit_in(after, tenant, row);

@@ -35,6 +35,11 @@ impl Review {
         CURRENT.try_with(Clone::clone).ok().flatten()
     }
 
+    /// The current request's confirmations, as [`Review::confirming`] takes them.
+    pub fn current_confirmations() -> String {
+        Review::current().map(|review| review.confirmations.join(",")).unwrap_or_default()
+    }
+
     pub(super) fn confirms(&self, consequences: &Consequences) -> bool {
         self.confirmations.contains(&consequences.confirmation)
     }

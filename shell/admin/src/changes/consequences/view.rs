@@ -92,6 +92,11 @@ impl<'a> View<'a> {
         View { proposal: Some(proposal), ..self }
     }
 
+    /// Whether the two views differ in their configuration.
+    pub fn is_reload_of(self, before: View<'_>) -> bool {
+        !std::ptr::eq(self.config, before.config)
+    }
+
     /// Whether the proposal writes or deletes this object.
     pub fn changes<T: Kind>(self, name: &[&str]) -> bool {
         let name = Vec::from_iter(name.iter().map(|part| (*part).to_owned()));
