@@ -143,7 +143,11 @@ fn limit_in(view: View<'_>, tenant: &str, row: Row) -> u64 {
     let layers = LimitLayers::new(view.config, tenant, row, stored, of_plan);
     match layers.resolve().and_then(ResolvedLimit::active) {
         Some(limit) if !limit.observe => limit.value,
-        Some(_) | None => node_default(view.config, row).unwrap_or(u64::MAX),
+        Some(_) | None => match node_default(view.config, row) {
+            // That key's value for "no limit".
+            Some(0) if row == Row::LogBytes => u64::MAX,
+            value => value.unwrap_or(u64::MAX),
+        },
     }
 }
 
