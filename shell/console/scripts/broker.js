@@ -22,8 +22,11 @@ export async function freePorts(count) {
   return ports;
 }
 
-/** Resolves once the broker is ready. `extraConfig` continues its configuration file, which ends in `[admin]`. */
-export async function startBroker(name, extraConfig = "") {
+/**
+ * Resolves once the broker is ready. `extraConfig` continues its configuration file, which ends in `[admin]`. With the
+ * path of a `backup`, it starts as a restored copy, which has the original's tokens and no bootstrap token of its own.
+ */
+export async function startBroker(name, extraConfig = "", backup = "") {
   const directory = mkdtempSync(join(tmpdir(), "mast-console-"));
   const [adminPort, mqttPort] = await freePorts(2);
   const config = join(directory, "mast.toml");
@@ -39,9 +42,11 @@ allow_anonymous = true
 bind = ["127.0.0.1:${adminPort}"]
 ${extraConfig}`,
   );
+  const storeArgs = ["-c", config, "--data-dir", join(directory, "data")];
+  if (backup) runMast("restore", backup, ...storeArgs);
   // tests/setup.sh installs nats-server there.
   const env = { PATH: [join(target, "real-clients/nats/bin"), process.env.PATH].join(delimiter) };
-  const child = spawn(binary, ["-c", config, "--data-dir", join(directory, "data"), "--shards", "2"], { env });
+  const child = spawn(binary, [...storeArgs, "--shards", "2"], { env });
   let log = "";
   child.stdout.on("data", (text) => (log += text));
   child.stderr.on("data", (text) => (log += text));

@@ -1,6 +1,6 @@
 import { appendFileSync, mkdirSync, writeFileSync } from "node:fs";
 import { expect } from "@playwright/test";
-import { runMast } from "../scripts/broker.js";
+import { freePorts, runMast } from "../scripts/broker.js";
 import { test } from "./fixtures";
 
 const WITHOUT_PICKER = "window.showSaveFilePicker = undefined";
@@ -46,6 +46,28 @@ test("follows the alarm of a failed scheduled backup to its status", async ({ pa
   await page.getByRole("link", { name: "See settings" }).click();
   await expect(page.getByText("No scheduled backups.", { exact: true })).toBeVisible();
   await expect(page.getByRole("alert")).toContainText("the scheduled backup failed");
+});
+
+test("follows the alarm of a restored copy, and starts its connectors", async ({ page, ui, start }, testInfo) => {
+  const original = await start("original");
+  const [port] = await freePorts(1);
+  const settings = { url: `http://127.0.0.1:${port}/`, topics: ["sensors/#"] };
+  await original.api("PUT", "/tenants/default/connectors/hook", { settings });
+  const file = testInfo.outputPath("whole.backup");
+  const headers = { Authorization: `Bearer ${original.token()}` };
+  const response = await fetch(`${original.url}/api/v1/backup`, { method: "POST", headers });
+  writeFileSync(file, await response.bytes());
+  const copy = await start("copy", "", file);
+
+  await ui.logIn(copy.consoleUrl, original.token());
+  await expect(page.getByRole("alert")).toContainText("Connectors are off, because this broker is a restored copy.");
+  await page.getByRole("link", { name: "See all connectors" }).click();
+  await expect(ui.row("hook")).toContainText("Disabled");
+  await ui.expectAccessible();
+  await ui.press("Start connectors");
+  await ui.save();
+  await expect(page.getByRole("button", { name: "Start connectors" })).toBeHidden();
+  await ui.polled(expect(ui.row("hook")).not.toContainText("Disabled"));
 });
 
 test("streams the selected tenant's backup into a file", async ({ page, ui, broker }, testInfo) => {

@@ -18,6 +18,13 @@ test("lists the consequences of a change, and saves it only once they are accept
   await expect(ui.dialog).toContainText("Nothing was saved");
   expect(await broker.api("GET", "/tenants/acme")).toMatchObject({ plan: "pro" });
 
+  // Escape closes only the list, so the form keeps its input.
+  await ui.submit();
+  await expect(question.getByRole("button", { name: "Go back" })).toBeFocused();
+  await page.keyboard.press("Escape");
+  await expect(question).toBeHidden();
+  await expect(ui.dialog.getByLabel("Plan")).toHaveValue("");
+
   await ui.submit();
   await ui.press("Accept and save");
   await ui.dismiss("the tenant acme leaves the service backend");

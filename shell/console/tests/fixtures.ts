@@ -12,7 +12,7 @@ export type Broker = Awaited<ReturnType<typeof startBroker>> & {
 interface Fixtures {
   /** Registers a cleanup for the end of the test. */
   defer: (cleanup: () => unknown) => void;
-  start: (name: string, config?: string) => Promise<Broker>;
+  start: (name: string, config?: string, backup?: string) => Promise<Broker>;
   broker: Broker;
   ui: ConsolePage;
 }
@@ -26,8 +26,8 @@ export const test = base.extend<Fixtures>({
   },
 
   async start({ defer }, use) {
-    await use(async (name, config) => {
-      const broker = await startBroker(name, config);
+    await use(async (name, config, backup) => {
+      const broker = await startBroker(name, config, backup);
       defer(broker.stop);
       // The browser loads the console from the broker, unless a local build is selected.
       let consoleUrl = `${broker.url}/`;

@@ -78,7 +78,10 @@ test("builds a plan, gives it to tenants and shows what it owns", async ({ page,
     await ui.press("Edit", ui.row(tenant));
     await expect(ui.dialog.getByLabel("Plan")).toHaveValue("pro");
     await ui.dialog.getByLabel("Plan").selectOption("No plan");
-    await ui.save();
+    await ui.submit();
+    // Only default has no rules of its own, so leaving the plan opens its topics.
+    if (tenant === "default") await ui.press("Accept and save");
+    await expect(ui.dialog).toHaveCount(0);
   }
   await ui.open("Plans");
   await ui.press("Delete");

@@ -84,7 +84,8 @@ test("creates a PostgreSQL connector and offers its table", async ({ page, conte
   await ui.expectAccessible();
 
   await ui.dialog.getByRole("textbox", { name: "Name", exact: true }).fill("sink");
-  await ui.dialog.getByLabel("Store QoS 0").check();
+  await expect(ui.dialog.getByLabel("Store QoS 0")).toBeChecked();
+  await ui.dialog.getByLabel("Store QoS 0").uncheck();
   await ui.submit({ Condition: "payload.value >" });
   await ui.expectFieldError("Condition", /at position \d+/);
   await ui.save({ Condition: "payload.value > 0" });
@@ -95,11 +96,14 @@ test("creates a PostgreSQL connector and offers its table", async ({ page, conte
     table: "readings",
     columns,
     where: "payload.value > 0",
-    keep_qos0: true,
+    keep_qos0: false,
   });
 
   await ui.press("Edit");
+  await ui.dialog.getByLabel("Store QoS 0").check();
   await ui.save({ Columns: "" });
+  // A stored `true` would also queue the messages for offline clients.
+  expect((await broker.api("GET", SINK)).settings).not.toHaveProperty("keep_qos0");
   await ui.press("sink");
   await ui.tab("Table");
   await ui.press("Copy");

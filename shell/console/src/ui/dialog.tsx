@@ -1,7 +1,16 @@
 import { Button, Group, Modal, Stack, type ButtonProps } from "@mantine/core";
 import { useMutation } from "@tanstack/react-query";
-import { createContext, isValidElement, useContext, useRef, useState, type ReactNode } from "react";
+import {
+  createContext,
+  isValidElement,
+  useContext,
+  useRef,
+  useState,
+  useSyncExternalStore,
+  type ReactNode,
+} from "react";
 import { cache } from "../api/cache";
+import { currentQuestion, watchQuestion } from "../api/consent";
 import type { Operation } from "../api/nodeRules";
 import { useHasRole, type Role } from "../app/scope";
 import { Warning } from "./alerts";
@@ -56,6 +65,8 @@ export const RowButton = (props: OpenerProps) => (
 
 export function Dialog({ title, children }: { title: string; children: ReactNode }) {
   const show = useContext(ShowDialog);
+  // Escape reaches every open modal, but must close only a list of consequences above this one.
+  const isCovered = useSyncExternalStore(watchQuestion, currentQuestion) !== null;
   // The scroll lock would inject a <style> element.
   return (
     <Modal
@@ -66,6 +77,7 @@ export function Dialog({ title, children }: { title: string; children: ReactNode
       lockScroll={false}
       returnFocus={false}
       closeOnClickOutside={false}
+      closeOnEscape={!isCovered}
       closeButtonProps={{ "aria-label": "Close" }}
       onClose={() => show(null)}
     >

@@ -1,5 +1,6 @@
 import type { Schemas } from "../../api/client";
 import { PageLink } from "../../ui/PageLink";
+import { HOLD_TEXT, isHold } from "../connectors/hold";
 import { sharedName } from "../connectors/requests";
 import { SharedLink } from "../connectors/SharedLink";
 
@@ -18,6 +19,7 @@ const PAGE_BY_KIND: Record<string, string> = {
   storage: "usage",
   memory: "clients",
   backup: "settings",
+  restore: "tenants",
   erasure: "erasures",
   health: "settings",
   metrics: "settings",
@@ -25,6 +27,13 @@ const PAGE_BY_KIND: Record<string, string> = {
 
 /** An alarm's message, with a link to the page that explains it. */
 export function AlarmText({ alarm: { kind, subject, message, tenant } }: { alarm: Alarm }) {
+  if (isHold({ kind, subject })) {
+    return (
+      <div className="wrap">
+        {HOLD_TEXT}. <PageLink page="all-connectors">See all connectors</PageLink>
+      </div>
+    );
+  }
   // A tenant's certificates belong to its identity, and its logins cannot open the listeners.
   const page = tenant && PAGE_BY_KIND[kind] === "listeners" ? "identity" : PAGE_BY_KIND[kind];
   const params = { ...(tenant && { tenant }), ...(kind === "memory" && { sort: "backlog" }) };

@@ -14,6 +14,7 @@ import { ACTIVITY_COLUMNS, lastErrorOf } from "./columns";
 import { ConnectorActions } from "./ConnectorActions";
 import { ConnectorForm } from "./ConnectorForm";
 import { readFilters, STATE_MENU } from "./filters";
+import { HoldNotice } from "./HoldNotice";
 import { SharedConnector } from "./SharedConnector";
 import { typeOf, TYPES } from "./types";
 
@@ -54,6 +55,7 @@ function ConnectorList() {
         </DialogButton>
       }
     >
+      <HoldNotice />
       <Group gap="xs">
         <SearchField
           label="Name, tenant, type or host"

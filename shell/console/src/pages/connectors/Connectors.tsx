@@ -12,6 +12,7 @@ import { ACTIVITY_COLUMNS, DeadLettersLink, lastErrorOf } from "./columns";
 import { ConnectorActions } from "./ConnectorActions";
 import { ConnectorForm } from "./ConnectorForm";
 import { DeadLetters } from "./DeadLetters";
+import { HoldNotice } from "./HoldNotice";
 import { ConnectorDetails } from "./dialogs";
 import { typeOf, TYPES } from "./types";
 
@@ -36,6 +37,7 @@ function ConnectorList(): ReactNode {
         </DialogButton>
       }
     >
+      <HoldNotice />
       <PagedTable
         label="Connectors"
         empty="This tenant has no connectors."

@@ -70,7 +70,9 @@ export function DeadLetters({ name }: { name: string }): ReactNode {
         </Note>
       )}
       <Note>
-        Dead letters are rejected messages. They are listed here unless the connector is set not to keep them.
+        Dead letters are rejected messages. They are listed here unless the connector is set not to keep them. When they
+        reach the tenant's offline queue limits, the connector stops at the next rejected message and keeps its backlog,
+        until you send some again or delete them.
       </Note>
     </Page>
   );

@@ -22,7 +22,12 @@ function initialText({ name, input }: Key, settings: Settings) {
 /** The key's new value: `null` removes it, and `undefined` means that the input is unchanged. */
 export function readChange(key: Key, settings: Settings, form: FormValues) {
   const { name, input } = key;
-  if (input === "checkbox") return form.checked(name) === isOn(key, settings) ? undefined : form.checked(name);
+  if (input === "checkbox") {
+    const checked = form.checked(name);
+    if (checked === isOn(key, settings)) return undefined;
+    // Returning to the default removes the key: a stored `keep_qos0 = true` also fills the queues of offline clients.
+    return checked === key.fallback ? null : checked;
+  }
   const normalize = (text: string) => text.replaceAll("\r\n", "\n");
   const text = normalize(form.text(name));
   if (text === normalize(initialText(key, settings))) return undefined;

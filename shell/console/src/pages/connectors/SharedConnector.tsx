@@ -59,7 +59,8 @@ function Members({ name }: { name: string }) {
       />
       <Note>
         Each tenant has its own backlog, and lists this connector as @{name}; rewind it there. A leaving tenant is no
-        longer selected, and its remaining backlog is being delivered.
+        longer selected. It stays until its backlog is delivered, and its dead letters are sent again, deleted or
+        expired.
       </Note>
     </>
   );

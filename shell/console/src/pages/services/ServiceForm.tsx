@@ -111,8 +111,8 @@ export function ServiceForm({ service }: { service?: Service }) {
       </details>
       {service && (
         <Note>
-          A tenant or a queued topic that you remove loses its backlog. Changes to the filters or the timeout disconnect
-          the replicas.
+          If you remove a tenant or a queued topic, the service still gets its backlog, but no later message. Changes to
+          the filters or the timeout disconnect the replicas.
         </Note>
       )}
     </FormDialog>

@@ -47,7 +47,7 @@ export function StreamForm({ stream, filter, saveInPlan }: Props) {
       />
       <Note>
         {stream
-          ? "Lowering a limit deletes the oldest messages. The filter cannot be changed."
+          ? "If a lower limit would delete messages, you are asked first. The filter cannot be changed."
           : "The history starts now. The filter cannot be changed later, or overlap that of another stream."}
         {saveInPlan && " This applies to every tenant of the plan."}
       </Note>

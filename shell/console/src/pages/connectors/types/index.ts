@@ -27,7 +27,7 @@ export function keysOf(type: ConnectorType, { isShared }: { isShared: boolean })
     { name: "topics", label: "Routes", input: "lines", help: `${ROUTE_SYNTAX} ${directions}Example: sensors/# out 1` },
     ...own,
     ...(isShared ? [POOL_SIZE] : []),
-    { name: "keep_qos0", label: "Store QoS 0 messages and deliver them like QoS 1", input: "checkbox" },
+    { name: "keep_qos0", label: "Store QoS 0 messages and deliver them like QoS 1", input: "checkbox", fallback: true },
     { name: "enabled", label: "Enabled", input: "checkbox", fallback: true },
   ];
   const isAdvanced = (key: Key) => common.every(({ name }) => name !== key.name);
