@@ -1,3 +1,4 @@
+import { appendFileSync } from "node:fs";
 import { expect } from "@playwright/test";
 import { test } from "./fixtures";
 
@@ -29,4 +30,22 @@ test("lists the consequences of a change, and saves it only once they are accept
   await ui.press("Accept and save");
   await ui.dismiss("the tenant acme leaves the service backend");
   expect(await broker.api("GET", "/tenants/acme")).not.toHaveProperty("plan");
+});
+
+test("asks before a reload that would lock out a tenant", async ({ page, ui, broker }) => {
+  await broker.api("POST", "/tenants/default/users", { name: "ann", password: "secret" });
+  appendFileSync(broker.config, `[[rule]]\neffect = "deny"\ntopics = ["firmware/#"]\n`);
+  await ui.logIn(`${broker.consoleUrl}#/settings`, broker.token());
+  const question = page.getByRole("dialog", { name: "Accept these consequences?" });
+  for (const [answer, result] of [
+    ["Go back", "single keeps its previous configuration"],
+    ["Accept and save", "single reloaded its configuration"],
+  ]) {
+    await ui.press("Reload configuration");
+    await ui.submit();
+    await expect(question).toContainText("its clients lose every topic");
+    await ui.press(answer);
+    await expect(question).toBeHidden();
+    await ui.dismiss(result);
+  }
 });
