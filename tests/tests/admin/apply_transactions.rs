@@ -79,6 +79,31 @@ fn a_tenant_stays_selected_while_it_moves_to_a_new_plan_together_with_its_reader
 }
 
 #[test]
+fn a_new_reader_exists_before_a_tenant_leaves_the_former_one() {
+    let broker = Broker::with(LISTENER);
+    let service = |name: &str, tenant: &str| {
+        format!(
+            "[service.{name}]\ntenants = ['{tenant}']\ntopics = ['m/#']\nsecret = {{ file = 'secrets/backend' }}\n"
+        )
+    };
+    put(&broker, "git/secrets/backend", SECRET);
+    put(&broker, "git/tenants/acme.toml", "");
+    put(&broker, "git/broker.toml", &service("former", "acme"));
+    sh(&broker, APPLY);
+    put(&broker, "git/broker.toml", &(service("former", "nobody") + &service("new", "acme")));
+    sh(&broker, APPLY);
+    let audit = Api::bootstrap(&broker).get("/api/v1/audit").ok();
+    let latest = |object: &str| {
+        let records = audit["items"].as_array().expect("records").iter();
+        let times =
+            records.filter(|record| record["object"] == object).map(|record| record["at"].to_string());
+        times.max().expect("a record")
+    };
+    // This record says that the new service's group has joined.
+    assert!(latest("service/new/acme") <= latest("service/former"));
+}
+
+#[test]
 fn no_topic_is_opened_or_closed_while_rules_move_between_a_plan_and_its_tenant() {
     for broker in node_and_cluster("") {
         put(&broker, "git/secrets/ann", "pw");

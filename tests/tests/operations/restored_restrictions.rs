@@ -84,6 +84,20 @@ fn expect_current_passwords(broker: &Broker) {
 }
 
 #[test]
+fn a_tenant_that_was_taken_from_a_restored_copy_keeps_the_bans_since_the_first_backup() {
+    let broker = Broker::with("[tenant.filed]");
+    sh(
+        &broker,
+        "mast backup whole.backup; mast ban add -t filed --client-id stolen
+         printf 'node.data_dir = \"spare\"\\n[tenant.filed]\\n' > spare.toml
+         mast restore whole.backup -c spare.toml
+         mast backup tenant.backup --tenant filed --data-dir spare -c spare.toml",
+    );
+    sh(&broker, ONLINE);
+    assert_contains(&sh(&broker, "mast ban list -t filed"), &["stolen"]);
+}
+
+#[test]
 fn an_online_restore_keeps_later_revocations_and_erasures() {
     for broker in node_and_cluster("") {
         let tokens = back_up_and_revoke(&broker);

@@ -3,7 +3,7 @@
 use super::{Awaited, Delivery, Session, SessionError, SessionOptions};
 use crate::codec::{self, PacketType, Property, PropsBuf};
 use crate::conn::flow_control::{METHOD, WindowUpdate};
-use crate::connector::Routes;
+use crate::connector::{EVENT_TOPIC, Routes};
 use crate::time::Mono;
 use crate::topic;
 use alloc::vec::Vec;
@@ -25,7 +25,7 @@ pub(super) struct Flow {
     grown_window: u16,
     unwritten: usize,
     finished: u64,
-    /// After [`Session::stop_collecting`], the only routes whose QoS 0 messages are wanted.
+    /// See [`Session::limit_qos0_to`].
     qos0_routes: Option<Routes>,
 }
 
@@ -37,15 +37,12 @@ fn topic_of(input: &[u8]) -> Option<&str> {
 }
 
 impl Flow {
-    pub fn limit_qos0_to(&mut self, routes: Routes) {
-        self.qos0_routes = Some(routes);
-    }
-
     /// Whether the QoS 0 message at the start of `input` is from a filter that has stopped collecting.
     fn ignores_qos0(&self, input: &[u8]) -> bool {
         let Some(routes) = &self.qos0_routes else { return false };
         let mut filters = routes.local_filters();
         match topic_of(input) {
+            Some(EVENT_TOPIC) => false,
             Some(name) => !filters.any(|filter| topic::matches(filter, name)),
             None => filters.next().is_none(),
         }
@@ -82,6 +79,12 @@ impl Incoming {
 }
 
 impl Session {
+    /// Discards the QoS 0 messages that none of `routes` selects, unless they are stored. A subscription that has
+    /// [stopped collecting](Session::stop_collecting) still gets them. `None` accepts all.
+    pub fn limit_qos0_to(&mut self, routes: Option<Routes>) {
+        self.flow.qos0_routes = routes;
+    }
+
     /// A connection with flow control, and its CONNECT. It receives no QoS 1 message before [`Session::resume`].
     #[must_use]
     pub fn paused(client_id: &str, options: SessionOptions, now: Mono) -> (Session, Vec<u8>) {

@@ -66,10 +66,9 @@ impl Session {
         former
     }
 
-    /// Keeps the backlog of these filters, but takes only what `routes` select from now on. Unsubscribing would discard the
+    /// Keeps the backlog of these filters, but adds nothing to it. Unsubscribing would discard the
     /// backlog, so it lowers them to QoS 0, which the broker applies from its current position in the log.
-    pub fn stop_collecting(&mut self, filters: &[&str], routes: Routes) {
-        self.flow.limit_qos0_to(routes);
+    pub fn stop_collecting(&mut self, filters: &[&str]) {
         for filter in filters {
             self.change(filter.to_string(), Some(LOWERED));
         }

@@ -193,6 +193,9 @@ async fn run(
         Ok(connection) => connection,
         Err(error) => return error.into(),
     };
+    // Former filters deliver from the first packet on, before it is known whether there are any.
+    let selected = if is_leaving(target) { Routes::default() } else { target.connector.routes.clone() };
+    link.update(|session| session.limit_qos0_to(Some(selected)));
     let work = async {
         let former = match subscribe(admin, tenant, target, status, &link, attempts).boxed().await {
             Ok(former) => former,
@@ -268,7 +271,7 @@ async fn subscribe(
     }
     let former_routes = link.update(|session| session.record_routes(name, routes, &mut existing));
     if is_leaving(target) {
-        stop_collecting(admin, tenant, link, &attempts.to_lower(&existing), Routes::default()).await?;
+        stop_collecting(admin, tenant, link, &attempts.to_lower(&existing)).await?;
         link.watch(Session::is_ready).await;
         return Ok(Former { filters: Vec::new(), routes: former_routes });
     }
@@ -278,22 +281,18 @@ async fn subscribe(
     let copies_retained = target.connector.retains_copies() && target.connector.keys.delay.is_zero();
     link.update(|session| session.subscribe(&wanted, known, kind.definition().is_bridge || copies_retained));
     existing.retain(|filter| !wanted.contains(filter));
-    if !existing.is_empty() {
+    if existing.is_empty() {
+        link.update(|session| session.limit_qos0_to(None));
+    } else {
         // The new filters must have started before the former ones end.
         link.watch(Session::is_ready).await;
-        stop_collecting(admin, tenant, link, &attempts.to_lower(&existing), routes.clone()).await?;
+        stop_collecting(admin, tenant, link, &attempts.to_lower(&existing)).await?;
     }
     Ok(Former { filters: existing.into_iter().map(str::to_owned).collect(), routes: former_routes })
 }
 
-/// Ends the backlog of `filters` after all messages that have been acknowledged. The session continues with `routes`.
-async fn stop_collecting(
-    admin: &Admin,
-    tenant: TenantId,
-    link: &Link,
-    filters: &[&str],
-    routes: Routes,
-) -> io::Result<()> {
+/// Ends the backlog of `filters` after all messages that have been acknowledged.
+async fn stop_collecting(admin: &Admin, tenant: TenantId, link: &Link, filters: &[&str]) -> io::Result<()> {
     let unreadable = || io::Error::other("the end of its backlog cannot be read");
     for filter in filters {
         // Another edge may have stored a message that this one has not heard of.
@@ -302,7 +301,7 @@ async fn stop_collecting(
         }
     }
     admin.settle().await.map_err(|_| unreadable())?;
-    link.update(|session| session.stop_collecting(filters, routes));
+    link.update(|session| session.stop_collecting(filters));
     Ok(())
 }
 

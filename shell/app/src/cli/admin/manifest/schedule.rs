@@ -14,7 +14,7 @@ const MAX_TRANSACTION_BYTES: usize = 768 << 10;
 /// The changes in the order in which they are made.
 #[derive(Default)]
 pub(super) struct Schedule<'a> {
-    /// New plans, and the deletions of streams and groups that may be in a plan's way.
+    /// New plans, the deletions of streams and groups that may be in a plan's way, and new readers that tenants may move to.
     pub first: Vec<&'a Change>,
     /// The transactions that change existing tenants.
     pub transactions: Vec<Vec<&'a Change>>,
@@ -34,6 +34,15 @@ fn list_edit<'a>(change: &'a Change, key: &str) -> (Vec<&'a Value>, Vec<&'a Valu
         [&edit.before, &edit.after].map(|list| list.as_array().map_or(&[][..], Vec::as_slice));
     let added = after.iter().filter(|entry| !before.contains(entry)).collect();
     (added, before.iter().filter(|entry| !after.contains(entry)).collect())
+}
+
+/// Whether a change can take a tenant from a service or a shared connector, before the end of the run.
+fn may_leave_reader(change: &Change) -> bool {
+    match change.kind {
+        Kind::Assignment => change.action != Action::Create,
+        Kind::Service | Kind::SharedConnector => change.action == Action::Update,
+        _ => false,
+    }
 }
 
 /// Whether a tenant could come to harm if a change of the broker were made before its own change.
@@ -114,6 +123,9 @@ impl<'a> Schedule<'a> {
         };
         let new_tenants = created(Kind::Tenant);
         let with_new_rules = created(Kind::Rule);
+        // Before new rules, a reader could get a topic that those deny.
+        let creates_readers_first = changes.iter().any(|change| may_leave_reader(change))
+            && !changes.iter().any(|change| change.kind == Kind::Rule && change.resource.tenant.is_none());
         let mut schedule = Schedule::default();
         let mut of_broker = Vec::new();
         let mut of_tenants = BTreeMap::<&str, Vec<&Change>>::new();
@@ -123,6 +135,9 @@ impl<'a> Schedule<'a> {
                 change.keys.iter().any(|edit| edit.key == "tenants" || edit.key == "plans");
             match (change.kind, change.action, change.resource.tenant.as_deref()) {
                 (Kind::Plan, Action::Create, _) | (Kind::Stream | Kind::Group, Action::Delete, _) => {
+                    schedule.first.push(change)
+                }
+                (Kind::Service | Kind::SharedConnector, Action::Create, _) if creates_readers_first => {
                     schedule.first.push(change)
                 }
                 (kind, action, _) if !kind.is_transactional(action) => schedule.rest.push(change),
