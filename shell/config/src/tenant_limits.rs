@@ -114,8 +114,8 @@ On a single node, counts are exact, even after a crash. In a cluster they are
 [approximate](cluster-operations.md#tenant-limits-across-edges).
 
 Resuming a session, taking one over or replacing a filter adds nothing. Lowering a
-limit below the current usage disconnects nobody, but blocks further growth. Rates are token buckets that hold one second of
-traffic; the excess waits in its socket or queue.
+limit below the current usage disconnects nobody, but blocks further growth. If that would delete queued messages, it needs a
+[confirmation](consequences.md). Rates are token buckets that hold one second of traffic; the excess waits in its socket or queue.
 
 A tenant runs on all shards, unless `tenant.<name>.spread` is false. Its home shard
 tracks usage, and the other shards consult it only for limits that are set.

@@ -20,10 +20,9 @@ impl Session {
         if retained && existing.is_empty() {
             self.retained = Retained::Requested(self.finished());
         }
-        self.changes.extend(wanted.iter().map(|filter| (filter.to_string(), Some(options))));
+        self.change_all(wanted.iter().map(ToString::to_string).collect(), Some(options));
         let removed = existing.iter().filter(|filter| !wanted.contains(filter));
-        self.changes.extend(removed.map(|filter| (filter.to_string(), None)));
-        self.send_change();
+        self.change_all(removed.map(ToString::to_string).collect(), None);
     }
 
     /// Whether a new subscription has asked for the retained messages, and none has been sent yet.
@@ -45,28 +44,21 @@ impl Session {
     /// Asks for the retained messages of existing subscriptions again.
     pub(in crate::connector) fn request_retained<'a>(&mut self, filters: impl Iterator<Item = &'a str>) {
         self.retained = Retained::Sent;
-        let was_idle = self.changes.is_empty();
         // An earlier request that has not been sent yet is replaced.
         let (options, mut index) = (Some(subscription_options(0)), 0..);
         let filters = Vec::from_iter(filters);
         self.changes.retain(|(filter, other)| {
             index.next() == Some(0) || *other != options || !filters.contains(&filter.as_str())
         });
-        self.changes.extend(filters.iter().map(|filter| (filter.to_string(), options)));
-        if was_idle {
-            self.send_change();
-        }
+        self.change_all(filters.iter().map(ToString::to_string).collect(), options);
     }
 
     /// Subscribes, or unsubscribes if there are no `options`, after the earlier changes.
     pub(super) fn change(&mut self, filter: String, options: Option<SubOptions>) {
-        self.changes.push_back((filter, options));
-        if self.changes.len() == 1 {
-            self.send_change();
-        }
+        self.change_all(alloc::vec![filter], options);
     }
 
-    /// Like [`Session::change`], for filters that can share a packet.
+    /// Like [`Session::change`], for several filters. Only one request is unacknowledged at a time.
     pub(super) fn change_all(&mut self, filters: Vec<String>, options: Option<SubOptions>) {
         let was_idle = self.changes.is_empty();
         self.changes.extend(filters.into_iter().map(|filter| (filter, options)));
