@@ -57,6 +57,13 @@ impl Gaps {
         }
     }
 
+    /// Moves the start of a gap without an end to `mark`, because a restore has renumbered the log. Returns false if there is none.
+    pub fn restart_at(&mut self, mark: &Mark) -> bool {
+        let Some(gap) = self.0.last_mut().filter(|gap| gap.end.is_none()) else { return false };
+        gap.start = StoredMark::new(mark);
+        true
+    }
+
     pub const fn is_empty(&self) -> bool {
         self.0.is_empty()
     }

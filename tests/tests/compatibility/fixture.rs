@@ -135,7 +135,7 @@ impl Fixture {
         // The restored tokens are those of the source.
         let script = format!(
             "mv data source
-            LD_PRELOAD=./clock.so mast restore {}.backup --data-dir data
+            LD_PRELOAD=./clock.so mast restore {}.backup --start-connectors --data-dir data
             cp source/bootstrap-token data",
             kind.name()
         );

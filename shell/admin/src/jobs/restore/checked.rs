@@ -5,7 +5,9 @@ use super::merge;
 use super::restrictions::{self, Comparison, Findings};
 use crate::objects::plans::PlanObject;
 use crate::objects::restores::Restrictions;
-use crate::state::{State, Stored, StoredObject};
+use crate::objects::services::ServiceGroupObject;
+use crate::objects::shared_connectors::MemberObject;
+use crate::state::{Kind, State, Stored, StoredObject};
 use bytes::Bytes;
 use mast_base::model::declared::StreamObject;
 use mast_base::model::records::{Object, TenantObject, encode, key};
@@ -14,6 +16,7 @@ use mast_config::Config;
 use mast_core::erasure::{Boundary, Erasure, is_covered};
 use mast_core::identity::is_connector_session;
 use mast_core::ids::TenantId;
+use mast_core::policy::gap::Mark;
 use mast_core::store::key::{Key, Space};
 use mast_core::store::position::{Position, Seq};
 use mast_core::tenant::registry::{Registry, check_name};
@@ -67,6 +70,8 @@ pub struct Plan {
     /// How the result differs from the backup.
     pub notes: Vec<String>,
     streams: Vec<StreamObject>,
+    service_groups: Vec<ServiceGroupObject>,
+    members: Vec<MemberObject>,
     /// The erasures that follow the backup, by tenant.
     erasures: BTreeMap<String, Vec<Erasure>>,
 }
@@ -260,6 +265,8 @@ impl CheckedBackup {
             evicted = merge::append_audit(&mut state, target)?;
         }
         let streams = state.streams.values().map(|stored| stored.value.clone()).collect();
+        let service_groups = state.service_groups().cloned().collect();
+        let members = MemberObject::table(&state).values().map(|stored| stored.value.clone()).collect();
         let objects = state.stored()?;
         if let Some(tenant) = &self.manifest.tenant {
             merge::check_owners(target, tenant, objects.iter().map(|object| &object.key)).map_err(
@@ -268,7 +275,7 @@ impl CheckedBackup {
                 },
             )?;
         }
-        Ok(Plan { objects, evicted, restrictions, notes, streams, erasures })
+        Ok(Plan { objects, evicted, restrictions, notes, streams, service_groups, members, erasures })
     }
 
     /// The planned objects as they are stored in a target whose log ends at `head`.
@@ -290,6 +297,18 @@ impl CheckedBackup {
                 );
             }
             objects.insert(key(stream), encode(&restored)?);
+        }
+        // The restored messages follow `head` too, but were received earlier.
+        let mark = Mark { position: head.clone(), time: mast_base::clock::Clock::wall() };
+        for mut group in plan.service_groups.iter().cloned() {
+            if group.gaps.restart_at(&mark) {
+                objects.insert(key(&group), encode(&group)?);
+            }
+        }
+        for mut member in plan.members.iter().cloned() {
+            if member.gaps.restart_at(&mark) {
+                objects.insert(key(&member), encode(&member)?);
+            }
         }
         Ok(objects)
     }
