@@ -199,7 +199,7 @@ impl CheckedBackup {
         all.apply_to(state)?;
         let taken = self.manifest.created_ms;
         let is_whole = self.manifest.tenant.is_none();
-        let later = LaterChanges::find(state, target);
+        let later = LaterChanges::find(state, taken, target);
         let comparison =
             Comparison { saved: state, target, later: &later, tenants: &self.tenants, is_whole, taken };
         let Findings { restrictions, moved } = comparison.run()?;

@@ -65,16 +65,14 @@ pub(super) struct LaterChanges<'a> {
 }
 
 impl<'a> LaterChanges<'a> {
-    /// If the target lacks the backup's last record, that record's time decides. The backup's own time cannot, because it may have
-    /// been taken from a restored copy.
-    pub fn find(saved: &State, target: &'a State) -> LaterChanges<'a> {
+    /// The time at which the backup was `taken` decides only if the target lacks the backup's last record. Without any record,
+    /// every change is later, because the backup may be of a restored copy.
+    pub fn find(saved: &State, taken: u64, target: &'a State) -> LaterChanges<'a> {
         let last = records(saved).next_back();
         let shared = last.and_then(|last| records(target).position(|record| is_same_change(record, last)));
         let later = match shared {
             Some(position) => Vec::from_iter(records(target).skip(position + 1)),
-            None => {
-                Vec::from_iter(records(target).filter(|record| last.is_none_or(|last| record.at >= last.at)))
-            }
+            None => Vec::from_iter(records(target).filter(|record| last.is_none() || record.at >= taken)),
         };
         let mut actions = BTreeMap::<&str, BTreeSet<&str>>::new();
         let mut imported_into = BTreeSet::new();
