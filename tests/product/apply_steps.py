@@ -4,10 +4,12 @@ import re
 import tempfile
 from pathlib import Path
 
+from confirmations import exceeds_limit
 from model import GROUP_FILTERS
 from operator_steps import LIMITS
 from steps import only_if, step
 
+NOT_CONFIRMED = 1
 HAS_DRIFT = 3
 GROUP_LIMIT = 50
 
@@ -42,10 +44,13 @@ def apply(world, change, edge):
     file = directory / "tenants/acme.toml"
     deployment = world.deployment
     deployment.command(edge, "export", directory, "-t", "acme")
+    deletes = change == "limits" and exceeds_limit(world, "offline_messages", LIMITS["offline_messages"])
     with world.lock:
         file.write_text(CHANGES[change](world.tenant, file.read_text()))
         world.tenant.apply_limits()
     command = ["apply", "-f", directory, "-t", "acme", "--prune"]
     deployment.command(edge, *command, "--dry-run", status=0 if change == "none" else HAS_DRIFT)
+    if deletes:
+        deployment.command(edge, *command, status=NOT_CONFIRMED)
     deployment.command(edge, *command, *(["--yes"] if change == "limits" else []))
     deployment.command(1 - edge, *command, "--dry-run")

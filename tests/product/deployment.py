@@ -32,7 +32,13 @@ def run_mast(arguments, status=0, environment=None):
     result = subprocess.run(
         [MAST, *arguments], input="", capture_output=True, text=True, timeout=3 * TIMEOUT, env=environment, check=False
     )
-    require(result.returncode == status, arguments[0], f"status {result.returncode}: {result.stdout}{result.stderr}")
+    is_expected = status in (None, result.returncode)
+    require(is_expected, arguments[0], f"status {result.returncode}: {result.stdout}{result.stderr}")
+    return result
+
+
+def toml(settings: dict[str, object]) -> str:
+    return "".join(f"{key} = {json.dumps(value)}\n" for key, value in settings.items())
 
 
 def is_intended(path: str, consequences: list[dict[str, object]]) -> bool:
@@ -70,9 +76,13 @@ class Process:
 
     def write_settings(self, file, settings):
         """Returns the options that use them."""
-        lines = [f"{key} = {json.dumps(value)}\n" for key, value in settings.items()]
-        (self.directory / file).write_text("".join(lines).replace("{ip}", self.ip))
+        (self.directory / file).write_text(toml(settings).replace("{ip}", self.ip))
         return ["-c", self.directory / file, "--data-dir", self.directory / "data"]
+
+    def configure(self, settings: dict[str, object]) -> None:
+        """Changes some keys of its configuration file."""
+        self.settings |= settings
+        self.write_settings("mast.toml", self.settings)
 
     def spawn(self, options=None):
         command = [MAST, *(options or self.options)]
@@ -93,12 +103,15 @@ class Process:
             "FAKETIME_DONT_FAKE_MONOTONIC": "1",
         }
 
+    def log(self) -> str:
+        return (self.directory / "log").read_text()
+
     def clock_steps(self):
-        return (self.directory / "log").read_text().count("the system clock was set")
+        return self.log().count("the system clock was set")
 
     def check_running(self):
         if self.child.poll() is not None:
-            require(False, "exited", (self.directory / "log").read_text()[-1500:])
+            require(False, "exited", self.log()[-1500:])
 
     def is_listening(self):
         with socket.socket() as probe:
@@ -145,10 +158,12 @@ class Deployment:
         self.cores = []
         self.links = []
         self.token = None
+        # The objects of the consequences that `call` has confirmed.
+        self.confirmed: list[str] = []
         settings = {"node.shards": 8, "listener.main.bind": ["{ip}"], "listener.main.port": 1883}
         if "trimming" in features or "space" in features:
             settings["store.min_age"] = "0s"
-        if "services" in features:
+        if "services" in features or "edits" in features:
             backends = {"bind": ["{ip}"], "port": 1884, "services": True}
             settings |= {f"listener.backends.{key}": value for key, value in backends.items()}
         if "delays" in features:
@@ -204,30 +219,39 @@ class Deployment:
         """Runs an admin command, without the contexts of the user who runs the test."""
         process = self.edge(edge)
         login = {"MAST_ADMIN": f"{process.ip}:{ADMIN_PORT}", "MAST_TOKEN": self.token}
-        run_mast(arguments, status, login | {"XDG_CONFIG_HOME": str(process.directory)})
+        return run_mast(arguments, status, login | {"XDG_CONFIG_HOME": str(process.directory)})
 
     def edge(self, number):
         return self.edges[number % len(self.edges)]
 
-    def call(self, method, path, body=None, edge=0, token=None, **query):
+    def send(self, method, path, body=None, edge=0, token=None, confirmation=None, **query):
         """Returns the status and the JSON of an API response.
 
         A change can conflict with another edge's background job. It is then repeated, as the command line does.
-        So it is if it has only the consequences that its step intends.
         """
         target = f"/api/v1{path}?{urlencode(query)}".removesuffix("?")
         text = None if body is None else json.dumps(body)
-        headers = {}
-        for pause in (0, 0.05, 0.05, 0.2, 0.2):
+        headers = {"Mast-Confirm": confirmation} if confirmation else {}
+        for pause in (0, 0.05, 0.2):
             time.sleep(pause)
             status, response = self.edge(edge).request(method, target, text, token or self.token, headers)
             parsed = json.loads(response or "{}")
-            code = parsed.get("code") if status == 409 else None
-            if code == "needs_confirmation" and is_intended(path, parsed["consequences"]["items"]):
-                headers = {"Mast-Confirm": parsed["consequences"]["confirmation"]}
-            elif code != "overtaken":
+            if status != 409 or parsed.get("code") != "overtaken":
                 break
         return status, parsed
+
+    def call(self, method, path, body=None, edge=0, token=None, **query):
+        """Like `send`, and confirms a change that has only the consequences that its step intends."""
+        confirmation = None
+        # The consequences can change while consumers take their messages.
+        for _ in range(3):
+            status, response = self.send(method, path, body, edge, token, confirmation, **query)
+            consequences = response["consequences"] if status == 409 and "consequences" in response else None
+            if not consequences or not is_intended(path, consequences["items"]):
+                break
+            confirmation = consequences["confirmation"]
+            self.confirmed += [item["object"] for item in consequences["items"]]
+        return status, response
 
     def close(self):
         for process in [*self.edges, *self.cores]:

@@ -1,6 +1,7 @@
 """Turns seeds into scripts."""
 
 import random
+from collections.abc import Collection
 
 import access_steps  # noqa: F401 (registers its steps)
 import alarm_steps  # noqa: F401 (registers its steps)
@@ -9,6 +10,7 @@ import clock_steps  # noqa: F401 (registers its steps)
 import core_steps  # noqa: F401 (registers its steps)
 import database_steps  # noqa: F401 (registers its steps)
 import delay_steps  # noqa: F401 (registers its steps)
+import edit_steps  # noqa: F401 (registers its steps)
 import enrollment_steps  # noqa: F401 (registers its steps)
 import erase_steps  # noqa: F401 (registers its steps)
 import fleet_steps  # noqa: F401 (registers its steps)
@@ -23,6 +25,7 @@ import service_steps  # noqa: F401 (registers its steps)
 import sharing_steps  # noqa: F401 (registers its steps)
 import tombstone_steps  # noqa: F401 (registers its steps)
 from model import DEVICES, GROUP_FILTERS, READER, WORKERS
+from readers import READERS, SITES
 from steps import STEPS, format_step
 
 # The share of the seeds that have each feature.
@@ -75,8 +78,11 @@ INSERTED_FEATURES = {
     "delays": 0.15,
     "database": 0.1,
     "reconnects": 0.3,
+    "edits": 0.3,
 }
 INSERTED_STEPS = 2
+# The feature `edits` has many kinds of step, which matter in sequence.
+INSERTED_EDITS = 16
 # These put an inserted feature to use at the start.
 INSERTED_OPENINGS = {"sharing": [["share"], ["limit_plan", "share by=plan"], ["share", "shared_target up=0"]]}
 # These change how steps behave, and leave the script as it is.
@@ -118,11 +124,13 @@ PREPARATIONS = {
     "disconnect": ["connect"],
     "disconnect_fleet": ["add_fleet", "connect_fleet every=3"],
     "downgrade": ["subscribe"],
+    "drain_sites": ["switch_reader"],
     "end_rotation": ["rotate_password"],
     "erase": ["erase of=m/1/#"],
     "fail_topic": ["connector"],
     "kick": ["connect"],
     "leave_plan": ["limit_plan"],
+    "limit_service": ["edit_topics to=tele/1/#"],
     "publish_partly_denied": ["authorize"],
     "publish_sparkplug": ["sparkplug"],
     "purge": ["subscribe", "disconnect", "publish"],
@@ -137,6 +145,7 @@ PREPARATIONS = {
     "rules": ["rules to=secret", "publish"],
     "shared_target": ["share", "shared_target up=0", "publish"],
     "subscribe_partly_denied": ["authorize"],
+    "switch_reader": ["switch_reader to=down"],
     "target": ["target up=0", "publish"],
     "toggle_locks": ["connector"],
     "try_locks": ["connector"],
@@ -155,7 +164,7 @@ def deal(seeds, topology):
     """Returns a script for each seed, with its share of all steps."""
     names = generated_steps(topology)
     # Only one script pays for each of these.
-    costly = ("fleet", "core_failures", "erasure_ends")
+    costly = ("fleet", "core_failures", "erasure_ends", "edits")
     # A delay does not apply under a wrong clock. Adjacent hands go to different scripts.
     incompatible = ("wrong_clock", "delays")
     hands = [[name for name in names if STEPS[name].feature == feature] for feature in costly + incompatible]
@@ -174,12 +183,28 @@ def deal(seeds, topology):
 
 
 def insert_steps(steps: list[str], feature: str, draw: random.Random) -> None:
+    if feature == "edits":
+        insert_edits(steps, draw)
+        return
     for name in draw.choices([name for name, step in STEPS.items() if step.feature == feature], k=INSERTED_STEPS):
         arguments = {key: draw.choice(values) for key, values in STEPS[name].choices.items()}
         steps.insert(len(steps) - draw.randrange(LENGTH), format_step(name, arguments))
 
 
-def generate(seed):
+def insert_edits(steps: list[str], draw: random.Random) -> None:
+    """Most edits concern two readers and one tenant, so that they build on each other."""
+    names = [name for name, step in STEPS.items() if step.feature == "edits"]
+    favourites = [*draw.sample(READERS, 2), draw.choice(SITES)]
+    for name in draw.choices(names, [STEPS[name].weight for name in names], k=INSERTED_EDITS):
+        arguments = {
+            key: draw.choices(values, [5 if value in favourites else 1 for value in values])[0]
+            for key, values in STEPS[name].choices.items()
+        }
+        steps.insert(len(steps) - draw.randrange(LENGTH), format_step(name, arguments))
+
+
+def generate(seed: int, required: Collection[str] = ()) -> list[str]:
+    """The script has the `required` ones of `INSERTED_FEATURES`, whatever their share."""
     draw = random.Random(seed)
     features = [name for name, share in FEATURES.items() if draw.random() < share]
     slow = [name for name, share in SLOW_FEATURES.items() if random.Random(f"{name}-{seed}").random() < share]
@@ -204,7 +229,7 @@ def generate(seed):
     steps = [format_step(name, {key: choose(key, own) for key, own in STEPS[name].choices.items()}) for name in names]
     for feature, share in INSERTED_FEATURES.items():
         own_draw = random.Random(f"{feature}-{seed}")
-        if own_draw.random() < share and seed >= FIRST_SLOW_SEED:
+        if (own_draw.random() < share and seed >= FIRST_SLOW_SEED) or feature in required:
             features.append(feature)
             insert_steps(steps, feature, own_draw)
             steps[:0] = own_draw.choice(INSERTED_OPENINGS.get(feature, [[]]))

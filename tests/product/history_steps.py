@@ -5,6 +5,7 @@ from dataclasses import dataclass
 
 from account import Account
 from client_steps import FILTERS, online, publish
+from confirmations import confirming, exceeds_stream
 from model import CONNECTOR, GROUP_FILTERS, READER, WORKERS, Stream, matches
 from steps import only_if, step
 from waiting import instant, require, wait_while
@@ -29,7 +30,8 @@ class Position:
 def stream(world, size):
     tenant = world.tenant
     instant()
-    world.api("PATCH" if tenant.stream else "PUT", STREAM, {"settings": {"filter": "m/#", "max_size": size}})
+    with confirming(world, "stream/s", exceeds_stream(world, SIZES[size])):
+        world.api("PATCH" if tenant.stream else "PUT", STREAM, {"settings": {"filter": "m/#", "max_size": size}})
     tenant.stream = tenant.stream or Stream(instant())
     tenant.stream.max_size = SIZES[size]
 

@@ -12,6 +12,8 @@ from markers import marker
 from model import CONNECTOR, Message
 from operator_steps import interrupt_connector
 from progress import FLUSHES, await_connector_failover, pass_time
+from readers import FILE_READERS
+from site_changes import write_files
 from steps import only_if, step
 from waiting import instant, require, wait_while
 from world import TENANT, World, password_hash
@@ -102,6 +104,14 @@ def note_restore(world: World) -> None:
             world.tenant.apply_limits()
 
 
+def move_sites(world: World) -> None:
+    """Gives a new deployment the readers of the configuration file."""
+    if ledger := world.sites.ledger:
+        write_files(world, {name: ledger.layout.readers[name] for name in FILE_READERS})
+        with world:
+            ledger.renumber()
+
+
 def requested_backup(world):
     status, backup = world.deployment.edge(0).request("POST", "/api/v1/backup", token=world.deployment.token)
     require(status == 200, "API", f"the backup has status {status}")
@@ -110,8 +120,7 @@ def requested_backup(world):
 
 def scheduled_backup(world):
     directory = world.deployment.edge(0).directory
-    with open(directory / "mast.toml", "a") as settings:
-        settings.write(f'backup.dir = "{directory}"\n')
+    world.deployment.edge(0).configure({"backup.dir": str(directory)})
     world.api("POST", "/reload")
     wait_while("backup", lambda: not world.api("GET", "/backups", edge=1)["items"] and "none is written")
     return next(directory.glob("*.backup")).read_bytes()
@@ -141,6 +150,7 @@ def restore(world, into, live, scheduled):
     world.deployment.token = source.token
     if offset := source.edge(0).clock_offset:
         world.deployment.edge(0).set_clock(offset)
+    move_sites(world)
     load_backup(world, world.root / "backup")
     resume(world, has_statistics=False)
     world.is_target_up = was_up

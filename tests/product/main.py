@@ -65,6 +65,14 @@ def parse_arguments():
     parser.add_argument(
         "--every-step", action="store_true", help="divide all steps among the seeds, and fail unless each applies"
     )
+    parser.add_argument(
+        "--with",
+        dest="required",
+        action="append",
+        default=[],
+        choices=list(INSERTED_FEATURES),
+        help="a feature that every seed gets; repeatable",
+    )
     parser.add_argument("--jobs", type=int, default=4, help="the number of parallel runs")
     parser.add_argument("--shrink", action="store_true", help="minimize the script of each failure")
     parser.add_argument("--keep", action="store_true", help="keep the data and logs of each failure")
@@ -77,7 +85,7 @@ def scripts_for(options, topology):
     if options.scripts:
         return {path.name: read_lines(path) for path in options.scripts}
     seeds = range(options.start, options.start + options.seeds)
-    scripts = deal(seeds, topology) if options.every_step else map(generate, seeds)
+    scripts = deal(seeds, topology) if options.every_step else [generate(seed, options.required) for seed in seeds]
     return {f"seed {seed}": script for seed, script in zip(seeds, scripts, strict=True)}
 
 

@@ -5,6 +5,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 import mqtt
 from client_steps import CLIENTS, FILTERS
+from confirmations import confirming, exceeds_limit, stored_backlog
 from model import CONNECTOR, DEVICES, GENERATED_BYTES, GROUP_FILTERS, RETAINED_TOPICS, RULES
 from steps import only_if, step
 from waiting import instant, require, wait_while
@@ -34,13 +35,15 @@ def declare(world, group, order, single, keep, ack_timeout):
     tenant = world.tenant
     settings = {"filter": GROUP_FILTERS[group], "order": order, "single_active": bool(single)}
     settings |= {"max_messages": keep, "ack_timeout": ack_timeout}
+    deletes = keep < tenant.declared.get(group, 0) and len(stored_backlog(world, group)) > keep
     with world:
         tenant.accounts[group].set_order(order)
         world.evicts_members |= ack_timeout != "1h"
         method = "PATCH" if group in tenant.declared else "PUT"
         tenant.declared[group] = keep
         tenant.apply_limits()
-    world.api(method, f"{TENANT}/groups/{group}", {"settings": settings})
+    with confirming(world, f"group/{group}", deletes):
+        world.api(method, f"{TENANT}/groups/{group}", {"settings": settings})
 
 
 @step("groups", weight=1, routes=["DELETE groups/{name}"], group=GROUPS)
@@ -105,7 +108,8 @@ def rules(world, to="none"):
 def limit(world, on):
     only_if(not (on.startswith("retained") and world.tenant.certificates))
     only_if(not (on == "log_bytes" and world.tenant.fleet))
-    world.api("PATCH" if on in world.tenant.limits else "PUT", f"{TENANT}/limits/{on}", {"value": LIMITS[on]})
+    with confirming(world, f"limit/{on}", exceeds_limit(world, on, LIMITS[on])):
+        world.api("PATCH" if on in world.tenant.limits else "PUT", f"{TENANT}/limits/{on}", {"value": LIMITS[on]})
     world.tenant.limits[on] = LIMITS[on]
 
 
@@ -181,6 +185,7 @@ def interrupt_connector(world):
     """A connector repeats the messages whose response it has not seen or stored."""
     with world:
         world.sharing.interrupt()
+        world.sites.interrupt()
         account = world.tenant.accounts[CONNECTOR]
         copies = [*account.owed.elements(), *account.optional]
         account.allow(copies)

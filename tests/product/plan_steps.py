@@ -1,6 +1,7 @@
 """A tenant that gets limits, a rule and a group from a plan."""
 
 from client_steps import NOT_AUTHORIZED
+from confirmations import confirming, exceeds_limit
 from operator_steps import LIMITS
 from steps import only_if, step
 from waiting import require
@@ -35,11 +36,12 @@ def limit_plan(world: World, on: str, edge: int) -> None:
     """Adds a limit to the tenant's plan, and gives it that plan first if it has none."""
     tenant = world.tenant
     body = {"limits": {on: {"value": LIMITS[on]}}}
-    if tenant.plan_limits is None:
-        world.api("PUT", PLAN, body | DECLARED, edge=edge)
-        world.api("PATCH", TENANT, {"plan": "product"}, edge=edge)
-    else:
-        world.api("PATCH", PLAN, body, edge=edge)
+    with confirming(world, f"limit/{on}", exceeds_limit(world, on, LIMITS[on])):
+        if tenant.plan_limits is None:
+            world.api("PUT", PLAN, body | DECLARED, edge=edge)
+            world.api("PATCH", TENANT, {"plan": "product"}, edge=edge)
+        else:
+            world.api("PATCH", PLAN, body, edge=edge)
     tenant.plan_limits = (tenant.plan_limits or {}) | {on: LIMITS[on]}
     check_limits(world, 1 - edge)
 

@@ -92,3 +92,7 @@ def republish(world: World, count: int, qos: int, delayed_over: str) -> None:
         world.api("PATCH", PATH, {"settings": {"delay": "0s"}})
     await_backlog(world, 0)
     world.api("DELETE", PATH)
+    for edge in world.deployment.edges:
+        require(
+            "unexpected packet" not in edge.log(), "interrupted", f"a connector's session has failed on {edge.name}"
+        )

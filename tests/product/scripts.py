@@ -17,7 +17,7 @@ def closing(world):
         yield "await_erasures"
     if "locks" in world.features:
         yield "try_locks"
-    yield from ["read_presence", "rules", "repair_topic", "target", "shared_target", "connect_fleet"]
+    yield from ["drain_sites", "read_presence", "rules", "repair_topic", "target", "shared_target", "connect_fleet"]
     for name in [name for name in world.tenant.sessions if name not in world.tenant.fleet]:
         client = world.clients[name]
         yield f"acknowledge client={name}" if client.connection else f"connect client={name} edge={client.edge}"

@@ -6,6 +6,7 @@ from collections import Counter
 
 from markers import marker, numbers_in
 from model import WINDOW, Message, Session, Tenant
+from readers import Definition, Layout, Ledger, Reading
 from retention import EXPIRY_MS, MAX_AGE_MS
 from waiting import Violation
 
@@ -246,6 +247,60 @@ class AtMostOnce(Case):
         self.assertFalse(self.account.unexplained())
         with self.assertRaisesRegex(Violation, "^repeated"):
             self.account.arrived_at_qos0(message, may_repeat=False)
+
+
+class Edits(unittest.TestCase):
+    def setUp(self) -> None:
+        readers = dict.fromkeys(["service", "shared"], Definition(plans=("gold",)))
+        self.ledger = Ledger(Layout({"site-a": "gold", "site-b": "gold"}, readers))
+
+    def publish(self, site: str = "site-a", during: Layout | None = None) -> Reading:
+        layouts = [self.ledger.layout, *filter(None, [during])]
+        reading = self.ledger.publish(site, "tele/1", layouts)
+        self.ledger.acknowledge(reading, layouts)
+        return reading
+
+    def change(self, layout: Layout) -> None:
+        self.ledger.change(layout)
+        self.ledger.layout = layout
+
+    def owed(self, name: str = "service") -> set[Reading]:
+        return self.ledger.backlogs[name].owed
+
+    def assert_forbidden(self, reading: Reading, name: str = "service") -> None:
+        with self.assertRaisesRegex(Violation, "^not owed"):
+            self.ledger.deliver(name, reading)
+
+    def test_a_tenant_that_leaves_and_returns_keeps_its_backlog_and_skips_the_time_in_between(self):
+        before = self.publish()
+        self.change(self.ledger.layout.with_plan("site-a", "silver"))
+        between = self.publish()
+        self.change(self.ledger.layout.with_plan("site-a", "gold"))
+        after = self.publish()
+        self.assertEqual(self.owed(), {before, after})
+        self.assert_forbidden(between)
+
+    def test_a_reading_during_a_change_is_owed_if_the_reader_takes_it_before_and_after(self):
+        layout = self.ledger.layout.with_plan("site-a", "silver").with_reader("service", Definition(plans=("silver",)))
+        reading = self.publish(during=layout)
+        self.assertEqual((self.owed(), self.owed("shared")), ({reading}, set()))
+
+    def test_a_confirmation_excuses_only_the_older_readings_of_its_tenant_and_service(self):
+        older, newest, other = self.publish(), self.publish(), self.publish("site-b")
+        self.ledger.confirm("site-a", "service", kept=[newest])
+        self.assertEqual(self.owed(), {newest, other})
+        self.assertIn(older, self.owed("shared") & self.ledger.history)
+
+    def test_a_restore_undoes_only_its_tenants_readings_between_the_backup_and_the_reopening(self):
+        before = self.publish()
+        backup = self.ledger.begin_backup("site-a")
+        self.ledger.end_backup(backup)
+        undone, other = self.publish(), self.publish("site-b")
+        self.ledger.begin_restore(backup)
+        after = self.publish()
+        self.ledger.restore(backup, reopened=after.number)
+        self.assertEqual(self.owed(), {before, other, after})
+        self.assert_forbidden(undone)
 
 
 if __name__ == "__main__":

@@ -33,6 +33,7 @@ from model import (
     user_of,
 )
 from sharing import Sharing
+from sites import Sites
 from subscriber import Client
 from waiting import Violation, instant, require, wait_while
 
@@ -86,6 +87,7 @@ class World:
         self.has_failures = False
         self.may_have_side_queue = False
         self.sharing = Sharing(self)
+        self.sites = Sites(self)
         self.authorizer = authorizer(self.decide)
         # The client, action and topic of each request to the authorization service.
         self.authorization_requests = set()
@@ -148,6 +150,7 @@ class World:
         self.deployment.close()
         self.target.close()
         self.sharing.close()
+        self.sites.close()
         self.authorizer.close()
 
     def api(self, method, path, body=None, **query):
@@ -411,6 +414,7 @@ class World:
             self.tenant.review()
         self.settle_discards()
         self.sharing.settle()
+        self.sites.settle()
         wait_while("lost", lambda: self.imbalance(lambda account, _: account.unexplained()))
         wait_while("not counted", lambda: self.imbalance(lambda account, own: account.uncounted(own, self.unlisted)))
         if self.are_drops_exact:
