@@ -83,10 +83,11 @@ fn a_new_reader_exists_before_a_tenant_leaves_the_former_one() {
     let broker = Broker::with(LISTENER);
     let service = |name: &str, tenant: &str| {
         format!(
-            "[service.{name}]\ntenants = ['{tenant}']\ntopics = ['m/#']\nsecret = {{ file = 'secrets/backend' }}\n"
+            "[service.{name}]\ntenants = ['{tenant}']\ntopics = ['m/#']\nsecret = {{ file = 'secrets/{name}' }}\n"
         )
     };
-    put(&broker, "git/secrets/backend", SECRET);
+    put(&broker, "git/secrets/former", SECRET);
+    put(&broker, "git/secrets/new", &format!("{SECRET}2"));
     put(&broker, "git/tenants/acme.toml", "");
     put(&broker, "git/broker.toml", &service("former", "acme"));
     sh(&broker, APPLY);
