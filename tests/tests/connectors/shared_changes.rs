@@ -14,17 +14,19 @@ fn a_tenant_that_returns_to_a_shared_connector_starts_at_a_new_position() {
         // With a stream, a single node logs the messages in between too.
         deployment.run("stream create all t/# -t acme");
         hook.set_down(true);
-        deployment.share(json!({ "url": [hook.url()], "enabled": false }));
-        for round in ["first", "second"] {
-            deployment.send("acme", round);
+        // The backlog exceeds the window, so the session has not passed the messages from in between.
+        deployment.share(json!({ "url": [hook.url()], "window": 1 }));
+        for round in [["1", "2", "3"], ["4", "5", "6"]] {
+            for payload in round {
+                deployment.send("acme", payload);
+            }
             deployment.change(&json!({ "tenants": ["default"] }));
             deployment.send("acme", "in between");
             deployment.change(&json!({ "tenants": ["*"] }));
         }
-        deployment.send("acme", "third");
+        deployment.send("acme", "7");
         hook.set_down(false);
-        deployment.change(&json!({ "enabled": true }));
-        hook.expect(&deployment, "acme", &["first", "second", "third"]);
+        hook.expect(&deployment, "acme", &["1", "2", "3", "4", "5", "6", "7"]);
     }
 }
 
