@@ -60,7 +60,8 @@ impl Gaps {
     /// Moves the start of a gap without an end to `mark`, because a restore has renumbered the log. Returns false if there is none.
     pub fn restart_at(&mut self, mark: &Mark) -> bool {
         let Some(gap) = self.0.last_mut().filter(|gap| gap.end.is_none()) else { return false };
-        gap.start = StoredMark::new(mark);
+        // A slow clock would otherwise put the restored backlog into the gap.
+        gap.start = StoredMark { time: gap.start.time.max(mark.time.0), ..StoredMark::new(mark) };
         true
     }
 
@@ -70,5 +71,21 @@ impl Gaps {
 
     pub fn iter(&self) -> impl Iterator<Item = Gap> {
         self.0.iter().map(|gap| Gap { start: gap.start.mark(), end: gap.end.as_ref().map(StoredMark::mark) })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_restore_under_a_slow_clock_skips_no_message_that_precedes_the_gap() {
+        let mark = |seq, time| Mark { position: [Seq(seq)].into_iter().collect(), time: Wall(time) };
+        let mut gaps = Gaps::default();
+        gaps.follow(Phase::Draining, &mark(100, 5000));
+        assert!(gaps.restart_at(&mark(1, 10)));
+        let gap = gaps.iter().next().expect("a gap");
+        assert!(!gap.contains(Seq(2), Wall(4000)));
+        assert!(gap.contains(Seq(2), Wall(5000)));
     }
 }
