@@ -21,6 +21,7 @@ use mast_core::store::key::{Key, Space};
 use mast_core::store::position::{Position, Seq};
 use mast_core::tenant::registry::{Registry, check_name};
 use mast_core::transfer::{Records, Transfer};
+use mast_jobs::membership::Phase;
 use mast_runtime::backup::file::{FileError, Frame, Manifest, Reader, Totals};
 use mast_runtime::backup::history_gaps::HistoryGaps;
 use mast_runtime::backup::load::Loader;
@@ -262,6 +263,12 @@ impl CheckedBackup {
                 )));
             }
             merge::keep_name_holders(&mut state, target, tenant);
+            // A connector may have gained routes since, and the tenant admits no client until it has subscribed to those.
+            for member in MemberObject::table_mut(&mut state).values_mut() {
+                if member.value.phase == Phase::Active {
+                    member.value.phase = Phase::Joining;
+                }
+            }
             evicted = merge::append_audit(&mut state, target)?;
         }
         let streams = state.streams.values().map(|stored| stored.value.clone()).collect();
