@@ -36,6 +36,27 @@ fn bridge(hub: &Broker, topics: &str) -> String {
 }
 
 #[test]
+fn a_forced_restore_replaces_other_tenants_of_the_same_names_at_the_first_attempt() {
+    let create = "mast tenant create acme; echo pw | mast user create ann -t acme";
+    let ann = |broker: &Broker| Connect::v5("").login("acme:ann", "pw").open(broker);
+    let source = Broker::start();
+    sh(&source, create);
+    assert_eq!(ann(&source).retain("kept", "source", 1), 0);
+    let servers = Servers::start(1);
+    let mut target = edge(&servers, "a", 8, "");
+    sh(&target, &format!("{create}; mast tenant create only-here"));
+    assert_eq!(ann(&target).retain("kept", "target", 1), 0);
+    sh(&source, &format!("mast backup {}/all.backup", target.dir().display()));
+    assert!(target.terminate().success());
+    let output = sh(&target, "mast restore all.backup --force -c mast.toml --data-dir data");
+    assert!(!output.contains("still registered"), "{output}");
+    target.launch();
+    let mut reader = ann(&target);
+    reader.subscribe("kept", 1);
+    assert_eq!(reader.message().text(), "source");
+}
+
+#[test]
 fn the_configuration_of_a_core_edge_node_restores_there_and_elsewhere() {
     let source = Broker::start();
     assert_eq!(source.client("").retain("kept", "1", 1), 0);

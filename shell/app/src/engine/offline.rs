@@ -204,6 +204,34 @@ impl Offline {
         client.log().cluster_id().map(str::to_owned)
     }
 
+    /// In a cluster, gives up the IDs of tenants whose records are about to be deleted or replaced, as an edge does afterwards. The
+    /// store would wait for that, and refuse the messages of those IDs.
+    pub fn release_tenants(&mut self, names: &[&str]) {
+        if let StoreHandle::Shared(client) = &self.store {
+            for name in names {
+                if let Some(id) = self.registry.id(name) {
+                    self.registry = self.registry.without(id);
+                }
+            }
+            client.set_tenants(&self.registry);
+        }
+    }
+
+    /// Gives IDs to those of the tenants that were released, once the store has read their new records.
+    pub fn register_tenants(&mut self, names: &[String]) -> io::Result<()> {
+        let (StoreHandle::Shared(client), Some(runtime)) = (&self.store, &self.runtime) else {
+            return Ok(());
+        };
+        self.loader.position()?;
+        runtime.block_on(client.barrier()).ok_or_else(|| io::Error::other("the store has closed"))?;
+        let names = Vec::from_iter(names.iter().map(|name| (name.as_str(), false)));
+        let all = self.registry.with_all(&names);
+        self.registry =
+            all.map_err(|(name, error)| io::Error::other(format!("tenant {name:?}: {error:?}")))?;
+        client.set_tenants(&self.registry);
+        Ok(())
+    }
+
     /// Lets the edges of a lost cluster join this one.
     pub fn mark_restored(&self) -> io::Result<()> {
         let (StoreHandle::Shared(client), Some(runtime)) = (&self.store, &self.runtime) else {

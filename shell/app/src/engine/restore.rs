@@ -7,7 +7,7 @@ use mast_admin::jobs::restore::checked::{CheckedBackup, Original, Plan, Progress
 use mast_admin::objects::restores::RestoreObject;
 use mast_admin::state::{StoredObject, UNFINISHED_RESTORE};
 use mast_base::model::kinds::is_statistics;
-use mast_base::model::records::{AuditObject, MarkObject, Object, TenantObject, key, key_of};
+use mast_base::model::records::{AuditObject, MarkObject, Object, TenantObject, decode, key, key_of};
 use mast_config::{Config, Role};
 use mast_core::ids::TenantId;
 use mast_runtime::backup::file::FileError;
@@ -196,6 +196,13 @@ impl Backup {
             target.loader.clear(tenant)?;
         }
         let objects = self.objects_after(plan, &target.loader.position()?)?;
+        let former = Vec::from_iter(target.state.tenants.values().map(|stored| stored.value.clone()));
+        let ends = |tenant: &&TenantObject| {
+            let saved = objects.get(&key(*tenant)).and_then(|value| decode::<TenantObject>(value).ok());
+            self.replaces(Some(&tenant.name)) && saved.is_none_or(|saved| saved.created != tenant.created)
+        };
+        target
+            .release_tenants(&Vec::from_iter(former.iter().filter(ends).map(|tenant| tenant.name.as_str())));
         // First, so that a repeated restore still finds the target's restrictions.
         objects.iter().try_for_each(|(key, value)| target.loader.write(put((key.clone(), value.clone()))))?;
         plan.evicted.iter().try_for_each(|key| target.loader.write(delete(key.clone())))?;
@@ -218,6 +225,6 @@ impl Backup {
         {
             target.loader.write(delete(key_of(RestoreObject::KIND, std::slice::from_ref(tenant))))?;
         }
-        Ok(())
+        target.register_tenants(&self.tenants)
     }
 }
