@@ -26,8 +26,9 @@ def exceeds_limit(world: World, name: str, value: int) -> bool:
         return False
     backlogs = [stored_backlog(world, device) for device in DEVICES]
     if name == "log_bytes":
-        # An edge learns what the others have stored only from the next trim.
-        return not world.deployment.partitions and sum(message.size for message in set().union(*backlogs)) > value
+        # An edge learns what the others have stored only from their next report, but one of them has stored half of it.
+        edges = len(world.deployment.edges)
+        return sum(message.size for message in set().union(*backlogs)) > value * edges
     return name == "offline_messages" and max(map(len, backlogs)) > value
 
 

@@ -191,8 +191,7 @@ pub(super) fn hazards(
     catalog: &Catalog,
     tenants: &[String],
 ) -> Vec<Hazard> {
-    let is_reload = after.is_reload_of(before);
-    let changes_node = is_reload || after.changes::<RulesObject>(&[NODE]);
+    let changes_node = after.is_reloaded || after.changes::<RulesObject>(&[NODE]);
     let tenants =
         Vec::from_iter(tenants.iter().filter(|tenant| changes_node || may_affect(before, after, tenant)));
     let mut hazards = Vec::new();
@@ -202,7 +201,7 @@ pub(super) fn hazards(
     let mut old_outliner = Outliner::new(before);
     let mut new_outliner = Outliner::new(after);
     // Nobody may be there to confirm a reload, and its refusal would leave open what such a list is meant to close.
-    if is_reload && new_outliner.node.as_ref().is_some_and(|list| list.allows) {
+    if after.is_reloaded && new_outliner.node.as_ref().is_some_and(|list| list.allows) {
         return hazards;
     }
     for tenant in tenants {

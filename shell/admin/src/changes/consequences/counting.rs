@@ -70,11 +70,6 @@ pub(super) enum Probe {
         stream: Box<StreamObject>,
         limit: HistoryLimit,
     },
-    /// The messages of a tenant's log that are beyond a size.
-    Log {
-        tenant: String,
-        max_bytes: u64,
-    },
     Edges(EdgeProbe),
 }
 
@@ -101,6 +96,21 @@ pub(super) enum EdgeProbe {
     Queues { tenant: String, of_applications: bool, limit: QueueLimit },
     /// The same in the backlogs of groups.
     Groups { tenant: String, names: GroupNames, limit: QueueLimit },
+    /// The messages of a tenant's log that are beyond a size.
+    Log { tenant: String, max_bytes: u64 },
+}
+
+impl EdgeProbe {
+    /// Combines the counts of two edges.
+    fn combine(&self, one: Count, other: Count) -> Count {
+        match self {
+            // Each edge counts the whole log, but learns of the others' latest writes only with their next report.
+            EdgeProbe::Log { .. } => one.max(other),
+            EdgeProbe::Sessions { .. } | EdgeProbe::Queues { .. } | EdgeProbe::Groups { .. } => {
+                one.plus(other)
+            }
+        }
+    }
 }
 
 #[derive(Clone, Copy, Serialize, Deserialize)]
@@ -302,7 +312,7 @@ async fn count_here(admin: &Admin, probe: &Probe) -> Option<Count> {
     let id = |tenant: &str| admin.control.tenant(tenant);
     match probe {
         Probe::History { stream, limit } => count_history(admin, stream, *limit).await,
-        Probe::Log { tenant, max_bytes } => {
+        Probe::Edges(EdgeProbe::Log { tenant, max_bytes }) => {
             let (bytes, messages) = admin.control.log_of(id(tenant)?);
             Some(Count::exactly(QueueLimit::Bytes(*max_bytes).excess(messages, bytes)))
         }
@@ -339,7 +349,7 @@ async fn count_elsewhere(admin: &Admin, probes: &[&EdgeProbe]) -> Vec<Count> {
         responses.replies.into_values().map(|reply| serde_json::from_value(reply.body).unwrap_or_default());
     for counts in replies.chain(responses.silent.iter().map(|_| Vec::<Count>::new())) {
         for (index, sum) in sums.iter_mut().enumerate() {
-            *sum = sum.plus(counts.get(index).copied().unwrap_or(Count::UNKNOWN));
+            *sum = probes[index].combine(*sum, counts.get(index).copied().unwrap_or(Count::UNKNOWN));
         }
     }
     sums
@@ -358,8 +368,8 @@ pub(super) async fn count(admin: &Admin, probes: &[&Probe]) -> Vec<Count> {
     }
     let (mut counts, others) =
         tokio::join!(count_all_here(admin, counted), count_elsewhere(admin, &of_edges));
-    for (index, other) in indexes.into_iter().zip(others) {
-        counts[index] = counts[index].plus(other);
+    for ((index, probe), other) in indexes.into_iter().zip(of_edges).zip(others) {
+        counts[index] = probe.combine(counts[index], other);
     }
     counts.resize(probes.len(), Count::UNKNOWN);
     counts

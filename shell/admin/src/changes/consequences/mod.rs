@@ -128,7 +128,7 @@ impl Admin {
         let tenants = self.control.tenant_names();
         let state = self.state();
         let before = View::current(&state, &current);
-        let after = View::current(&state, config);
+        let after = before.reloaded(config);
         let mut hazards = access::hazards(before, after, &self.catalog(), &tenants);
         for tenant in &tenants {
             retention::of_limits(before, after, tenant, &mut hazards);

@@ -157,8 +157,7 @@ pub(super) fn of_limits(before: View<'_>, after: View<'_>, tenant: &str, hazards
         before.plan_of(tenant).map(|plan| &plan.limits) == after.plan_of(tenant).map(|plan| &plan.limits);
     for row in [Row::OfflineMessages, Row::OfflineBytes, Row::ApplicationBytes, Row::LogBytes] {
         let name = row.name();
-        if keeps_plan_limits && !after.is_reload_of(before) && !after.changes::<LimitObject>(&[tenant, name])
-        {
+        if keeps_plan_limits && !after.is_reloaded && !after.changes::<LimitObject>(&[tenant, name]) {
             continue;
         }
         let max = limit_in(after, tenant, row);
@@ -169,7 +168,7 @@ pub(super) fn of_limits(before: View<'_>, after: View<'_>, tenant: &str, hazards
             Probe::Edges(EdgeProbe::Queues { tenant: tenant.to_owned(), of_applications, limit })
         };
         let probe = match row {
-            Row::LogBytes => Probe::Log { tenant: tenant.to_owned(), max_bytes: max },
+            Row::LogBytes => Probe::Edges(EdgeProbe::Log { tenant: tenant.to_owned(), max_bytes: max }),
             _ if !drops_oldest => continue,
             Row::OfflineMessages => queues(false, QueueLimit::Messages(max)),
             _ => queues(row == Row::ApplicationBytes, QueueLimit::Bytes(max)),

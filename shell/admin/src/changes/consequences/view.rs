@@ -80,21 +80,23 @@ pub(super) struct View<'a> {
     /// Always as it is before the change.
     pub state: &'a State,
     pub config: &'a Config,
+    /// The change is a reload, so `config` can differ from the current one.
+    pub is_reloaded: bool,
     proposal: Option<&'a Proposal>,
 }
 
 impl<'a> View<'a> {
     pub const fn current(state: &'a State, config: &'a Config) -> View<'a> {
-        View { state, config, proposal: None }
+        View { state, config, is_reloaded: false, proposal: None }
     }
 
     pub const fn with(self, proposal: &'a Proposal) -> View<'a> {
         View { proposal: Some(proposal), ..self }
     }
 
-    /// Whether the two views differ in their configuration.
-    pub fn is_reload_of(self, before: View<'_>) -> bool {
-        !std::ptr::eq(self.config, before.config)
+    /// The view after a reload of `config`.
+    pub const fn reloaded(self, config: &'a Config) -> View<'a> {
+        View { config, is_reloaded: true, ..self }
     }
 
     /// Whether the proposal writes or deletes this object.
