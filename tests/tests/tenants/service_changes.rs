@@ -107,6 +107,24 @@ fn a_removed_filter_of_a_service_can_be_subscribed_to_until_it_has_drained() {
 }
 
 #[test]
+fn a_former_filter_of_one_tenant_gets_the_overlapping_backlog_of_another() {
+    let broker = Broker::with(LISTENER);
+    let api = Api::bootstrap(&broker);
+    let secret = set_up(&api);
+    api.patch(SERVICE, &json!({ "topics": ["tele/+"] })).ok();
+    send(&broker, "tele/1", "of acme");
+    api.patch(SERVICE, &json!({ "plans": [], "tenants": ["other"] })).ok();
+    api.patch(SERVICE, &json!({ "topics": ["tele/#"] })).ok();
+    assert!(device(&broker, "other").publish("tele/1/deep", "of other", 1) < 0x80);
+    api.patch(SERVICE, &json!({ "topics": ["logs/#"] })).ok();
+    let mut backend = replica(&broker, &secret, "+/tele/#");
+    let mut payloads = [(); 2].map(|()| backend.message().text().to_owned());
+    payloads.sort();
+    assert_eq!(payloads, ["of acme", "of other"]);
+    assert_eq!(backend.subscribe("+/#", 1), 0x87);
+}
+
+#[test]
 fn a_filter_that_a_rule_has_refused_does_not_hold_up_its_successor() {
     let broker = Broker::with(&format!("[auth]\ndefault_access = 'allow'\n{LISTENER}"));
     let api = Api::bootstrap(&broker);

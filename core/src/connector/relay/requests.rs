@@ -123,7 +123,7 @@ impl Relay {
         let is_served = |id| {
             self.members
                 .tenant(id)
-                .is_some_and(|tenant| wanted.internal_filter(tenant, filter.inner).is_some())
+                .is_some_and(|tenant| tenant.accepts(wanted.service, wanted.grants, filter.inner))
         };
         let is_granted_in_all =
             filter.tenant == ALL_TENANTS && self.options.grants.may_subscribe(filter.inner);

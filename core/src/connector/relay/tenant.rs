@@ -36,11 +36,24 @@ impl Tenant {
     /// A durable subscription first gets the backlog of each former group that shares topics with it, so those stay in order.
     pub(super) fn internal_filter(&self, service: &str, grants: &Grants, inner: &str) -> Option<String> {
         let of_group = |filter: &str| format!("$share/{}/{filter}", service_group(service, filter));
-        if grants.is_durable(inner) || self.former_topics.iter().any(|former| former == inner) {
+        // A filter that is not granted was accepted as a former one, perhaps of another tenant.
+        if self.has_group(grants, inner) || !grants.may_subscribe(inner) {
             let former = self.former_topics.iter().find(|former| topic::overlap(former, inner));
-            return former.map(String::as_str).or(self.is_selected.then_some(inner)).map(of_group);
+            let own = (self.is_selected && grants.is_durable(inner)).then_some(inner);
+            return former.map(String::as_str).or(own).map(of_group);
         }
-        (self.is_selected && grants.may_subscribe(inner)).then(|| inner.into())
+        self.is_selected.then(|| inner.into())
+    }
+
+    /// Whether a group has, or has had, exactly this filter.
+    fn has_group(&self, grants: &Grants, inner: &str) -> bool {
+        grants.is_durable(inner) || self.former_topics.iter().any(|former| former == inner)
+    }
+
+    /// Whether this tenant is a reason to accept a new subscription to `inner`.
+    pub(super) fn accepts(&self, service: &str, grants: &Grants, inner: &str) -> bool {
+        (self.has_group(grants, inner) || grants.may_subscribe(inner))
+            && self.internal_filter(service, grants, inner).is_some()
     }
 
     pub(super) fn may_receive(&self, grants: &Grants, name: &str) -> bool {
