@@ -127,6 +127,31 @@ fn no_topic_is_opened_or_closed_while_rules_move_between_a_plan_and_its_tenant()
 }
 
 #[test]
+fn a_killed_apply_leaves_the_rules_in_place_and_is_finished_by_the_next() {
+    let broker = Broker::with("");
+    put(&broker, "git/secrets/ann", "pw");
+    put(&broker, "git/plans/ruled.toml", METERS_ONLY);
+    put(&broker, "git/tenants/acme.toml", &format!("plan = 'ruled'\n{USER}"));
+    sh(&broker, APPLY);
+    let api = Api::bootstrap(&broker);
+    let mut device = ann(&broker);
+    put(&broker, "git/plans/free.toml", "");
+    put(&broker, "git/tenants/acme.toml", &format!("plan = 'free'\n{USER}{METERS_ONLY}"));
+    // These keep it running after its first change.
+    let users = (0..10).map(|number| USER.replace("user.ann", &format!("user.u{number}")));
+    put(&broker, "git/tenants/later.toml", &String::from_iter(users));
+    sh(&broker, &format!("{APPLY} >/dev/null 2>&1 & echo $! > apply.pid"));
+    broker.until("the first change", || api.get("/api/v1/plans/free").status == 200);
+    try_sh(&broker, "kill -9 $(cat apply.pid)");
+    for _ in 0..2 {
+        assert_eq!(device.publish("secret", "x", 1), 0x87);
+        assert!(device.publish("m/1", "x", 1) < 0x80);
+        sh(&broker, APPLY);
+    }
+    assert_eq!(api.get("/api/v1/tenants/acme").ok()["plan"], "free");
+}
+
+#[test]
 fn a_new_tenant_never_runs_without_its_rules() {
     let broker = Broker::with(
         "[listener.main]\nbind = ['{ip}']\nport = 1883\nallow_anonymous = true\ntenant = 'acme'\n",
