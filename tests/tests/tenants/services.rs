@@ -165,6 +165,24 @@ fn a_killed_replicas_messages_go_to_another_in_order() {
 }
 
 #[test]
+fn a_tenants_window_follows_max_inflight() {
+    for broker in node_and_cluster(&format!("[mqtt]\nmax_inflight = 200\n{LISTENER}")) {
+        let secret = set_up(&Api::bootstrap(&broker));
+        let mut acme = device(&broker, "acme");
+        for number in 0..=200 {
+            acme.publish("tele/1", number.to_string(), 1);
+        }
+        let mut backend = replica(&broker, &secret);
+        let batch = Vec::from_iter((0..200).map(|_| backend.expect_publish()));
+        backend.assert_quiet();
+        for message in &batch {
+            backend.acknowledge(message);
+        }
+        assert_next(&mut backend, "acme/tele/1", "200");
+    }
+}
+
+#[test]
 fn revocation_closes_connections_and_failed_logins_are_limited() {
     for broker in node_and_cluster(&format!("[limits]\nlogin_rate_per_source = 1\n{LISTENER}")) {
         let api = Api::bootstrap(&broker);

@@ -14,8 +14,8 @@ use alloc::collections::BTreeMap;
 use alloc::vec;
 use alloc::vec::Vec;
 
-/// The most unacknowledged messages of all tenants. A quiet tenant's message waits for at most this many.
-const MAX_WINDOW: u16 = 128;
+/// The backend's window holds this many tenants' windows. A quiet tenant's message waits for at most that many messages.
+const TENANT_WINDOWS: u16 = 2;
 /// Deliveries pause at this many unwritten bytes.
 const MAX_OUTPUT_BYTES: usize = 64 << 10;
 /// Input pauses at this many bytes of unwritten responses.
@@ -49,10 +49,11 @@ impl Backend {
         let is_capped = connect.keep_alive == 0 || connect.keep_alive > settings.keep_alive_max;
         // Only MQTT 5 can tell a client of another keep alive.
         let is_replaced = is_capped && connect.version.is_v5() && settings.keep_alive_max > 0;
+        let max_window = settings.max_inflight_out.saturating_mul(TENANT_WINDOWS);
         Backend {
             version: connect.version,
             max_packet: connect.props.maximum_packet_size().unwrap_or(u32::MAX),
-            window: connect.props.receive_maximum().unwrap_or(u16::MAX).min(MAX_WINDOW).into(),
+            window: connect.props.receive_maximum().unwrap_or(u16::MAX).min(max_window).into(),
             keep_alive: if is_replaced { settings.keep_alive_max } else { connect.keep_alive },
             output: Vec::new(),
             response_bytes: 0,
@@ -141,7 +142,7 @@ impl Backend {
     /// Sends a message, with a new packet ID at QoS 1. Returns false if it is too large for the backend.
     pub fn deliver(&mut self, now: Mono, mut head: PublishHead<'_>, payload: &[u8], source: Source) -> bool {
         if head.qos != QoS::AtMostOnce {
-            // The window is smaller than the number of IDs.
+            // The window has room, so an ID is free.
             self.last_id = next_id(self.last_id);
             while self.in_flight.contains_key(&self.last_id) {
                 self.last_id = next_id(self.last_id);

@@ -15,8 +15,6 @@ use alloc::string::String;
 use alloc::vec;
 use alloc::vec::Vec;
 
-/// The most unacknowledged messages of one tenant.
-const WINDOW: u16 = 64;
 /// The most links that wait for their CONNACK.
 const MAX_CONNECTING: usize = 128;
 const RESPONSE_TIMEOUT_MS: u64 = 30_000;
@@ -209,11 +207,14 @@ impl Members {
     }
 
     /// Opens the links of as many queued tenants as may connect at once. Returns those that no subscription applies to any more.
+    ///
+    /// `window` is the most unacknowledged messages of one tenant.
     pub fn open_queued(
         &mut self,
         now: Mono,
         links: &mut Links,
         wanted: &Wanted<'_>,
+        window: u16,
         with_origins: bool,
     ) -> Vec<TenantId> {
         let mut unused = Vec::new();
@@ -230,7 +231,7 @@ impl Members {
                 unused.push(id);
                 continue;
             }
-            let mut properties = vec![Property::ReceiveMaximum(WINDOW)];
+            let mut properties = vec![Property::ReceiveMaximum(window)];
             properties.extend(with_origins.then_some(Property::UserProperty(super::ORIGIN_PROPERTY, "true")));
             let mut connection = Connection {
                 link: links.open(id, Role::Receiver, &properties),

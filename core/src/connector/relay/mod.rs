@@ -425,7 +425,9 @@ impl Relay {
     fn handle_input(&mut self, now: Mono, input: &mut BytesMut) -> Result<(), Violation> {
         loop {
             let wanted = Wanted::of(&self.options, &self.subscriptions);
-            for tenant in self.members.open_queued(now, &mut self.links, &wanted, self.wants_origins) {
+            let window = self.options.settings.max_inflight_out;
+            for tenant in self.members.open_queued(now, &mut self.links, &wanted, window, self.wants_origins)
+            {
                 self.settled(tenant);
             }
             self.acknowledge_publishes()?;
