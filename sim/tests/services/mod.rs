@@ -54,6 +54,28 @@ impl World {
     fn publish(&mut self, tenant: usize, payload: &[u8]) {
         self.node.publish(self.devices[tenant], "tele/1", payload, 1);
     }
+
+    /// The last tenant publishes once a second, and the backend acknowledges only its messages. Returns the topics of all deliveries.
+    fn serve_last_tenant(&mut self, relay: u64, seconds: u64) -> Vec<String> {
+        let last = self.devices.len() - 1;
+        let mut topics = Vec::new();
+        for _ in 0..seconds {
+            self.publish(last, b"x");
+            let mut received = deliveries(&self.settle(relay, &[]));
+            while let Some((packet_id, topic)) = received.pop() {
+                if topic == format!("{last}/tele/1") {
+                    received.extend(deliveries(&self.settle(relay, &puback(packet_id))));
+                }
+                topics.push(topic);
+            }
+            self.node.advance_ms(1_000);
+        }
+        topics
+    }
+
+    fn timed_out_tenants(&mut self, relay: u64) -> Vec<String> {
+        self.relay(relay).take_timed_out_tenants().into_iter().map(String::from).collect()
+    }
 }
 
 #[test]
@@ -99,6 +121,52 @@ fn time_in_the_relay_is_not_a_stall_but_a_silent_backend_is() {
     let output = world.settle(slow, &[]);
     assert_matches!(decode(&output, V5)[..], [Packet::Disconnect(packet)] if packet.reason == Reason::ADMINISTRATIVE_ACTION);
     assert_eq!(deliveries(&world.settle(standby, &[])).len(), 2);
+    assert_eq!(world.timed_out_tenants(slow).len(), 1);
+}
+
+#[test]
+fn skipped_tenants_time_out_separately_and_block_no_other() {
+    let count = |topics: &[String], wanted: &str| topics.iter().filter(|topic| *topic == wanted).count();
+    let mut world = World::new(3);
+    let (relay, _) = world.join(&[]);
+    for tenant in 0..2 {
+        for _ in 0..64 {
+            world.publish(tenant, b"skipped");
+        }
+        let topics = world.serve_last_tenant(relay, 2);
+        assert_eq!(count(&topics, &format!("{tenant}/tele/1")), 64);
+        assert_eq!(count(&topics, "2/tele/1"), 2);
+    }
+    let topics = world.serve_last_tenant(relay, 4);
+    assert_eq!(["0/tele/1", "1/tele/1", "2/tele/1"].map(|topic| count(&topics, topic)), [64, 0, 4]);
+    assert_eq!(world.timed_out_tenants(relay), ["0"]);
+}
+
+#[test]
+fn a_slow_backend_that_acknowledges_in_order_times_out_no_tenant() {
+    let mut world = World::new(4);
+    for tenant in 0..4 {
+        world.publish(tenant, b"x");
+    }
+    let (relay, output) = world.join(&[]);
+    assert_eq!(deliveries(&output).len(), 4);
+    for packet_id in 1..=4 {
+        world.node.advance_ms(4_000);
+        assert!(world.settle(relay, &puback(packet_id)).is_empty());
+    }
+    assert!(world.timed_out_tenants(relay).is_empty());
+}
+
+#[test]
+fn a_backend_is_disconnected_once_timed_out_messages_take_most_of_its_receive_maximum() {
+    let mut world = World::new(2);
+    world.publish(0, b"skipped");
+    world.publish(0, b"skipped");
+    let (relay, _) = world.join(&[Property::ReceiveMaximum(3)]);
+    world.serve_last_tenant(relay, 6);
+    assert!(world.relay(relay).end().is_none());
+    let output = world.settle(relay, &[]);
+    assert_matches!(decode(&output, V5)[..], [Packet::Disconnect(packet)] if packet.reason == Reason::ADMINISTRATIVE_ACTION);
 }
 
 #[test]

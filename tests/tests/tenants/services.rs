@@ -183,6 +183,29 @@ fn a_tenants_window_follows_max_inflight() {
 }
 
 #[test]
+fn an_unacknowledged_tenant_is_served_again_and_raises_an_alarm() {
+    for broker in node_and_cluster(LISTENER) {
+        let api = Api::bootstrap(&broker);
+        let secret = set_up(&api);
+        add_tenant(&api, "busy", Some("pro"));
+        api.run(&["service", "set", "backend", "--ack-timeout", "3s"]);
+        let mut busy = device(&broker, "busy");
+        let mut backend = replica(&broker, &secret);
+        device(&broker, "acme").publish("tele/1", "skipped", 1);
+        assert_eq!(backend.expect_publish().text(), "skipped");
+        broker.until("the second delivery", || {
+            busy.publish("tele/1", "acknowledged", 1);
+            backend.message().text() == "skipped"
+        });
+        backend.disconnect();
+        broker.until("the alarm", || {
+            let messages = api.get("/api/v1/alarms").items("message");
+            messages.iter().any(|message| message.ends_with("the backend's log for tenant acme"))
+        });
+    }
+}
+
+#[test]
 fn revocation_closes_connections_and_failed_logins_are_limited() {
     for broker in node_and_cluster(&format!("[limits]\nlogin_rate_per_source = 1\n{LISTENER}")) {
         let api = Api::bootstrap(&broker);

@@ -1,44 +1,31 @@
 //! The server's side of a backend's connection: its terms, output, delivery window and deadlines.
 
-use super::links::LinkId;
 use super::publishes::MAX_UNACKNOWLEDGED;
+use super::window::{Source, Window};
 use crate::codec::{
     self, ConnAck, Connect, Disconnect, Packet, Property, PropsBuf, PublishHead, Reason, Version, Violation,
 };
 use crate::conn::handshake::put_refusal;
-use crate::connector::next_id;
 use crate::message::QoS;
 use crate::settings::Settings;
 use crate::time::Mono;
-use alloc::collections::BTreeMap;
 use alloc::vec;
 use alloc::vec::Vec;
 
-/// The backend's window holds this many tenants' windows. A quiet tenant's message waits for at most that many messages.
-const TENANT_WINDOWS: u16 = 2;
 /// Deliveries pause at this many unwritten bytes.
 const MAX_OUTPUT_BYTES: usize = 64 << 10;
 /// Input pauses at this many bytes of unwritten responses.
 const MAX_RESPONSE_BYTES: usize = 256 << 10;
 
-/// Where the backend's PUBACK goes.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct Source {
-    pub link: LinkId,
-    pub packet_id: u16,
-}
-
 #[derive(Debug)]
 pub(super) struct Backend {
     version: Version,
     max_packet: u32,
-    window: usize,
+    pub window: Window,
     /// 0 means none.
     keep_alive: u16,
     output: Vec<u8>,
     response_bytes: usize,
-    in_flight: BTreeMap<u16, Source>,
-    last_id: u16,
     heard_at: Mono,
     /// When it last acknowledged a message, or had none to acknowledge.
     progress_at: Mono,
@@ -49,16 +36,14 @@ impl Backend {
         let is_capped = connect.keep_alive == 0 || connect.keep_alive > settings.keep_alive_max;
         // Only MQTT 5 can tell a client of another keep alive.
         let is_replaced = is_capped && connect.version.is_v5() && settings.keep_alive_max > 0;
-        let max_window = settings.max_inflight_out.saturating_mul(TENANT_WINDOWS);
+        let receive_maximum = connect.props.receive_maximum().unwrap_or(u16::MAX);
         Backend {
             version: connect.version,
             max_packet: connect.props.maximum_packet_size().unwrap_or(u32::MAX),
-            window: connect.props.receive_maximum().unwrap_or(u16::MAX).min(max_window).into(),
+            window: Window::new(receive_maximum, settings.max_inflight_out, now),
             keep_alive: if is_replaced { settings.keep_alive_max } else { connect.keep_alive },
             output: Vec::new(),
             response_bytes: 0,
-            in_flight: BTreeMap::new(),
-            last_id: 0,
             heard_at: now,
             progress_at: now,
         }
@@ -136,18 +121,13 @@ impl Backend {
     }
 
     pub fn has_room(&self) -> bool {
-        self.in_flight.len() < self.window && self.output.len() < MAX_OUTPUT_BYTES
+        self.window.has_room() && self.output.len() < MAX_OUTPUT_BYTES
     }
 
     /// Sends a message, with a new packet ID at QoS 1. Returns false if it is too large for the backend.
     pub fn deliver(&mut self, now: Mono, mut head: PublishHead<'_>, payload: &[u8], source: Source) -> bool {
         if head.qos != QoS::AtMostOnce {
-            // The window has room, so an ID is free.
-            self.last_id = next_id(self.last_id);
-            while self.in_flight.contains_key(&self.last_id) {
-                self.last_id = next_id(self.last_id);
-            }
-            head.packet_id = self.last_id;
+            head.packet_id = self.window.free_id();
         }
         let was_idle = self.is_idle();
         if codec::publish_len(&head, self.version) > self.max_packet as usize
@@ -160,20 +140,22 @@ impl Backend {
             self.progress_at = now;
         }
         if head.qos != QoS::AtMostOnce {
-            self.in_flight.insert(head.packet_id, source);
+            self.window.insert(head.packet_id, source);
         }
         true
     }
 
-    /// Handles a PUBACK. `None` if no message has this ID.
+    /// Handles a PUBACK. `None` if no message in flight has this ID.
     pub fn acknowledged(&mut self, now: Mono, packet_id: u16) -> Option<Source> {
-        let source = self.in_flight.remove(&packet_id)?;
-        self.progress_at = now;
-        Some(source)
+        let source = self.window.acknowledged(packet_id);
+        if source.is_some() || self.window.release_abandoned(packet_id) {
+            self.progress_at = now;
+        }
+        source
     }
 
     pub fn take_output(&mut self, now: Mono) -> Vec<u8> {
-        if self.in_flight.is_empty() {
+        if self.window.is_empty() {
             self.progress_at = now;
         }
         self.response_bytes = 0;
@@ -191,10 +173,10 @@ impl Backend {
     }
 
     fn is_idle(&self) -> bool {
-        self.in_flight.is_empty() && self.output.is_empty()
+        self.window.is_empty() && self.output.is_empty()
     }
 
-    pub fn check(&mut self, now: Mono, ack_timeout_ms: u64) -> Result<(), Violation> {
+    pub fn check_keep_alive(&self, now: Mono) -> Result<(), Violation> {
         if self.keep_alive > 0 && now > self.heard_at.after_millis(u64::from(self.keep_alive) * 1500) {
             return Err(Violation::new(
                 Reason::KEEP_ALIVE_TIMEOUT,
@@ -202,13 +184,14 @@ impl Backend {
                 "MQTT-3.1.2-22",
             ));
         }
+        Ok(())
+    }
+
+    /// Whether it has messages, and has acknowledged none for this long.
+    pub fn has_timed_out(&mut self, now: Mono, ack_timeout_ms: u64) -> bool {
         if self.is_idle() {
             self.progress_at = now;
         }
-        if now > self.progress_at.after_millis(ack_timeout_ms) {
-            let why = "no message was acknowledged within the service's ack_timeout";
-            return Err(Violation::new(Reason::ADMINISTRATIVE_ACTION, why, ""));
-        }
-        Ok(())
+        now > self.progress_at.after_millis(ack_timeout_ms)
     }
 }

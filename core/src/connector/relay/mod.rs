@@ -16,18 +16,21 @@ mod publishes;
 mod requests;
 mod subscriptions;
 mod tenant;
+mod timeouts;
+mod window;
 
 pub use grants::Grants;
 pub use links::{Action, LinkId};
 pub use tenant::Tenant;
 
-use self::backend::{Backend, Source};
+use self::backend::Backend;
 use self::crossing::Outbound;
 use self::inbox::{Inbox, Received};
 use self::links::{Links, Role};
 use self::members::{Members, Wanted};
 use self::publishes::Publishes;
 use self::subscriptions::Subscriptions;
+use self::window::Source;
 use crate::codec::{self, AckKind, Connect, Packet, Publish, PublishHead, Reason, Version, Violation};
 use crate::conn::alias::AliasesIn;
 use crate::conn::message_id;
@@ -38,6 +41,7 @@ use crate::message::QoS;
 use crate::origin::{self, Origin};
 use crate::settings::Settings;
 use crate::time::Mono;
+use alloc::boxed::Box;
 use alloc::collections::BTreeSet;
 use alloc::format;
 use alloc::string::String;
@@ -67,7 +71,8 @@ pub struct RelayOptions {
     pub nonce: u64,
     /// They do not change during a connection.
     pub grants: Grants,
-    /// A backend that has messages and acknowledges none for this long is disconnected.
+    /// A backend that has messages and acknowledges none for this long is disconnected. If it skips only one tenant's messages
+    /// for this long, those are delivered again.
     pub ack_timeout_ms: u64,
     /// The node's settings.
     pub settings: Arc<Settings>,
@@ -134,6 +139,8 @@ pub struct Relay {
     publishes: Publishes,
     outbound: Outbound,
     counts: Counts,
+    /// For [`Relay::take_timed_out_tenants`].
+    timed_out: BTreeSet<Box<str>>,
     check_at: Mono,
     /// When a tenant last had a link, or none needed one.
     connected_at: Mono,
@@ -162,6 +169,7 @@ impl Relay {
             publishes: Publishes::default(),
             outbound: Outbound::default(),
             counts: Counts::default(),
+            timed_out: BTreeSet::new(),
             check_at: now.after_millis(CHECK_INTERVAL_MS),
             connected_at: now,
             options,
@@ -405,7 +413,8 @@ impl Relay {
         }
         handled?;
         if is_check_due {
-            self.backend.check(now, self.options.ack_timeout_ms)?;
+            self.backend.check_keep_alive(now)?;
+            self.check_acknowledgements(now)?;
         }
         while self.is_delivering
             && self.backend.has_room()

@@ -150,13 +150,18 @@ impl Driver {
         if self.changes.has_changed().unwrap_or(false) {
             self.follow_changes(now);
         }
-        if now >= self.relay.deadline() {
+        let is_check_due = now >= self.relay.deadline();
+        if is_check_due {
             self.registration.set_missing_tenants(self.relay.missing_tenants() as u64);
             if let Err(cause) = self.basis.check(&self.admin) {
                 self.relay.close(now, cause);
             }
         }
         self.relay.poll(now);
+        if is_check_due {
+            let tenants = self.relay.take_timed_out_tenants();
+            self.registration.add_timeouts(tenants, now, self.basis.ack_timeout_ms);
+        }
         self.registration.add(self.relay.take_counts());
         let has_written = self.socket.write(cx, &mut self.relay, now);
         let has_acted = self.links.run_actions(&self.admin, &mut self.relay, &mut self.buffer, now);

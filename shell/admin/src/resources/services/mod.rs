@@ -6,6 +6,7 @@ mod links;
 mod logins;
 mod socket;
 mod statistics;
+mod timeouts;
 
 pub use statistics::Services;
 
@@ -73,6 +74,13 @@ impl Resource for ServiceGroupObject {
         admin.control.note_change();
         admin.apply_tenant_policies().await
     }
+}
+
+/// An alarm's text for each service that has recently left messages unacknowledged on this node.
+pub fn timeout_warnings(admin: &Admin) -> Vec<String> {
+    let names = Vec::from_iter(admin.state().services().map(|service| service.name.clone()));
+    let now = admin.clock.mono();
+    names.iter().filter_map(|name| admin.services.timeout_warning(name, now)).collect()
 }
 
 /// Checks that a service of this name can be created. Call it only within [`Admin::change`].

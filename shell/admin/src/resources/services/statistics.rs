@@ -1,9 +1,11 @@
 //! A node's state for services: their connections, and the metrics of those.
 
+use super::timeouts::Timeouts;
 use mast_base::sync::lock;
 use mast_core::connector::relay::Counts;
+use mast_core::time::Mono;
 use mast_obs::metrics::Samples;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
@@ -25,6 +27,7 @@ struct Counters {
     dropped: AtomicU64,
     link_failures: AtomicU64,
     missing_tenants: AtomicU64,
+    timeouts: Mutex<Timeouts>,
     /// When a login from each address was last audited.
     audited: Mutex<BTreeMap<Option<IpAddr>, u64>>,
 }
@@ -51,6 +54,17 @@ impl Services {
 
     pub(crate) fn set_group_failure(&self, cause: Option<String>) {
         *lock(&self.group_failure) = cause;
+    }
+
+    /// The alarm's text, if the service's connections on this node have recently left messages unacknowledged.
+    pub(super) fn timeout_warning(&self, service: &str, now: Mono) -> Option<String> {
+        let counters = Arc::clone(lock(&self.counters).get(service)?);
+        let tenants = lock(&counters.timeouts).describe(now)?;
+        // The tenants come last, because the first words identify an alarm.
+        Some(format!(
+            "service {service} did not acknowledge messages within its ack_timeout, so they are delivered again; \
+             check the backend's log for {tenants}"
+        ))
     }
 
     /// `None` if the service has too many connections.
@@ -126,6 +140,12 @@ impl Registration {
             if count > 0 {
                 counter.fetch_add(count, Ordering::Relaxed);
             }
+        }
+    }
+
+    pub fn add_timeouts(&self, tenants: BTreeSet<Box<str>>, now: Mono, ack_timeout_ms: u64) {
+        if !tenants.is_empty() {
+            lock(&self.counters.timeouts).record(tenants, now, ack_timeout_ms);
         }
     }
 
