@@ -133,24 +133,15 @@ test("shows the messages of a failing topic as waiting", async ({ ui, broker, de
   await ui.polled(expect(ui.row("hook")).toContainText("Connected"));
 });
 
-test("warns about colliding message IDs until a suffix is set", async ({ ui, broker }) => {
+test("warns about colliding message IDs", async ({ ui, broker }) => {
   const [port] = await freePorts(1);
-  const url = `nats://127.0.0.1:${port}`;
-  await broker.api("PUT", HOOK, { settings: { url: [url], topics: ["a/#"], jetstream: true } });
+  const settings = { url: [`postgres://127.0.0.1:${port}/iot`], username: "mast", topics: ["a/#"] };
+  await broker.api("PUT", HOOK, { settings });
+  await broker.api("PUT", "/tenants/default/connectors/copy", { settings });
   await ui.logIn(`${broker.consoleUrl}#/connectors`, broker.token());
-  await ui.press("New connector");
-  await ui.dialog.getByRole("textbox", { name: "Name", exact: true }).fill("copy");
-  await ui.dialog.getByLabel("Type").selectOption("nats");
-  await ui.dialog.getByText("Advanced").click();
-  await ui.dialog.getByLabel("Use JetStream").check();
-  await ui.submit({ URLs: url, Routes: "a/#" });
-  await ui.dismiss("hook sends the same message IDs");
   await ui.press("Edit", ui.row("copy"));
   await ui.submit({ Routes: "a/b" });
   await ui.dismiss("hook sends the same message IDs");
-  await ui.press("Edit", ui.row("copy"));
-  await ui.dialog.getByText("Advanced").click();
-  await ui.save({ "Message ID suffix": "-copy" });
 });
 
 test("marks a connector as stalled until it delivers again", async ({ ui, broker, defer }) => {

@@ -144,13 +144,20 @@ fn two_connectors_to_one_table_get_a_warning_whose_advice_works() {
 }
 
 #[test]
-fn two_connectors_to_one_stream_get_a_warning_whose_advice_works() {
+fn a_stream_stores_the_copies_of_two_connectors() {
     let target = with_stream("t.>");
-    let broker =
-        collide(json!({ "url": target.urls(), "topics": ["t/#"], "jetstream": true }), "id_suffix=-c2");
-    assert!(!sh(&broker, "mast connector set c2 id_suffix=-c2").contains("same message IDs"));
-    broker.client("").publish("t/1", "2", 1);
-    broker.until("both copies", || stream_messages(&target).len() == 3);
+    let broker = Broker::with("[node]\nshards = 8");
+    let api = Api::bootstrap(&broker);
+    for name in ["a", "b"] {
+        let route = format!("# out 1 t/ t/{name}/");
+        let keys = json!({ "url": target.urls(), "topics": [route], "jetstream": true });
+        api.put(&format!("{PATH}{name}"), &json!({ "settings": keys })).ok();
+    }
+    broker.client("").publish("t/1", "1", 1);
+    broker.until("both deliveries", || broker.metric_sum("mast_connector_messages_total") == 2.0);
+    let mut subjects = Vec::from_iter(stream_messages(&target).into_iter().map(|(subject, ..)| subject));
+    subjects.sort();
+    assert_eq!(subjects, ["t.a.1", "t.b.1"]);
 }
 
 /// The responses follow InfluxDB 3's for partial writes.

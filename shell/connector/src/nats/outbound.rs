@@ -43,7 +43,12 @@ impl Connection {
     }
 
     /// The subject and headers of a record, or why it can never be sent.
-    fn prepare(&self, record: &Record, item: Item) -> Result<(String, HeaderMap), &'static str> {
+    fn prepare(
+        &self,
+        tenant: &str,
+        record: &Record,
+        item: Item,
+    ) -> Result<(String, HeaderMap), &'static str> {
         let subject = subject::of_topic(&record.topic);
         if subject::is_reserved(&subject, &self.target.cluster) {
             return Err("its subject is reserved");
@@ -62,10 +67,13 @@ impl Connection {
             } else {
                 format!("{}.{}", record.id, item.repetition)
             };
-            headers.insert(
-                async_nats::header::NATS_MESSAGE_ID,
-                id + self.target.connector.keys.id_suffix.as_deref().unwrap_or_default(),
-            );
+            // A stream compares IDs across its subjects, and all connectors give a message the same ID.
+            let connector = &self.target.connector;
+            let suffix = connector.keys.id_suffix.as_deref().unwrap_or_default();
+            let sender = format!("/{tenant}/{}/{suffix}", connector.name);
+            let sender = sender.trim_end_matches('/');
+            size += sender.len();
+            headers.insert(async_nats::header::NATS_MESSAGE_ID, id + sender);
         }
         let fits = size <= self.client.max_payload()
             && size - record.body.len() < 1 << 16
@@ -131,7 +139,7 @@ impl Sink for Connection {
         for Request { id, account, records, .. } in requests {
             let (record, item) = &records[0];
             let (item, body) = (*item, record.body.clone());
-            match self.prepare(record, item) {
+            match self.prepare(account.tenant(), record, item) {
                 Err(why) => replies.push(async move { vec![(id, Reply::Unsendable(why.into()))] }.boxed()),
                 Ok((subject, headers)) if self.target.connector.keys.jetstream => {
                     let ack = self.jetstream.publish_with_headers(subject.clone(), headers, body).await;

@@ -230,7 +230,7 @@ section! {
         credentials: Option<String> = "", Kind::Secret;
         /// NATS: publish to JetStream and wait for its acknowledgements. Inbound routes then need `stream`.
         jetstream: bool = "false", Kind::Bool;
-        /// NATS: appended to `Nats-Msg-Id`, so that one stream keeps the copies of a message from several connectors.
+        /// NATS: appended to `Nats-Msg-Id`, after the names of the tenant and the connector.
         id_suffix: Option<String> = "", Kind::Text;
         /// NATS: the stream that inbound routes read through a durable consumer.
         stream: Option<String> = "", Kind::Text;

@@ -8,7 +8,6 @@ pub(super) const DEFINITION: Definition = Definition {
     schemes: &[("nats", 4222), ("natss", 4222)],
     keys: "fields events format batch token credentials jetstream id_suffix stream event_topic",
     check,
-    id_collision,
     has_inbound_routes: true,
     has_side_queue: false,
     ..DEFAULTS
@@ -23,9 +22,4 @@ fn check(Connector { keys, routes, .. }: &Connector, problems: &mut Problems) {
     if reads_stream != keys.stream.is_some() {
         problems.add("stream", "is required for inbound routes with jetstream, and only then");
     }
-}
-
-fn id_collision(Connector { name, keys, .. }: &Connector, other: &Connector) -> Option<String> {
-    let shares_ids = keys.jetstream && other.keys.jetstream && keys.id_suffix == other.keys.id_suffix;
-    shares_ids.then(|| format!("if both use one stream, set id_suffix=-{name}"))
 }
