@@ -17,7 +17,7 @@ pub fn edge(servers: &Servers, name: &str, shards: u16, more: &str) -> Broker {
     let urls = servers.urls();
     Broker::with(&format!(
         "[node]\nname = '{name}'\nshards = {shards}\n\
-         [cluster]\nrole = 'edge'\nnats = '{}'\nreplicas = {}\n{more}\n",
+         [cluster]\nrole = 'edge'\nnats_sync_always = true\nnats = '{}'\nreplicas = {}\n{more}\n",
         urls[0],
         urls.len()
     ))

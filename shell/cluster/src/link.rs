@@ -157,10 +157,6 @@ pub async fn start_link_to(
         link.max_subject = 3840;
         link.max_payload = client.server_info().max_payload;
         binary::warn_of_known_faults(&client);
-        mast_base::warn!(
-            "mast cannot check that the external NATS servers have `sync_interval: always`; without it, a power cut \
-             loses acknowledged messages and brings deleted keys back"
-        );
         (client, Backend::External { _home: home })
     } else {
         let login = Credentials::of(cluster)?.login(User::Client);

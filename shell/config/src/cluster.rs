@@ -72,6 +72,8 @@ section! {
         /// On an edge, in place of `join`: URLs of existing NATS servers, separated by commas, such as
         /// `nats://n1.example:4222,nats://n2.example:4222`. `tls://` requires TLS.
         nats: Option<String> = "", Kind::Text;
+        /// Confirms that every server of `nats` has `sync_interval: always`, which an edge cannot check. Required with `nats`.
+        nats_sync_always: bool = "false", Kind::Bool;
         /// JetStream domain to use with `nats`. Empty: the server's own domain.
         nats_domain: Option<String> = "", Kind::Text;
         /// User for `nats`.
@@ -282,6 +284,12 @@ fn check_nats_access(cluster: &Cluster, report: &mut impl FnMut(&str, String)) {
     for (key, _) in logins.iter().chain(&tls).filter(|(_, file)| file.is_some() && cluster.nats.is_none()) {
         report(key, "applies only to an existing NATS; set cluster.nats, or remove it".into());
     }
+    // Only the system account and the monitoring port show this setting.
+    if cluster.nats.is_some() && !cluster.nats_sync_always {
+        let problem = "by default, nats-server acknowledges a message before it is on disk, so a power cut loses it. Set \
+            `sync_interval: always` in the jetstream block of every server, and then set this key to true";
+        report("nats_sync_always", problem.into());
+    }
     let mut methods = logins
         .iter()
         .filter(|(_, file)| file.is_some())
@@ -435,6 +443,14 @@ mod tests {
         refused(&[("role", "core"), ("secret", "short")], &["openssl"]);
         refused(&[("role", "core"), ("replicas", "2")], &["1, 3 or 5"]);
         refused(&[("role", "edge"), ("nats", "nats://u:p@h")], &["without a user"]);
+    }
+
+    #[test]
+    fn external_nats_is_refused_until_its_sync_interval_is_confirmed() {
+        let (role, nats) = (("role", "edge"), ("nats", "nats://127.0.0.1:4222"));
+        refused(&[role, nats], &["cluster.nats_sync_always", "sync_interval: always"]);
+        let config = load(&[role, nats, ("nats_sync_always", "true")]).unwrap_or_else(|e| panic!("{e}"));
+        assert!(config.cluster.nats_sync_always);
     }
 
     #[test]

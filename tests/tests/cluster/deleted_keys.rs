@@ -136,7 +136,7 @@ fn a_killed_external_server_revives_nothing() {
     servers.run(0);
     edge.launch();
     assert_nothing_returned(&edge);
-    assert_contains(&edge.log(), &["sync_interval: always"]);
+    assert!(!edge.log().contains("sync_interval"));
 }
 
 /// Stores a value as a write does whose rollup was interrupted.

@@ -91,8 +91,10 @@ fn an_edge_connects_with_a_private_ca_and_a_client_certificate() {
 fn an_edge_skips_a_dead_url_and_leaves_a_server_in_lame_duck_mode() {
     let servers = Servers::start(3);
     let url = &servers.urls()[0];
-    let edge =
-        Broker::with(&format!("[cluster]\nrole = 'edge'\nnats = '{}, {url}'", url.replace(":4222", ":4223")));
+    let edge = Broker::with(&format!(
+        "[cluster]\nrole = 'edge'\nnats_sync_always = true\nnats = '{}, {url}'",
+        url.replace(":4222", ":4223")
+    ));
     assert_delivers(&edge);
     servers.lame_duck(0);
     edge.until("the notice", || edge.log().contains("lame duck mode; reconnecting"));
@@ -111,7 +113,7 @@ fn unsuitable_nats_limits_or_credentials_stop_the_edge_and_name_the_setting() {
         let servers = Servers::configured(1, |_, _, text| text.replace("jetstream {", server));
         let mut edge = Broker::prepared();
         edge.configure(&format!(
-            "[cluster]\nrole = 'edge'\nreplicas = 1\nnats = '{}'\n{own}",
+            "[cluster]\nrole = 'edge'\nreplicas = 1\nnats_sync_always = true\nnats = '{}'\n{own}",
             servers.urls()[0]
         ));
         edge.spawn();
@@ -140,7 +142,7 @@ fn a_nats_permission_violation_is_logged() {
 
 #[test]
 fn config_check_doctor_and_startup_all_report_an_unusable_nats_credential() {
-    let script = r#"printf '[cluster]\nrole = "edge"\nnats = "nats://%s"\nnats_token_file = "absent"' $HOST > edge.toml
+    let script = r#"printf '[cluster]\nrole = "edge"\nnats_sync_always = true\nnats = "nats://%s"\nnats_token_file = "absent"' $HOST > edge.toml
         for command in 'config check' doctor ''; do mast -c edge.toml --data-dir data $command || echo "$command: $?."; done"#;
     let output = crate::support::sh(&Broker::prepared(), script);
     assert_eq!(output.matches("cluster.nats_token_file").count(), 3, "{output}");

@@ -33,7 +33,10 @@ fn resize_lowers_the_limit_on_external_nats_and_keeps_the_other_settings() {
     let settings = || servers.ask(0, "STREAM.INFO.KV_mast_state").expect("info")["config"].take();
     let mut expected = settings();
     expected["metadata"]["mast.max_bytes"] = "134217728".into();
-    let resize = format!("mast nats resize -c /dev/null --role edge --nats {}", servers.urls()[0]);
+    let resize = format!(
+        "MAST__CLUSTER__NATS_SYNC_ALWAYS=true mast nats resize -c /dev/null --role edge --nats {}",
+        servers.urls()[0]
+    );
     assert_contains(&sh(&edge, &format!("{resize} 128MiB")), &["changed the size limit"]);
     assert_contains(&sh(&edge, &format!("{resize} 128MiB")), &["already"]);
     assert_contains(&sh_fails(&edge, &format!("{resize} 1MiB")), &["max_bytes"]);

@@ -44,7 +44,10 @@ fn an_edge_retries_when_the_server_fails_to_seal_the_retired_stream() {
     for obstacle in &obstacles {
         std::fs::create_dir(obstacle).expect("an obstacle");
     }
-    edge.configure(&format!("[cluster]\nrole = 'edge'\nnats = '{}'\nreplicas = 1", servers.urls()[0]));
+    edge.configure(&format!(
+        "[cluster]\nrole = 'edge'\nnats_sync_always = true\nnats = '{}'\nreplicas = 1",
+        servers.urls()[0]
+    ));
     edge.spawn();
     edge.until("the failed update", || edge.log().contains("(10069)"));
     for obstacle in &obstacles {
@@ -93,7 +96,7 @@ fn cluster_migration_waits_for_an_edge_of_the_old_format_and_logs_its_name() {
     renew_old_lease(&servers, "old-edge");
     for (edge, name) in edges.iter_mut().zip(["a", "b"]) {
         edge.configure(&format!(
-            "[node]\nname = '{name}'\n[cluster]\nrole = 'edge'\nnats = '{}'\nreplicas = 1\nlease = '6s'",
+            "[node]\nname = '{name}'\n[cluster]\nrole = 'edge'\nnats_sync_always = true\nnats = '{}'\nreplicas = 1\nlease = '6s'",
             servers.urls()[0]
         ));
         edge.spawn();

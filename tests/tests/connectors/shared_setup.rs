@@ -79,7 +79,7 @@ impl Deployment {
 
     pub fn configure_node(&self, index: usize, config: &str) {
         let cluster = self.servers.as_ref().map_or_else(String::new, |servers| {
-            format!("[cluster]\nrole = 'edge'\nnats = '{}'\nreplicas = 1\nlease = '5s'\n", servers.urls()[0])
+            format!("[cluster]\nrole = 'edge'\nnats_sync_always = true\nnats = '{}'\nreplicas = 1\nlease = '5s'\n", servers.urls()[0])
         });
         let secret = self.secret.path().display();
         let name = ["a", "b"][index];

@@ -275,9 +275,13 @@ fn streams_and_groups_restore_from_a_node_to_a_cluster_and_back() {
     sh(&node, &format!("{CREATE}; mast group create g m/7/v --order topic"));
     send(&node, 0..2000, 0);
     let mut source = node;
-    for config in
-        [format!("{TRIMMING}\nrole = 'edge'\nnats = '{}'\nreplicas = 1", servers.urls()[0]), String::new()]
-    {
+    for config in [
+        format!(
+            "{TRIMMING}\nrole = 'edge'\nnats_sync_always = true\nnats = '{}'\nreplicas = 1",
+            servers.urls()[0]
+        ),
+        String::new(),
+    ] {
         let before = sh(&source, "mast backup backup >/dev/null 2>&1; mast history m/3/v --json");
         let target = Broker::prepared();
         target.configure(&config);

@@ -88,7 +88,10 @@ fn queued_and_retained_messages_keep_their_origin_through_a_crash_and_a_restore(
     assert_eq!(origin["client_id"], "second");
     sh(&node, "mast backup backup");
     let cluster = Broker::prepared();
-    cluster.configure(&format!("[cluster]\nrole = 'edge'\nnats = '{}'\nreplicas = 1", servers.urls()[0]));
+    cluster.configure(&format!(
+        "[cluster]\nrole = 'edge'\nnats_sync_always = true\nnats = '{}'\nreplicas = 1",
+        servers.urls()[0]
+    ));
     let cluster = crate::operations::backups::restore(&node, cluster);
     for broker in [&node, &cluster] {
         let mut reader = with_origin(Connect::v5("reader").persistent()).open(broker);

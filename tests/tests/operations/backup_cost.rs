@@ -12,7 +12,7 @@ const DEVICES: usize = 200;
 fn config(servers: &Servers, trim_interval: &str) -> String {
     let url = &servers.urls()[0];
     format!(
-        "[cluster]\nrole = 'edge'\nnats = '{url}'\nreplicas = 1\npartitions = 2\ntrim_interval = '{trim_interval}'"
+        "[cluster]\nrole = 'edge'\nnats_sync_always = true\nnats = '{url}'\nreplicas = 1\npartitions = 2\ntrim_interval = '{trim_interval}'"
     )
 }
 

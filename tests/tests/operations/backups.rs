@@ -18,7 +18,9 @@ fn stopped(config: &str) -> Broker {
 
 fn edge_config(servers: &Servers, more: &str) -> String {
     let url = &servers.urls()[0];
-    format!("[cluster]\nrole = 'edge'\nnats = '{url}'\nreplicas = 1\npartitions = 4\n{more}")
+    format!(
+        "[cluster]\nrole = 'edge'\nnats_sync_always = true\nnats = '{url}'\nreplicas = 1\npartitions = 4\n{more}"
+    )
 }
 
 /// Restores the file `backup` of `source`, and gives `target` the token that comes with it.

@@ -18,7 +18,7 @@ fn every_configured_file_has_a_size_limit() {
         "[http_auth]\nurl = 'http://{ip}:1'\nheaders_file = 'FILE'",
         "[http_auth]\nurl = 'https://{ip}:1'\nca_file = 'FILE'",
         "[listener.main]\nbind = '{ip}:8883'\ntls = { cert = 'FILE', key = 'FILE' }",
-        "[cluster]\nrole = 'edge'\nnats = 'nats://{ip}:1'\nnats_token_file = 'FILE'",
+        "[cluster]\nrole = 'edge'\nnats_sync_always = true\nnats = 'nats://{ip}:1'\nnats_token_file = 'FILE'",
         "[cluster]\nrole = 'edge'\njoin = ['{ip}:1']\nsecret_file = 'FILE'",
     ] {
         for file in ["/dev/zero", "huge"] {

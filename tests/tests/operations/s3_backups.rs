@@ -253,7 +253,9 @@ fn another_edge_takes_a_backup_only_after_the_one_that_began_it_has_died() {
         let url = &servers.urls()[0];
         scheduled(
             &s3,
-            &format!("[node]\nname = '{name}'\n[cluster]\nrole = 'edge'\nnats = '{url}'\nreplicas = 1"),
+            &format!(
+                "[node]\nname = '{name}'\n[cluster]\nrole = 'edge'\nnats_sync_always = true\nnats = '{url}'\nreplicas = 1"
+            ),
         )
     };
     let mut first = edge("first");

@@ -91,7 +91,10 @@ fn a_whole_backup_includes_a_removed_tenant() {
 fn a_whole_backup_of_a_cluster_fails_until_a_removed_tenant_returns() {
     let servers = Servers::start(1);
     let urls = servers.urls();
-    let config = format!("[cluster]\nrole = 'edge'\nnats = '{}'\nreplicas = 1\n[tenant.default]\n", urls[0]);
+    let config = format!(
+        "[cluster]\nrole = 'edge'\nnats_sync_always = true\nnats = '{}'\nreplicas = 1\n[tenant.default]\n",
+        urls[0]
+    );
     let mut broker = Broker::with(&with_acme(&config));
     let api = fill_and_remove(&mut broker, &config);
     assert_contains(&sh_fails(&broker, "mast backup first"), &["does not serve: acme"]);

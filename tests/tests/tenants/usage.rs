@@ -93,7 +93,7 @@ fn usage_adds_up_across_edges_and_outlasts_them() {
     other_api.run(&["backup", &backup]);
     let mut target = Broker::prepared();
     target.configure(&format!(
-        "[cluster]\nrole = 'edge'\nname = 'restored'\nnats = '{}'\nreplicas = 1\n",
+        "[cluster]\nrole = 'edge'\nname = 'restored'\nnats_sync_always = true\nnats = '{}'\nreplicas = 1\n",
         servers.urls()[0]
     ));
     sh(&target, &format!("mast restore -c mast.toml --data-dir data {backup}"));
