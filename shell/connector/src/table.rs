@@ -9,6 +9,15 @@ use mast_expression::{Field, Value};
 const DEFAULT_TYPES: [&str; 7] =
     ["uuid", "timestamptz", "text NOT NULL", "text", "text", "jsonb NOT NULL", "text NOT NULL"];
 
+/// The column that keeps the rows of two connectors apart, because both give a message the same ID.
+pub(super) const CONNECTOR_COLUMN: &str = "connector";
+
+/// Whether mast can put the connector's name into [`CONNECTOR_COLUMN`]. With `upsert`, only the user's key identifies a row.
+pub(super) fn can_name_connector(connector: &Connector) -> bool {
+    connector.keys.upsert.is_empty()
+        && connector.mapping.fields().iter().all(|field| field.name != CONNECTOR_COLUMN)
+}
+
 /// A name as an SQL identifier.
 pub(super) fn quoted(name: &str) -> String {
     format!("\"{}\"", name.replace('"', "\"\""))
@@ -53,12 +62,15 @@ pub fn ddl(connector: &Connector, sample: Option<&[Value]>) -> Option<String> {
     let mut columns = Vec::from_iter(
         fields.iter().zip(types).map(|(field, kind)| format!("{} {kind}", quoted(&field.name))),
     );
-    if connector.keys.upsert.is_empty() && connector.is_shared {
-        columns.push(format!("PRIMARY KEY ({}, {})", quoted(TENANT_FIELD), quoted(&fields.first()?.name)));
-    } else if connector.keys.upsert.is_empty() {
-        columns.first_mut()?.push_str(" PRIMARY KEY");
-    } else {
-        columns.push(format!("PRIMARY KEY ({})", quoted_list(&connector.keys.upsert)));
+    let mut key = connector.keys.upsert.clone();
+    if key.is_empty() {
+        key.extend(connector.is_shared.then(|| TENANT_FIELD.to_owned()));
+        key.push(fields.first()?.name.clone());
     }
+    if can_name_connector(connector) {
+        columns.push(format!("{} text", quoted(CONNECTOR_COLUMN)));
+        key.push(CONNECTOR_COLUMN.to_owned());
+    }
+    columns.push(format!("PRIMARY KEY ({})", quoted_list(&key)));
     Some(format!("CREATE TABLE {} ({});", name(connector), columns.join(", ")))
 }

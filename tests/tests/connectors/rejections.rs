@@ -7,7 +7,7 @@ use crate::support::*;
 use mast_tests::http::{Response, Server};
 use mast_tests::postgres::Postgres;
 use mast_tests::{Api, Broker};
-use serde_json::{Value, json};
+use serde_json::json;
 use std::collections::BTreeSet;
 
 #[test]
@@ -117,30 +117,39 @@ fn one_dead_letter_is_resent_or_deleted_and_the_others_keep_their_order() {
     }
 }
 
-/// Starts two connectors with the same `keys`, and expects the `advice` and one skipped copy of a message.
-fn collide(keys: Value, advice: &str) -> Broker {
-    let (broker, api) = started(keys.clone());
-    let second = api.put(&format!("{PATH}2"), &json!({ "settings": keys })).ok();
-    assert_contains(&second["warnings"].to_string(), &["the connector c sends the same message IDs", advice]);
+#[test]
+fn the_default_table_stores_the_rows_of_two_connectors() {
+    let database = Postgres::start();
+    let broker = Broker::with("[node]\nshards = 8");
+    let api = Api::bootstrap(&broker);
+    let keys = settings(&database, json!({}));
+    create(&api, keys.clone());
+    database.sql(api.get(PATH).ok()["ddl"].as_str().expect("a statement"));
+    api.put(&format!("{PATH}2"), &json!({ "settings": keys })).ok();
     broker.client("").publish("t/1", "1", 1);
-    broker.until("the skipped copy", || {
-        broker.metric_sum("mast_connector_duplicates_total") == 1.0
-            && broker.metric_sum("mast_connector_messages_total") == 2.0
-    });
-    broker
+    broker.until("both deliveries", || broker.metric_sum("mast_connector_messages_total") == 2.0);
+    assert_eq!(database.sql("SELECT count(*), count(DISTINCT id) FROM mqtt_messages"), "2|1");
 }
 
 #[test]
 fn two_connectors_to_one_table_get_a_warning_whose_advice_works() {
     let database = Postgres::start();
-    database.sql("CREATE TABLE r (id uuid, source text, n int, UNIQUE (id, source))");
-    let broker = collide(
-        settings(&database, json!({ "table": "r", "columns": ["n=payload", "source='c'"] })),
-        "source='c2'",
+    database.sql("CREATE TABLE r (id uuid PRIMARY KEY, n int)");
+    let keys = settings(&database, json!({ "table": "r", "columns": ["n=payload"] }));
+    let (broker, api) = started(keys.clone());
+    let second = api.put(&format!("{PATH}2"), &json!({ "settings": keys })).ok();
+    assert_contains(
+        &second["warnings"].to_string(),
+        &["the connector c sends the same message IDs", "column connector"],
     );
-    sh(&broker, r#"mast connector set c2 columns=n=payload "columns=source='c2'""#);
+    broker.client("").publish("t/1", "1", 1);
+    broker.until("the skipped copy", || {
+        broker.metric_sum("mast_connector_duplicates_total") == 1.0
+            && broker.metric_sum("mast_connector_messages_total") == 2.0
+    });
+    database.sql("ALTER TABLE r ADD connector text DEFAULT 'c', DROP CONSTRAINT r_pkey, ADD PRIMARY KEY (id, connector)");
     broker.client("").publish("t/1", "2", 1);
-    broker.until("both rows", || database.sql("SELECT count(*) FROM r WHERE n = 2") == "2");
+    broker.until("both rows", || database.sql("SELECT connector FROM r WHERE n = 2 ORDER BY 1") == "c\nc2");
 }
 
 #[test]

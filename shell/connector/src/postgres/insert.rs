@@ -5,7 +5,7 @@
 use super::cell::{self, Kind};
 use crate::Failure;
 use crate::record::Record;
-use crate::table::{self, quoted, quoted_list};
+use crate::table::{self, CONNECTOR_COLUMN, quoted, quoted_list};
 use mast_config::connector::Connector;
 use mast_config::connector::shared::TENANT_FIELD;
 use mast_config::mapping::Layout;
@@ -82,8 +82,13 @@ async fn columns_of(client: &Client, table: &str) -> Result<Vec<Column>, tokio_p
     rows.iter().map(column).collect()
 }
 
-/// The table's columns that the connector writes, each with its index in a row.
-fn written<'a>(connector: &Connector, existing: &'a [Column]) -> Result<Vec<(usize, &'a Column)>, Failure> {
+/// The table's columns that get the connector's fields, each with its index in a row. With `names_connector`,
+/// [`CONNECTOR_COLUMN`] has a value too.
+fn written<'a>(
+    connector: &Connector,
+    existing: &'a [Column],
+    names_connector: bool,
+) -> Result<Vec<(usize, &'a Column)>, Failure> {
     let (table, mut columns) = (table::name(connector), Vec::new());
     if existing.is_empty() {
         return Err(Failure::new(match table::ddl(connector, None) {
@@ -120,6 +125,7 @@ fn written<'a>(connector: &Connector, existing: &'a [Column]) -> Result<Vec<(usi
     // The database would reject every row, and each would become a dead letter.
     match existing
         .iter()
+        .filter(|other| !names_connector || other.name != CONNECTOR_COLUMN)
         .find(|other| other.is_required && columns.iter().all(|(_, own)| own.name != other.name))
     {
         Some(column) => Err(Failure::new(format!(
@@ -232,11 +238,16 @@ impl Insert {
     pub async fn prepare(client: &Client, connector: &Connector) -> Result<Insert, Failure> {
         let table = table::name(connector);
         let existing = columns_of(client, &table).await?;
-        let columns = written(connector, &existing)?;
-        let id = &columns[0].1.name;
         let keys = client.query_typed(KEYS, &[(&table, Type::TEXT)]).await?;
         let keys = keys.iter().map(|row| row.try_get(0)).collect::<Result<Vec<Vec<String>>, _>>()?;
-        let is_written = |name: &String| columns.iter().any(|(_, column)| column.name == *name);
+        let names_connector = table::can_name_connector(connector)
+            && keys.iter().flatten().any(|name| name == CONNECTOR_COLUMN);
+        let columns = written(connector, &existing, names_connector)?;
+        let id = &columns[0].1.name;
+        let is_written = |name: &String| {
+            (names_connector && name == CONNECTOR_COLUMN)
+                || columns.iter().any(|(_, column)| column.name == *name)
+        };
         let conflicts = if connector.keys.upsert.is_empty() {
             let mut needed = vec![id.as_str()];
             // With an ID that devices choose, one tenant could make another's rows look like repetitions.
@@ -261,14 +272,19 @@ impl Insert {
             Vec::from_iter(columns.iter().enumerate().map(|(at, (_, column))| each(at + 3, column)))
                 .join(", ")
         };
+        let mut names = list(&|_, column| quoted(&column.name));
+        let mut values = list(&|at, column| format!("c{at}::{}", column.sql_type));
+        if names_connector {
+            names = format!("{names}, {}", quoted(CONNECTOR_COLUMN));
+            // A connector's name has no characters that need escaping.
+            values = format!("{values}, '{}'", connector.name);
+        }
         // With a named key, a conflict on any other one is an error instead of a row that is silently lost. The
         // division fails once the table has been altered, because the casts could then round or refuse valid values.
         let sql = format!(
-            "INSERT INTO {table} AS stored ({}) SELECT {} {} FROM unnest({}) WITH ORDINALITY AS batch({}, place) \
+            "INSERT INTO {table} AS stored ({names}) SELECT {} {values} FROM unnest({}) WITH ORDINALITY AS batch({}, place) \
              WHERE 1 / (({SIGNATURE}) = $2)::int = 1 {}",
-            list(&|_, column| quoted(&column.name)),
             conflicts.distinct,
-            list(&|at, column| format!("c{at}::{}", column.sql_type)),
             list(&|at, _| format!("${at}::text[]")),
             list(&|at, _| format!("c{at}")),
             conflicts.suffix,

@@ -118,6 +118,9 @@ fn reply_to(error: &tokio_postgres::Error) -> Result<Reply, Reply> {
         has_class(&SERVER_ERRORS) || refusal.routine().is_some_and(|name| OUTAGE_ROUTINES.contains(&name));
     if *refusal.code() == SqlState::DIVISION_BY_ZERO {
         Err(Reply::Rejected(describe(error)))
+    } else if *refusal.code() == SqlState::INVALID_COLUMN_REFERENCE {
+        // The unique key that the statement names is gone.
+        Err(Reply::Failed(describe(error)))
     } else if is_outage {
         Ok(Reply::Busy { reason: describe(error), retry_after_ms: 0 })
     } else if has_class(&ROW_ERRORS) && !lacks_partition {

@@ -56,7 +56,9 @@ fn id_collision(Connector { name, keys, mapping, .. }: &Connector, other: &Conne
     if keys.table != other.keys.table || mapping.fields().first() != other.mapping.fields().first() {
         return None;
     }
-    Some(format!(
-        "unless the table's unique key tells them apart, add a column such as source='{name}' to it and to columns"
-    ))
+    Some(if keys.upsert.is_empty() {
+        "unless the table's unique key has the text column connector, add that column to it".to_owned()
+    } else {
+        format!("unless upsert tells them apart, add a column such as source='{name}' to it and to columns")
+    })
 }
