@@ -195,6 +195,7 @@ impl Record {
             return Err(Outcome::Rejected("it exceeds max_message_size".into()));
         }
         let time = input.origin.map(|origin| origin.time);
+        let topic = connector.topic_for(input.tenant, topic);
         let mut record = Record { id: input.id.to_owned(), topic, time, ..Record::default() };
         let format = connector.keys.format;
         match connector.layout {
@@ -224,7 +225,14 @@ impl Record {
                     .chunks(fields.len())
                     .enumerate()
                     .map(|(index, point)| {
-                        line_protocol::encode(connector, point, (tags, is_payload), input.origin, index)
+                        line_protocol::encode(
+                            connector,
+                            input.tenant,
+                            point,
+                            (tags, is_payload),
+                            input.origin,
+                            index,
+                        )
                     })
                     .collect();
                 record.points = row.len() / fields.len();
@@ -351,7 +359,8 @@ impl Record {
                     .iter()
                     .any(|event| event.name() == text && connector.events & event.bit() != 0)
             {
-                self.topic = format!("{}/{text}", connector.keys.event_topic);
+                let topic = format!("{}/{text}", connector.keys.event_topic);
+                self.topic = connector.topic_for(&target.tenant, topic);
             }
             fields.insert(if name == "event" { "type" } else { name }.to_owned(), value);
         }

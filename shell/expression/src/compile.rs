@@ -97,6 +97,7 @@ pub struct Expression {
     /// Set if it consists of one variable.
     only: Option<Variable>,
     has_whole_default: bool,
+    has_fixed_type: bool,
     /// The work of visiting each node once.
     weight: usize,
 }
@@ -114,6 +115,7 @@ impl Expression {
         let mut tree = parser.parse(source).map_err(|errors| parse_error(source, &errors))?;
         let only = if let Expr::Ident(name) = &tree.expr { Variable::named(name) } else { None };
         let has_whole_default = super::defaults::has_whole_default(&tree);
+        let has_fixed_type = super::defaults::has_fixed_type(&tree);
         let mut rewriter =
             Rewriter { source, locals: Vec::new(), variables: Vec::new(), weight: 0, depth: 0 };
         rewriter.value(&mut tree)?;
@@ -121,6 +123,7 @@ impl Expression {
             tree,
             variables: rewriter.variables,
             has_whole_default,
+            has_fixed_type,
             only,
             weight: rewriter.weight,
         })
@@ -134,6 +137,11 @@ impl Expression {
     /// Whether its result is either a decimal or a whole number that stands in for one.
     pub const fn has_whole_default(&self) -> bool {
         self.has_whole_default
+    }
+
+    /// Whether no message can choose the type of its result, as with `double(payload.value)`.
+    pub const fn has_fixed_type(&self) -> bool {
+        self.has_fixed_type
     }
 
     /// Whether it uses `item` or `index`.

@@ -35,3 +35,20 @@ fn is_decimal(node: &Expr) -> bool {
 pub(super) fn has_whole_default(tree: &IdedExpr) -> bool {
     can_yield(tree, is_decimal) && can_yield(tree, |node| matches!(node, Expr::Literal(LiteralValue::Int(_))))
 }
+
+/// Whether every result other than null has the same type. It recognizes only the plain cases.
+pub(super) fn has_fixed_type(node: &IdedExpr) -> bool {
+    let is_null = |part: &IdedExpr| matches!(part.expr, Expr::Literal(LiteralValue::Null));
+    match &node.expr {
+        Expr::Literal(_) => true,
+        Expr::Ident(name) => !matches!(name.as_str(), "payload" | "item"),
+        Expr::Call(call) => match (call.func_name.as_str(), &call.args[..]) {
+            ("bool" | "double" | "int" | "string", _) => true,
+            (operators::CONDITIONAL, [_, first, second]) => {
+                (is_null(second) && has_fixed_type(first)) || (is_null(first) && has_fixed_type(second))
+            }
+            _ => false,
+        },
+        _ => false,
+    }
+}

@@ -3,7 +3,7 @@
 use crate::connectors::databases::settings;
 use crate::connectors::integrations::{envelopes, stream_messages};
 use crate::connectors::recipes::clickhouse;
-use crate::connectors::shared_setup::{Deployment, deployments, named_tenants};
+use crate::connectors::shared_setup::{Deployment, PATH, deployments, named_tenants};
 use crate::support::{assert_contains, publish, publish_many, sh};
 use mast_tests::Property;
 use mast_tests::client::Out;
@@ -16,6 +16,8 @@ use serde_json::{Value, json};
 use std::collections::BTreeSet;
 
 pub const TENANTS: [&str; 2] = ["acme", "bolt"];
+/// Sends `t/1` to `t.TENANT.1`.
+const NATS_ROUTE: &str = "# out 1 t/ t/%t/";
 
 /// Each tenant publishes a message that claims to be the other's, with the same topic and `id`. Only `sender` is true.
 fn deliver_forgeries(deployment: &Deployment) {
@@ -143,11 +145,12 @@ fn each_point_in_influxdb_and_row_in_clickhouse_has_its_tenant() {
         let name = deployment.name();
         deliver_with(
             &deployment,
-            json!({ "url": [influx.write_url()], "format": "influx", "measurement": name }),
+            json!({ "url": [influx.write_url()], "format": "influx", "measurement": format!("{name}_%t") }),
         );
         for (tenant, other) in TENANTS.into_iter().zip(TENANTS.into_iter().rev()) {
-            let points = influx
-                .query(&format!("SELECT sender, payload_tenant FROM {name} WHERE tenant::tag = '{tenant}'"));
+            let points = influx.query(&format!(
+                "SELECT sender, payload_tenant FROM {name}_{tenant} WHERE tenant::tag = '{tenant}'"
+            ));
             assert_eq!(points.as_array().map(Vec::len), Some(1), "{points}");
             assert_eq!([&points[0][1], &points[0][2]], [tenant, other]);
         }
@@ -178,7 +181,7 @@ fn each_nats_message_has_its_tenant_and_a_denial_affects_no_other() {
     const COUNT: usize = 20;
     let users = r#"no_auth_user: all
         authorization { users: [{ user: all, password: p },
-        { user: few, password: p, permissions: { publish: { allow: ["t.>"], deny: ["t.secret"] } } }] }"#;
+        { user: few, password: p, permissions: { publish: { allow: ["t.>"], deny: ["t.*.secret"] } } }] }"#;
     let nats = Servers::configured(1, |_, _, text| format!("{text}{users}"));
     let create_stream = |deployment: &Deployment| {
         let config = json!({ "name": "s", "subjects": ["t.>"] }).to_string();
@@ -189,14 +192,14 @@ fn each_nats_message_has_its_tenant_and_a_denial_affects_no_other() {
     for deployment in deployments() {
         deployment.add_tenants(&TENANTS);
         create_stream(&deployment);
-        deliver_with(&deployment, json!({ "url": nats.urls(), "jetstream": true }));
+        deliver_with(&deployment, json!({ "url": nats.urls(), "topics": [NATS_ROUTE], "jetstream": true }));
         for (tenant, payload) in take_messages(&deployment, &nats, 2) {
             assert_eq!(parse(&payload)["sender"], tenant);
         }
 
         // Both backlogs start together, on one connection.
         create_stream(&deployment);
-        deployment.share(json!({ "url": nats.urls(), "username": "few", "password": "p", "enabled": false }));
+        deployment.share(json!({ "url": nats.urls(), "topics": [NATS_ROUTE], "username": "few", "password": "p", "enabled": false }));
         let mut expected = BTreeSet::new();
         deployment.client("acme").publish("t/secret", "denied", 1);
         for tenant in TENANTS {
@@ -209,6 +212,43 @@ fn each_nats_message_has_its_tenant_and_a_denial_affects_no_other() {
         deployment.until_counts("acme", COUNT, 1);
         deployment.until_counts("bolt", COUNT, 0);
         assert_eq!(take_messages(&deployment, &nats, expected.len()), expected);
+    }
+}
+
+/// A node with [`TENANTS`], which has refused a connector with these settings.
+fn node_that_refuses(mut settings: Value) -> Deployment {
+    let deployment = deployments().next().expect("a node");
+    deployment.add_tenants(&TENANTS);
+    settings["tenants"] = json!(["*"]);
+    settings["topics"] = json!(["t/#"]);
+    let response = deployment.api().put(PATH, &json!({ "settings": settings }));
+    response.is(422, "invalid");
+    assert_contains(&response.text, &["%t"]);
+    deployment
+}
+
+#[test]
+fn a_last_value_stream_keeps_the_value_of_each_tenant() {
+    let nats = Servers::start(1);
+    let deployment = node_that_refuses(json!({ "url": nats.urls(), "jetstream": true }));
+    let config = json!({ "name": "s", "subjects": ["t.>"], "max_msgs_per_subject": 1 }).to_string();
+    deployment.until("the stream", || {
+        nats.tell(0, "STREAM.CREATE.s", &config).is_some_and(|response| response.get("error").is_none())
+    });
+    deliver_with(&deployment, json!({ "url": nats.urls(), "topics": [NATS_ROUTE], "jetstream": true }));
+    let subjects = Vec::from_iter(stream_messages(&nats).into_iter().map(|(subject, ..)| subject));
+    assert_eq!(subjects, ["t.acme.1", "t.bolt.1"]);
+}
+
+#[test]
+fn a_tenant_cannot_set_the_type_of_anothers_influxdb_field() {
+    let influx = Influx::start();
+    let deployment = node_that_refuses(json!({ "url": [influx.write_url()], "format": "influx" }));
+    deployment.share(json!({ "url": [influx.write_url()], "format": "influx", "measurement": "m_%t" }));
+    for (tenant, value) in [("acme", json!("broken")), ("bolt", json!(21.5))] {
+        deployment.send(tenant, &json!({ "v": value }).to_string());
+        deployment.until_counts(tenant, 1, 0);
+        assert_eq!(influx.query(&format!("SELECT v FROM m_{tenant}"))[0][1], value);
     }
 }
 

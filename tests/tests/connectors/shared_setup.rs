@@ -142,7 +142,9 @@ impl Deployment {
         if settings.get("plans").is_none() {
             settings["tenants"] = json!(["*"]);
         }
-        settings["topics"] = json!(["t/#"]);
+        if settings.get("topics").is_none() {
+            settings["topics"] = json!(["t/#"]);
+        }
         settings["retry_min"] = json!("20ms");
         settings["retry_max"] = json!("200ms");
         self.api().put(PATH, &json!({ "settings": settings })).ok();

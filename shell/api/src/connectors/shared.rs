@@ -23,7 +23,7 @@ use mast_base::masking::mask_text;
 use mast_base::model::problem::Problem;
 use mast_base::model::records::Object;
 use mast_config::connector::Connector;
-use mast_config::connector::shared::marked_name;
+use mast_config::connector::shared::{Interference, marked_name};
 use mast_config::given::Settings;
 use mast_config::selector::Selector;
 use mast_connector::{Reach, Target};
@@ -175,6 +175,12 @@ pub(crate) fn prepare(
     };
     check_target(&target)?;
     let before = former.and_then(|former| former.parse().ok());
+    // A connector that an earlier release has stored without isolation can still be disabled or changed.
+    if let Err(Interference { key, problem }) = target.connector.check_isolation()
+        && before.as_ref().is_none_or(|before| before.connector.check_isolation().is_ok())
+    {
+        return Err(Problem::invalid(format!("{key}: {problem}"), "see docs/shared-connectors.md").at(key));
+    }
     if before.is_some_and(|before| !has_same_destination(&before.connector, &target.connector)) {
         revised.refuse_stored_secrets()?;
     }

@@ -1,15 +1,19 @@
 //! A connector that is defined once for many tenants. See docs/shared-connectors.md.
 
 use super::{Connector, ConnectorType, Format, Problems, Scope};
+use crate::mapping::Layout;
 use crate::selector::Selector;
 use crate::{Layers, http_request, invalid};
 use mast_core::identity::SHARED_MARK;
+use std::borrow::Cow;
 use std::collections::BTreeMap;
 
 pub(crate) const DOC: &str = "A shared connector, which serves every tenant that `tenants` or `plans` selects. It also has the keys \
     of `[tenant.<name>.connector.<name>]`, but cannot be a bridge or a local connector. See docs/shared-connectors.md.";
 /// The field, column or tag in which mast names the tenant.
 pub const TENANT_FIELD: &str = "tenant";
+/// Stands for the tenant in a NATS subject and in an InfluxDB measurement.
+const TENANT_PLACEHOLDER: &str = "%t";
 
 /// A shared connector's checked settings.
 #[derive(Clone, Debug, PartialEq)]
@@ -32,7 +36,15 @@ pub fn unmarked_name(name: &str) -> Option<&str> {
 /// Builds the shared connectors of the configuration. Errors are added to `layers`.
 pub(crate) fn all(layers: &mut Layers) -> BTreeMap<String, SharedConnector> {
     let names = layers.children(&["connector"]);
-    names.into_iter().filter_map(|name| build(layers, &name).map(|shared| (name, shared))).collect()
+    let mut connectors = BTreeMap::new();
+    for name in names {
+        let Some(shared) = build(layers, &name) else { continue };
+        if let Err(Interference { key, problem }) = shared.connector.check_isolation() {
+            invalid(layers, &["connector", name.as_str(), key], problem.to_owned());
+        }
+        connectors.insert(name, shared);
+    }
+    connectors
 }
 
 /// Builds one. If it is invalid, adds the errors to `layers` and returns `None`.
@@ -78,6 +90,78 @@ pub(super) fn check(Connector { keys, routes, .. }: &Connector, problems: &mut P
     );
 }
 
+/// A setting with which one tenant could overwrite or block another's data in the target.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Interference {
+    pub key: &'static str,
+    pub problem: &'static str,
+}
+
+/// The index of the first level that stands for the tenant.
+fn tenant_level(topic: &str) -> Option<usize> {
+    topic.split('/').position(|level| level == TENANT_PLACEHOLDER)
+}
+
+impl Connector {
+    /// Checks that the tenants of a shared connector cannot disturb each other in the target. Parsing does not include
+    /// this, because a stored connector that fails it must keep delivering.
+    pub fn check_isolation(&self) -> Result<(), Interference> {
+        match self.layout {
+            Layout::Point { tags, .. } => self.check_field_types(tags),
+            _ if self.kind == ConnectorType::Nats => self.check_subjects(),
+            _ => Ok(()),
+        }
+    }
+
+    /// A stream can limit the messages of each subject. If the tenant's level varied, a topic could imitate it.
+    fn check_subjects(&self) -> Result<(), Interference> {
+        let routes = self.routes.renamed_filters().map(|filter| ("topics", filter));
+        let events = (self.events != 0).then_some(("event_topic", self.keys.event_topic.as_str()));
+        let mut first_level = None;
+        for (key, topic) in routes.chain(events) {
+            let level = tenant_level(topic);
+            if level.is_none() || *first_level.get_or_insert(level) != level {
+                let problem = "tenants would share NATS subjects; put %t for the tenant at the same level of every \
+                    remote prefix and of event_topic, as in sensors/# out 1 \"\" mqtt/%t/";
+                return Err(Interference { key, problem });
+            }
+        }
+        Ok(())
+    }
+
+    /// In a measurement, a field keeps the type of its first value.
+    fn check_field_types(&self, tags: usize) -> Result<(), Interference> {
+        let mut fields = self.mapping.fields().iter().skip(tags);
+        let has_fixed_types = fields.all(|field| field.name == "time" || field.expression.has_fixed_type());
+        if has_fixed_types || self.keys.measurement.contains(TENANT_PLACEHOLDER) {
+            return Ok(());
+        }
+        let problem = "one tenant could set a field's type for all; put %t for the tenant into the measurement, as in \
+            mqtt_%t, or set fields with conversions, as in value=double(payload.value)";
+        Err(Interference { key: "measurement", problem })
+    }
+
+    /// Puts the tenant into the remote topic of a shared NATS connector. Any other topic stays as it is.
+    pub fn topic_for(&self, tenant: &str, topic: String) -> String {
+        if !self.is_shared || self.kind != ConnectorType::Nats || self.check_subjects().is_err() {
+            return topic;
+        }
+        let Some(own) = tenant_level(&topic) else { return topic };
+        let levels = topic.split('/').enumerate().map(|(at, level)| if at == own { tenant } else { level });
+        Vec::from_iter(levels).join("/")
+    }
+
+    /// The InfluxDB measurement of a tenant's points.
+    pub fn measurement_for(&self, tenant: &str) -> Cow<'_, str> {
+        let measurement = self.keys.measurement.as_str();
+        if self.is_shared {
+            measurement.replace(TENANT_PLACEHOLDER, tenant).into()
+        } else {
+            measurement.into()
+        }
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use crate::given;
@@ -106,6 +190,26 @@ mod tests {
                 fields.any(|field| field.name == "tenant" && field.expression.is_variable("tenant")),
                 "{settings}"
             );
+        }
+    }
+
+    #[test]
+    fn a_shared_target_must_keep_the_tenants_apart() {
+        let nats = |topics: &[&str], events: &[&str]| json!({ "url": "nats://a", "topics": topics, "events": events });
+        let influx = |fields: &[&str]| json!({ "format": "influx", "fields": fields });
+        for (settings, refused_key) in [
+            (nats(&["# out 1 a/ x/%t/", "# out 1 b/ y/%t/"], &[]), None),
+            (nats(&["t/#"], &[]), Some("topics")),
+            (nats(&["# out 1 a/ x/%t/", "# out 1 b/ %t/"], &[]), Some("topics")),
+            (nats(&["# out 1 a/ x/%t/"], &["connect"]), Some("event_topic")),
+            (json!({ "format": "influx", "measurement": "mqtt_%t" }), None),
+            (json!({ "format": "influx" }), Some("measurement")),
+            (influx(&["v=double(payload.v)", "time=payload.at", "client_id"]), None),
+            (influx(&["v=has(payload.v) ? int(payload.v) : null"]), None),
+            (influx(&["v=double(payload.v)", "w=payload.w"]), Some("measurement")),
+        ] {
+            let connector = parse(settings.clone()).expect("valid settings").connector;
+            assert_eq!(connector.check_isolation().err().map(|found| found.key), refused_key, "{settings}");
         }
     }
 

@@ -55,6 +55,7 @@ fn field_value(value: &Value, is_payload: bool) -> String {
 /// the payload, whose members become the point's fields. `index` counts the points of one message.
 pub(crate) fn encode(
     connector: &Connector,
+    tenant: &str,
     row: &[Value],
     (tags, is_payload): (usize, bool),
     origin: Option<Origin<'_>>,
@@ -63,7 +64,7 @@ pub(crate) fn encode(
     const KEY: &[char] = &[',', '=', ' '];
     let mut line = String::new();
     let fields = connector.mapping.fields();
-    push_name(&mut line, &connector.keys.measurement, &[',', ' '])?;
+    push_name(&mut line, &connector.measurement_for(tenant), &[',', ' '])?;
     let named = || fields.iter().map(|field| field.name.as_str()).zip(row);
     for (name, value) in named().take(tags).filter(|(_, value)| **value != Value::Null) {
         let text = text_of(value);
