@@ -88,6 +88,23 @@ impl FromStr for OrderKey {
 }
 
 impl OrderKey {
+    /// Whether the topics of `filter` that have the same key also have the same first `levels` levels.
+    #[must_use]
+    pub fn determines_levels(self, filter: &str, levels: u8) -> bool {
+        let key_level = match self {
+            OrderKey::None => return false,
+            OrderKey::Topic => return true,
+            OrderKey::Publisher => None,
+            OrderKey::Level(level) => Some(level),
+        };
+        let last = u16::from(levels);
+        filter.split('/').zip(1..=last).all(|(text, level)| match text {
+            "+" => key_level == Some(level),
+            "#" => key_level == Some(level) && level == last,
+            _ => true,
+        })
+    }
+
     /// A hash of the message's key.
     pub(crate) fn of(self, message: &Message, seed: u64) -> u64 {
         let hasher = foldhash::fast::FixedState::with_seed(seed);

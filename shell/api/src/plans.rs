@@ -8,6 +8,7 @@ use mast_admin::Admin;
 use mast_admin::node::client_binding;
 use mast_admin::objects::plans::{AssignmentObject, PlanLimit, PlanObject};
 use mast_admin::objects::rules::RuleSpec;
+use mast_admin::resources::group_order;
 use mast_admin::resources::plans::copies::{Missing, roll_out};
 use mast_admin::state::{Kind, Stored};
 use mast_base::model::problem::Problem;
@@ -172,6 +173,7 @@ async fn commit(
     let former = stored.as_ref().map_or(empty, |stored| stored.value.clone());
     let plan = change.apply(base)?;
     plan_change::check_filters(&former, &plan)?;
+    group_order::check_plan(admin, &plan, Some(&former))?;
     let revision = match stored {
         Some(stored) if stored.value == plan => stored.revision,
         Some(_) | None => caller.store(admin, plan.clone()).await?,

@@ -154,6 +154,33 @@ fn a_group_in_the_file_exists_from_the_start_and_follows_a_reload() {
 }
 
 #[test]
+fn an_order_whose_keys_would_span_log_partitions_is_refused() {
+    let servers = Servers::start(1);
+    let broker = edge(&servers, "a", 8, "");
+    let api = Api::bootstrap(&broker);
+    let partition =
+        |levels: u8| api.put("/api/v1/cluster/partitions", &json!({ "count": 2, "levels": levels }));
+    sh(&broker, "mast group create g 'm/#' --order publisher");
+    assert_contains(&partition(2).text, &["the group g of the tenant default would lose"]);
+    sh(&broker, "mast group set g --order level:2");
+    assert_contains(&partition(3).text, &["the group g of the tenant default would lose"]);
+    partition(2).ok();
+    for command in [
+        "set g --order publisher",
+        "create x 'm/#' --order publisher",
+        "create x 'm/#' --order level:3",
+        "create x '+/+/v' --order level:2",
+        "create x '#' --order level:1",
+    ] {
+        assert_contains(&sh_fails(&broker, &format!("mast group {command}")), &["different log partitions"]);
+    }
+    let plan = json!({ "groups": { "x": { "filter": "m/#", "order": "publisher" } } });
+    assert_contains(&api.put("/api/v1/plans/p", &plan).text, &["different log partitions"]);
+    sh(&broker, "mast group create x 'm/1/#' --order publisher");
+    sh(&broker, "mast group create y '#' --order topic");
+}
+
+#[test]
 fn invalid_declarations_are_refused_with_their_cause_and_change_nothing() {
     let broker = Broker::with("[tenant.other]\n[tenant.small.limits]\nsubscriptions = 0");
     sh(&broker, "mast group create g 'm/#'; mast stream create s 'm/#'");

@@ -44,6 +44,8 @@ pub trait Declaration: Kind + Clone + PartialEq + Send + Sync + 'static {
     fn of_file(config: &Config) -> &[Self];
     /// The settings of those that a plan declares, by name.
     fn of_plan(plan: &PlanObject) -> &BTreeMap<String, Settings>;
+    /// Refuses settings that this broker's store cannot honour.
+    fn check_store(&self, admin: &Admin, former: Option<&Self>) -> Result<(), Problem>;
     /// Sets the fields that are not settings.
     fn complete(self, admin: &Admin, former: Option<&Self>) -> Result<Self, Problem>;
     /// Makes a stored object collect messages.
@@ -87,6 +89,10 @@ impl Declaration for GroupObject {
 
     fn of_plan(plan: &PlanObject) -> &BTreeMap<String, Settings> {
         &plan.groups
+    }
+
+    fn check_store(&self, admin: &Admin, former: Option<&Self>) -> Result<(), Problem> {
+        super::group_order::check_group(admin, self, former)
     }
 
     fn complete(self, _: &Admin, _: Option<&Self>) -> Result<Self, Problem> {
@@ -138,6 +144,10 @@ impl Declaration for StreamObject {
 
     fn of_plan(plan: &PlanObject) -> &BTreeMap<String, Settings> {
         &plan.streams
+    }
+
+    fn check_store(&self, _: &Admin, _: Option<&Self>) -> Result<(), Problem> {
+        Ok(())
     }
 
     fn complete(mut self, admin: &Admin, former: Option<&Self>) -> Result<Self, Problem> {
@@ -268,6 +278,7 @@ pub async fn store<T: Declaration>(admin: &Admin, who: &str, object: T) -> Resul
         }
         _ => {}
     }
+    object.check_store(admin, former.as_ref().map(|former| &former.value))?;
     let object = object.complete(admin, former.as_ref().map(|former| &former.value))?;
     let revision = match &former {
         Some(former) if former.value == object => former.revision,

@@ -6,6 +6,7 @@ pub(crate) mod closed_listeners;
 pub mod connectors;
 pub mod declared;
 pub(crate) mod enrollments;
+pub mod group_order;
 pub mod held_connectors;
 pub mod listeners;
 pub mod membership;

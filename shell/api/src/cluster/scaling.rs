@@ -5,6 +5,7 @@ use crate::Routes;
 use crate::nodes::respond;
 use crate::wire::{Body, Caller, Names, Params, done, json_response};
 use axum::response::Response;
+use mast_admin::resources::group_order;
 use mast_base::model::problem::Problem;
 use mast_cluster::members::{Question, Recipients, token_of};
 use mast_nats::api::ApiError;
@@ -43,6 +44,7 @@ async fn set_partitions(
         return Err(Problem::invalid("levels must be 2 to 16", "send a number in that range"));
     }
     survey(&caller).await?.check_enough_cores()?;
+    group_order::check_partitions(&caller.admin, count, levels)?;
     match tokio::time::timeout(CHANGE_TIMEOUT, log_of(&caller)?.set_partitions(count, levels)).await {
         Ok(Ok(())) => {}
         Ok(Err(error @ (GrowError::Lower(_) | GrowError::Exhausted(_)))) => {

@@ -12,6 +12,7 @@ use crate::tenants::{self, NewTenant, TenantChange};
 use crate::wire::{Caller, Names, check_description};
 use mast_admin::objects::plans::{AssignmentObject, PlanLimit, PlanObject};
 use mast_admin::resources::declared::Declaration;
+use mast_admin::resources::group_order;
 use mast_admin::resources::plans::{add_assignment, unknown_plan};
 use mast_admin::{Admin, Batch};
 use mast_base::model::declared::{GroupObject, StreamObject};
@@ -128,6 +129,7 @@ impl Declarable for PlanObject {
         if let Some(former) = former {
             plan_change::check_filters(former, &plan)?;
         }
+        group_order::check_plan(&wanted.caller.admin, &plan, former)?;
         Ok(plan)
     }
 

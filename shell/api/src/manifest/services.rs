@@ -238,7 +238,9 @@ macro_rules! declarable {
             }
 
             async fn build(wanted: &Wanted<'_>, former: Option<&Self>) -> Result<Self, Mistakes> {
-                build_declaration(wanted, former)
+                let object: Self = build_declaration(wanted, former)?;
+                object.check_store(&wanted.caller.admin, former)?;
+                Ok(object)
             }
 
             fn is_exported(&self, admin: &Admin) -> bool {

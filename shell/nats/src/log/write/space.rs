@@ -147,6 +147,11 @@ impl Log {
         self.catalog.layout.borrow().newest().count
     }
 
+    /// How many topic levels select one of the open partitions.
+    pub fn key_levels(&self) -> u8 {
+        self.catalog.layout.borrow().newest().key_levels()
+    }
+
     pub(crate) fn set_limits(&self, registry: &Registry, limits: &Limits) {
         self.quotas.space.set_limits(registry, limits);
         self.upkeep.duty.refresh();
