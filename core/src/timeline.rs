@@ -3,6 +3,10 @@
 //! *System time* is what the machine's clock shows. It stamps messages and events, and credentials expire by it. *Steady
 //! time* measures ages: it equals system time until the clock is first set, and then goes on without the step.
 
+mod downtime;
+
+pub use downtime::{Downtime, Outage};
+
 use crate::time::{Now, Wall};
 use alloc::vec::Vec;
 use core::ops::RangeInclusive;
@@ -44,21 +48,33 @@ impl Period {
     }
 }
 
-/// The steps of a node's clock. By default, steady time is system time, as in a cluster.
+/// The steps of a node's clock, and its downtime. By default, steady time is system time, as in a cluster.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Timeline {
     /// The steady time at the start of the monotonic clock.
     origin: Option<Wall>,
     /// Oldest first.
     periods: Vec<Period>,
+    downtime: Downtime,
 }
 
-crate::field::fields! { Timeline { origin, periods } }
+crate::field::fields! { Timeline { origin, periods, downtime } }
 
 impl Timeline {
     /// `origin` is the steady time at the start of the monotonic clock.
-    pub const fn new(origin: Option<Wall>, periods: Vec<Period>) -> Timeline {
-        Timeline { origin, periods }
+    pub fn new(origin: Option<Wall>, periods: Vec<Period>) -> Timeline {
+        Timeline { origin, periods, downtime: Downtime::default() }
+    }
+
+    /// Replaces the downtime.
+    #[must_use]
+    pub fn with_downtime(self, downtime: Downtime) -> Timeline {
+        Timeline { downtime, ..self }
+    }
+
+    /// The times in which the node was stopped.
+    pub const fn downtime(&self) -> &Downtime {
+        &self.downtime
     }
 
     /// All periods, oldest first.

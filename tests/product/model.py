@@ -9,7 +9,7 @@ from functools import lru_cache, partial
 
 from account import SESSION_ENDS, Account
 from membership import SHARED_FILTER, Membership
-from retention import EXPIRY_MS, MAX_AGE_MS, Log, Queue, older_than
+from retention import EXPIRY_MS, Log, Queue, beyond_max_age, older_than
 
 TOPICS = ["m/1/v", "m/1/event", "m/2/v", "m/3/v", "m/4/v", "m/4/event"]
 RETAINED_TOPICS = ["m/1/v", "m/3/v", "$app/config"]
@@ -421,7 +421,7 @@ class Tenant:
         """Notes what may have been dropped for its age by `now`."""
         messages = self.messages.values()
         expired = set(older_than((message for message in messages if message.expires), EXPIRY_MS, now))
-        too_old = set(older_than(messages, MAX_AGE_MS, now)) if self.has_max_age else None
+        too_old = set(beyond_max_age(messages, now)) if self.has_max_age else None
         # A replay skips the expired messages that it reads from the log.
         self.accounts[READER].release(expired)
         for name, account in self.accounts.items():

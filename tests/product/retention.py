@@ -29,6 +29,11 @@ def older_than(messages, age, now):
     return [message for message in messages if now - message.sent + message.downtime >= age]
 
 
+def beyond_max_age(messages, now):
+    """Unlike a message's own expiry, `offline.max_age` does not count outages."""
+    return [message for message in messages if now - message.sent >= MAX_AGE_MS]
+
+
 def common_size(sizes: list[int], room: float) -> float:
     """The size to which the largest queues must shrink, so that all fit into `room`."""
     for done, size in enumerate(sorted(sizes)):

@@ -6,7 +6,7 @@ from counterparts import webhook
 from markers import number_of
 from membership import SHARED_FILTER
 from model import matches
-from retention import EXPIRY_MS, MAX_AGE_MS, older_than
+from retention import EXPIRY_MS, beyond_max_age, older_than
 from waiting import require, wait_while
 
 IN_TENANT = "/tenants/acme/connectors/@all"
@@ -69,7 +69,7 @@ class Sharing:
             matching = (each for each in tenant.messages.values() if matches(SHARED_FILTER, each.topic))
             waiting = tenant.membership.missing(matching)
         aged = set(older_than((each for each in waiting if each.expires), EXPIRY_MS, now))
-        aged.update(older_than(waiting, MAX_AGE_MS, now) if tenant.has_max_age else [])
+        aged.update(beyond_max_age(waiting, now) if tenant.has_max_age else [])
         missing = [each for each in waiting if each not in aged]
         return f"the shared connector lacks {len(missing)}, first {missing[:3]}" if missing else None
 

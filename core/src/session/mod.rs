@@ -30,6 +30,7 @@ pub(crate) mod will;
 pub(crate) mod window;
 
 mod drop_barrier;
+mod expiry_clock;
 mod inbound;
 mod log_scope;
 mod shared_index;
@@ -37,6 +38,7 @@ mod state;
 mod stored;
 mod subscription;
 
+pub(crate) use expiry_clock::ExpiryClock;
 pub(crate) use state::packed::Outline;
 pub(crate) use state::{Login, Session};
 pub(crate) use subscription::Subscription;

@@ -17,6 +17,7 @@ use crate::identity::Claims;
 use crate::ids::{NodeId, SessionUid, ShardIx};
 use crate::message::QoS;
 use crate::raw::{In, Out};
+use crate::session::ExpiryClock;
 use crate::session::will::Will;
 use crate::store::key::Space;
 use crate::store::position::Position;
@@ -49,6 +50,7 @@ pub(crate) struct SessionFlags {
     pub has_unlisted_deliveries: bool,
     /// Its user was a password user at its last login.
     pub has_listed_owner: bool,
+    pub expiry_clock: ExpiryClock,
     /// The bits of later releases, which are kept.
     pub unknown: u8,
 }
@@ -62,7 +64,8 @@ impl SessionFlags {
             | u8::from(self.is_dormant) << 2
             | u8::from(self.has_unlisted_deliveries) << 3
             | u8::from(self.has_listed_owner) << 4
-            | self.unknown << 5
+            | u8::from(self.expiry_clock == ExpiryClock::Uptime) << 5
+            | self.unknown << 6
     }
 
     const fn from_raw(bits: u8) -> SessionFlags {
@@ -72,7 +75,8 @@ impl SessionFlags {
             is_dormant: bits & 4 != 0,
             has_unlisted_deliveries: bits & 8 != 0,
             has_listed_owner: bits & 16 != 0,
-            unknown: bits >> 5,
+            expiry_clock: if bits & 32 != 0 { ExpiryClock::Uptime } else { ExpiryClock::Elapsed },
+            unknown: bits >> 6,
         }
     }
 }

@@ -30,13 +30,14 @@ use crate::session::replays::Replays;
 use crate::session::stored::Stored;
 use crate::session::will::Will;
 use crate::session::window::{DeliveryWindow, Stage};
-use crate::session::{ClientKey, OfflinePeriod, Subscription, client_type};
+use crate::session::{ClientKey, ExpiryClock, OfflinePeriod, Subscription, client_type};
 use crate::settings::Settings;
 use crate::sparse::Sparse;
 use crate::store::position::{Position, Seq};
 use crate::sys::drops::{Party, Role};
 use crate::tenant::mount::Mount;
 use crate::time::Now;
+use crate::timeline::Downtime;
 use alloc::boxed::Box;
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
@@ -70,6 +71,7 @@ pub(crate) struct Session {
     permissions: Option<Box<Principal>>,
     /// Session Expiry Interval in seconds; `u32::MAX` means never.
     expiry_secs: u32,
+    expiry_clock: ExpiryClock,
     /// Increases with each connection.
     epoch: u64,
     /// The state of the session's writes to the store.
@@ -108,7 +110,7 @@ crate::field::fields! {
     Session {
         conn, mount, uid, feed, window, maybe_sent, persistent, client_id, has_listed_owner, principal, claims, permissions, expiry_secs, epoch, stored,
         subscriptions, inbound, will, away, presence, redirected, backlog, reloading, scans, replays, busy, waiting, log_scope,
-        last_disconnect;
+        last_disconnect, expiry_clock;
         subscription_bytes(put_skipped, take_default), shared_index(put_skipped, take_default)
     }
 }
@@ -303,6 +305,7 @@ impl Session {
             claims: Claims::default(),
             permissions: None,
             expiry_secs: 0,
+            expiry_clock: ExpiryClock::Elapsed,
             epoch: 0,
             stored: Sparse::default(),
             subscriptions: Sparse::default(),
@@ -337,6 +340,7 @@ impl Session {
             claims: record.claims,
             persistent: record.persistent,
             expiry_secs: record.expiry_secs,
+            expiry_clock: record.flags.expiry_clock,
             epoch: record.epoch,
             will: record.will.map(Box::new),
             redirected: record.moved,
@@ -354,6 +358,7 @@ impl Session {
             owes_presence: self.presence.is_owed(),
             has_unlisted_deliveries: self.has_unlisted_deliveries(),
             has_listed_owner: self.has_listed_owner,
+            expiry_clock: self.expiry_clock,
             ..SessionFlags::default()
         };
         SessionRecord {
@@ -549,6 +554,21 @@ impl Session {
         self.expiry_secs = secs;
     }
 
+    pub const fn set_expiry_clock(&mut self, clock: ExpiryClock) {
+        self.expiry_clock = clock;
+    }
+
+    /// The seconds that it may stay offline: its expiry interval, and the downtime so far that does not count toward it.
+    pub fn lifetime_secs(&self, downtime: &Downtime, now: Now) -> u32 {
+        let excluded_ms = match (self.expiry_clock, self.away()) {
+            (ExpiryClock::Uptime, Some(away)) if self.expiry_secs > 0 => {
+                downtime.millis_between(away.since, now.wall)
+            }
+            (ExpiryClock::Uptime | ExpiryClock::Elapsed, _) => 0,
+        };
+        self.expiry_secs.saturating_add(u32::try_from(excluded_ms.div_ceil(1000)).unwrap_or(u32::MAX))
+    }
+
     /// Whether the session remains after its connection has ended.
     pub const fn outlives_connection(&self) -> bool {
         self.persistent && self.expiry_secs > 0
@@ -720,8 +740,8 @@ impl Session {
 
     /// Whether the session has expired but has not been removed yet [MQTT-4.1.0-2]. This happens after a node
     /// failure, because the other nodes wait before they take over its sessions.
-    pub fn is_over(&self, now: Now) -> bool {
-        let left = |away: OfflinePeriod| away.millis_left(self.expiry_secs, now);
+    pub fn is_over(&self, downtime: &Downtime, now: Now) -> bool {
+        let left = |away: OfflinePeriod| away.millis_left(self.lifetime_secs(downtime, now), now);
         self.conn.is_none() && self.expiry_secs != u32::MAX && self.away().is_some_and(|away| left(away) == 0)
     }
 

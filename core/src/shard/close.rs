@@ -12,7 +12,7 @@ use crate::ids::{ConnId, SessionId};
 use crate::message::QoS;
 use crate::pending::timer::Timer;
 use crate::report::client_events::{self, ClientEvent};
-use crate::session::Subscription;
+use crate::session::{ExpiryClock, Subscription};
 use crate::shard::Shard;
 use crate::sys::drops::{Lost, Role};
 use crate::sys::{Cut, Drop};
@@ -267,7 +267,9 @@ impl Shard {
                     statement: "",
                 });
             }
-            state.set_expiry(expiry.min(max));
+            let granted = expiry.min(max);
+            state.set_expiry(granted);
+            state.set_expiry_clock(ExpiryClock::of(Some(expiry), granted));
         }
         Ok(())
     }

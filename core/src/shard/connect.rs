@@ -24,7 +24,7 @@ use crate::quota::connect::QuotaCheck;
 use crate::report::client_events::{self, ClientEvent};
 use crate::session::presence::Presence;
 use crate::session::will::Will;
-use crate::session::{Login, Session};
+use crate::session::{ExpiryClock, Login, Session};
 use crate::shard::close::for_each_qos0;
 use crate::shard::owner_checks;
 use crate::shard::presence;
@@ -199,13 +199,14 @@ impl Shard {
             let now = self.cx.clients.now;
             let redirected = self.awaits_redirect(old);
             if let Some(session) = self.cx.clients.session(old) {
-                if connect.clean_start || !may_resume || session.is_over(now) {
+                let is_over = session.is_over(self.cx.timeline.downtime(), now);
+                if connect.clean_start || !may_resume || is_over {
                     // [MQTT-3.1.2-4] The session ends, which publishes a pending will (MQTT 5, 3.1.3.2.2),
                     // unless the client was redirected here from another node.
                     if redirected {
                         session.take_will();
                     }
-                    let cause = if session.is_over(now) {
+                    let cause = if is_over {
                         Cause::SessionExpired
                     } else if client_id.starts_with(CONNECTOR_PREFIX) {
                         // A connector starts clean only to delete its session.
@@ -288,6 +289,9 @@ impl Shard {
         let persists = !session.is_persistent() && expiry > 0;
         session.set_owner(user, self.owner_checks.is_listed(id));
         let replaced = session.attach(login);
+        // A connector's interval is mast's own choice.
+        let requested = connect.props.session_expiry().filter(|_| !client_id.starts_with(CONNECTOR_PREFIX));
+        session.set_expiry_clock(ExpiryClock::of(requested, expiry));
         *session.presence_mut() = Presence::new(owes_presence);
         // The will to put back if the commit fails.
         let previous = if writes.is_empty() { replaced } else { published_will };

@@ -1,6 +1,7 @@
 //! Assembles the store, and provides a version without threads that works only when called, for deterministic tests.
 
 use super::damage::DamageTracker;
+use super::downtime::{DowntimeFile, HEARTBEAT_MS, MIN_OUTAGE_MS};
 use super::engine::Engine;
 use super::engine::direct::Handover;
 use super::error::StoreError;
@@ -56,9 +57,12 @@ pub(super) fn open_parts(
     if let Some(discarded) = Discarded::find(&*files, &opened)? {
         discarded.log();
     }
-    let clock = SteadyClock::resume(&*files, &opened.index, (options.clock)());
+    let mut clock = SteadyClock::resume(&*files, &opened.index, (options.clock)());
     clock.log_step();
     options.clock = clock.convert(options.clock);
+    let last_write = opened.index.segments.values().next_back().map(|segment| segment.wall);
+    let (downtime_file, downtime) = DowntimeFile::resume(&*files, last_write, (options.clock)());
+    clock.set_downtime(downtime);
     // `link` describes the new segment and where the previous one ends. The head is the last sequence written.
     let head = opened.link.base - 1;
     let sinks = sinks.into_iter().map(|sink| Mutex::new(SinkState { sink, announced: head })).collect();
@@ -92,6 +96,7 @@ pub(super) fn open_parts(
         checkpoints_served: AtomicU64::new(0),
         checkpoint_failure: ArcSwap::default(),
         clock: Mutex::new(clock),
+        downtime_file: Mutex::new(downtime_file),
         needs: Default::default(),
         erasing: Default::default(),
         engine: Default::default(),
@@ -101,6 +106,8 @@ pub(super) fn open_parts(
         registry: ArcSwap::from_pointee(registry),
     });
     shared.save_clock();
+    // This precedes the new segment, after which the journal no longer shows the outage.
+    shared.save_downtime(HEARTBEAT_MS);
     sync_last_segment(&*files, opened.link.prev_id)?;
     let path = files.describe(&name(opened.link.id));
     let start = Journal::start(shared.clone(), &opened.link);
@@ -140,6 +147,7 @@ fn truncate_last_segment(files: &dyn Files, id: u64, end: u64) -> Result<(), Sto
 /// Syncs the journal and writes a final checkpoint. If that fails, the next startup replays the journal.
 pub(super) fn finish(mut engine: Engine, mut maintenance: Maintenance) {
     maintenance.shared.save_clock();
+    maintenance.shared.save_downtime(MIN_OUTAGE_MS);
     if engine.sync().is_ok() {
         let _written: bool = maintenance.checkpoint(&mut DirectWriter(&mut engine));
     }

@@ -36,6 +36,7 @@ mod checkpoint_schedule;
 pub mod client;
 mod current_keys;
 mod damage;
+mod downtime;
 pub mod engine;
 mod erasing;
 pub mod error;

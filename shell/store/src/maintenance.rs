@@ -6,6 +6,7 @@
 //! few live messages by having the writer copy them to the end of the journal.
 
 use super::checkpoint_schedule::{CheckpointSchedule, Due, due};
+use super::downtime::HEARTBEAT_MS;
 use super::erasing::Pass;
 use super::files::is_full;
 use super::index::trim::TrimRules;
@@ -123,6 +124,7 @@ impl Maintenance {
             writer.recover();
         }
         self.shared.save_clock();
+        self.shared.save_downtime(HEARTBEAT_MS);
         self.prepare_spare();
         let has_uncovered_segment = self.has_uncovered_segment();
         if has_uncovered_segment {
@@ -334,7 +336,8 @@ impl Maintenance {
                 *is_trimmed |= pass.is_released_by(&round);
             }
         }
-        if self.shared.index().raise_marks(rules, now, head, hurry) {
+        let timeline = self.shared.clock().timeline();
+        if self.shared.index().raise_marks(rules, timeline.downtime(), now, head, hurry) {
             self.sweep();
         }
         // The journal has no record of these.

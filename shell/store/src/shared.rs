@@ -1,6 +1,7 @@
 //! The state that the store's threads and clients share: queues, index, event sinks and health.
 
 use super::damage::DamageTracker;
+use super::downtime::DowntimeFile;
 use super::files::{File, Files};
 use super::index::Index;
 use super::options::StoreOptions;
@@ -397,6 +398,7 @@ pub struct Shared {
     /// Why the last failed checkpoint failed.
     pub(super) checkpoint_failure: ArcSwap<String>,
     pub(super) clock: Mutex<SteadyClock>,
+    pub(super) downtime_file: Mutex<DowntimeFile>,
     pub(super) needs: super::release::Reports,
     pub(super) erasing: super::erasing::Requests,
     pub(super) engine: super::shared_engine::SharedEngine,
@@ -433,6 +435,17 @@ impl Shared {
         match super::steady_clock::write(&*self.files, timeline.periods()) {
             Ok(()) => self.clock().mark_saved(&timeline),
             Err(error) => self.health().reason = Some(format!("storing a step of the clock: {error}")),
+        }
+    }
+
+    /// Stores new downtime, and that the store is still open if that was last stored `interval_ms` ago. The next call
+    /// repeats a failed attempt.
+    pub(super) fn save_downtime(&self, interval_ms: u64) {
+        let timeline = self.clock().timeline();
+        let now = (self.options.clock)();
+        let saved = lock(&self.downtime_file).renew(&*self.files, timeline.downtime(), now, interval_ms);
+        if let Err(error) = saved {
+            self.health().reason = Some(format!("storing the downtime: {error}"));
         }
     }
 

@@ -11,7 +11,7 @@ use bytes::{Buf, BufMut};
 use mast_base::clock::{Clock as SystemClock, EARLIEST_REAL_TIME};
 use mast_base::timestamp::rfc3339;
 use mast_core::time::Wall;
-use mast_core::timeline::{MIN_STEP_MS, Period, Timeline};
+use mast_core::timeline::{Downtime, MIN_STEP_MS, Period, Timeline};
 use std::io;
 use std::sync::Arc;
 
@@ -110,7 +110,16 @@ impl SteadyClock {
     pub fn watch(&mut self, system: SystemClock) {
         let origin = self.timeline.current().steady_time(system.origin());
         self.system = Some((system, origin));
-        self.timeline = Arc::new(Timeline::new(Some(origin), self.timeline.periods().to_vec()));
+        self.set_periods(self.timeline.periods().to_vec());
+    }
+
+    fn set_periods(&mut self, periods: Vec<Period>) {
+        let timeline = Timeline::new(self.system.map(|(_, origin)| origin), periods);
+        self.timeline = Arc::new(timeline.with_downtime(self.timeline.downtime().clone()));
+    }
+
+    pub fn set_downtime(&mut self, downtime: Downtime) {
+        self.timeline = Arc::new(Timeline::clone(&self.timeline).with_downtime(downtime));
     }
 
     /// Starts a new period if the clock has been set, and returns the step in milliseconds.
@@ -128,7 +137,7 @@ impl SteadyClock {
             periods.remove(0);
             periods[0].from = Wall(0);
         }
-        self.timeline = Arc::new(Timeline::new(self.system.map(|(_, origin)| origin), periods));
+        self.set_periods(periods);
         self.is_saved = false;
         Some(step)
     }

@@ -5,6 +5,7 @@ mod contract;
 mod contract_model;
 mod crash;
 mod direct_writes;
+mod downtime;
 mod encoding;
 mod faults;
 mod kill;

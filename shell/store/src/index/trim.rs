@@ -9,6 +9,7 @@
 use super::Index;
 use super::tenants::Floor;
 use mast_core::time::Wall;
+use mast_core::timeline::Downtime;
 use std::time::Duration;
 
 /// The retention rules of the log.
@@ -18,7 +19,7 @@ pub struct TrimRules {
     pub min_retention: Duration,
     /// `min_retention` applies only while the journal is smaller than this.
     pub retention_bytes: u64,
-    /// Messages older than this are deleted, even if a session still needs them.
+    /// Messages older than this are deleted, even if a session still needs them. Downtime does not count.
     pub max_age: Duration,
     /// The default limit on a tenant's logged bytes. Beyond it, the largest queues lose their oldest messages.
     pub tenant_bytes: u64,
@@ -71,7 +72,15 @@ impl Index {
     /// The sequence up to which the log of the tenant in `slot` may be trimmed now. `hurry` ignores the minimum
     /// retention.
     #[must_use]
-    pub fn trim_target(&self, slot: u32, rules: &TrimRules, now: Wall, head: u64, hurry: bool) -> u64 {
+    pub fn trim_target(
+        &self,
+        slot: u32,
+        rules: &TrimRules,
+        downtime: &Downtime,
+        now: Wall,
+        head: u64,
+        hurry: bool,
+    ) -> u64 {
         let tenant = self.tenants.get(slot);
         if tenant.ended {
             return head;
@@ -80,7 +89,8 @@ impl Index {
         if !hurry {
             unneeded_upto = unneeded_upto.min(self.older_than(now, rules.min_retention));
         }
-        let mut target = unneeded_upto.max(self.older_than(now, rules.max_age)).max(tenant.trimmed);
+        let max_age = Duration::from_millis(downtime.age_after(rules.max_age.as_millis() as u64, now));
+        let mut target = unneeded_upto.max(self.older_than(now, max_age)).max(tenant.trimmed);
         if let excess @ 1.. = self.excess(slot, rules) {
             target = target.max(self.over_limit(slot, excess));
         }
@@ -178,10 +188,17 @@ impl Index {
     }
 
     /// Advances every tenant's trim mark. Returns true if there may be messages to sweep.
-    pub fn raise_marks(&mut self, rules: &TrimRules, now: Wall, head: u64, hurry: bool) -> bool {
+    pub fn raise_marks(
+        &mut self,
+        rules: &TrimRules,
+        downtime: &Downtime,
+        now: Wall,
+        head: u64,
+        hurry: bool,
+    ) -> bool {
         let mut rose = false;
         for slot in 0..self.tenants.len() as u32 {
-            let target = self.trim_target(slot, rules, now, head, hurry);
+            let target = self.trim_target(slot, rules, downtime, now, head, hurry);
             let charged = self.charged_bytes(slot);
             let tenant = self.tenants.get_mut(slot);
             tenant.count_limit(charged);

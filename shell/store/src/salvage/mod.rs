@@ -78,6 +78,7 @@ pub fn salvage_with_findings(
     }
     rebuild.finish(copied.next() - 1, copied.finish()?)?;
     io_at(&**to, "clock", "write", super::steady_clock::copy(&**from, &**to))?;
+    io_at(&**to, "downtime", "write", super::downtime::copy(&**from, &**to))?;
     io_at(&**to, "", "sync the directory", to.sync_dir())?;
     io_at(&**to, UNFINISHED, "remove", to.remove(UNFINISHED).and_then(|()| to.sync_dir()))?;
     Ok(findings)

@@ -1,0 +1,95 @@
+//! mast's own retention counts only the time in which a client could connect. The broker runs with libfaketime.
+
+use crate::support::{set_clock, sh, use_fake_clock};
+use mast_core::codec::Property;
+use mast_tests::{Api, Broker, Connect};
+
+const DAY: i64 = 86_400;
+
+fn start_at(offset: i64, config: &str) -> Broker {
+    let mut broker = Broker::prepared();
+    use_fake_clock(&mut broker);
+    broker.configure(&format!("[node]\nshards = 8\n{config}"));
+    set_clock(&broker, offset);
+    broker.launch();
+    broker
+}
+
+fn restart_at(broker: &mut Broker, offset: i64) {
+    broker.kill();
+    set_clock(broker, offset);
+    broker.launch();
+}
+
+/// The clients whose sessions end only by mast's own retention.
+fn without_own_expiry() -> [Connect; 2] {
+    [Connect::v311("old").resume(), Connect::v5("endless").resume().prop(Property::SessionExpiry(u32::MAX))]
+}
+
+/// Its interval is as long as the default lifetime.
+fn with_own_expiry() -> Connect {
+    Connect::v5("timed").resume().prop(Property::SessionExpiry(7 * DAY as u32))
+}
+
+fn fill(broker: &Broker) {
+    for connect in without_own_expiry().into_iter().chain([with_own_expiry()]) {
+        let mut client = connect.open(broker);
+        client.subscribe("m", 1);
+        client.disconnect();
+    }
+    let api = Api::bootstrap(broker);
+    for id in ["old", "endless", "timed"] {
+        let path = format!("/api/v1/tenants/default/sessions/{id}");
+        broker.until("the disconnect", || api.get(&path).ok()["away_since"].is_u64());
+    }
+    let mut publisher = broker.client("");
+    for n in 0..10 {
+        publisher.publish("m", n.to_string(), 1);
+    }
+}
+
+fn await_trim(broker: &Broker) {
+    let api = Api::bootstrap(broker);
+    sh(broker, "mast stream create brief brief --keep 1s");
+    broker.client("").publish("brief", "x", 1);
+    broker.until("a trim", || api.get("/api/v1/tenants/default/streams/brief").ok()["messages"] == 0);
+    sh(broker, "mast stream delete brief");
+}
+
+fn assert_queue_kept(broker: &Broker, connect: &Connect) {
+    let mut client = connect.open(broker);
+    assert!(client.connack().session_present());
+    for n in 0..10 {
+        assert_eq!(client.message().text(), n.to_string());
+    }
+}
+
+fn assert_only_own_expiry_applied(broker: &Broker) {
+    await_trim(broker);
+    for connect in without_own_expiry() {
+        assert_queue_kept(broker, &connect);
+    }
+    assert!(!with_own_expiry().open(broker).connack().session_present());
+}
+
+#[test]
+fn a_node_that_was_off_for_eight_days_keeps_its_queues() {
+    let mut broker = start_at(0, "");
+    fill(&broker);
+    restart_at(&mut broker, 8 * DAY);
+    // The next start must still know of the outage.
+    broker.crash();
+    assert_only_own_expiry_applied(&broker);
+}
+
+#[test]
+fn retention_continues_after_an_outage() {
+    let mut broker = start_at(0, "[mqtt]\nsession_expiry_max = '3s'");
+    let mut client = Connect::v311("old").resume().open(&broker);
+    client.subscribe("m", 1);
+    client.disconnect();
+    broker.client("").publish("m", "x", 1);
+    restart_at(&mut broker, 8 * DAY);
+    let api = Api::bootstrap(&broker);
+    broker.until("the expiry", || api.get("/api/v1/tenants/default/sessions/old").status == 404);
+}
