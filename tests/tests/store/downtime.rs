@@ -93,3 +93,13 @@ fn retention_continues_after_an_outage() {
     let api = Api::bootstrap(&broker);
     broker.until("the expiry", || api.get("/api/v1/tenants/default/sessions/old").status == 404);
 }
+
+#[test]
+fn a_backup_that_is_eight_days_old_restores_its_queues() {
+    let source = start_at(-8 * DAY, "");
+    fill(&source);
+    sh(&source, "mast backup backup");
+    let target = Broker::prepared();
+    target.configure("[node]\nshards = 8");
+    assert_only_own_expiry_applied(&crate::operations::backups::restore(&source, target));
+}

@@ -2,9 +2,11 @@
 
 use super::Transfer;
 use crate::message::Message;
+use crate::session::ExpiryClock;
 use crate::session::record::SessionRecord;
 use crate::store::key::{Key, Space};
 use crate::time::Wall;
+use crate::timeline::Downtime;
 use alloc::sync::Arc;
 use bytes::Bytes;
 
@@ -21,6 +23,22 @@ impl Transfer {
             && let Some(mut record) = SessionRecord::decode(value)
         {
             record.away_since = record.away_since.map(|since| Wall(since.0.saturating_add_signed(millis)));
+            *value = record.encode();
+        }
+    }
+
+    /// Gives an offline session its whole lifetime from `now` on, unless its client chose the interval. `downtime` is that
+    /// of the new store, whose shards exclude it themselves. Other records stay as they are.
+    pub fn renew_lifetime(key: &Key, value: &mut Bytes, downtime: &Downtime, now: Wall) {
+        if let Some((Space::Session, ..)) = key.split()
+            && let Some(mut record) = SessionRecord::decode(value)
+            && let Some(since) = record.away_since
+            && record.flags.expiry_clock == ExpiryClock::Uptime
+            && record.expiry_secs > 0
+        {
+            let counted_ms = now.millis_since(since).saturating_sub(downtime.millis_between(since, now));
+            let counted_secs = u32::try_from(counted_ms / 1000).unwrap_or(u32::MAX);
+            record.expiry_secs = record.expiry_secs.saturating_add(counted_secs);
             *value = record.encode();
         }
     }

@@ -5,6 +5,7 @@ use super::pace::{BURST, BURST_BYTES, Pace};
 use super::room;
 use crate::store_handle::StoreHandle;
 use bytes::Bytes;
+use mast_base::clock::Clock;
 use mast_base::model::usage::{self, Decoder, RecordId};
 use mast_core::cluster::{node_key, records::owner};
 use mast_core::ids::{NodeId, OpId, SessionUid, ShardIx, TenantId};
@@ -319,7 +320,13 @@ impl Loader {
 
     fn write_sessions(&mut self, sessions: &Transfer) -> io::Result<()> {
         let (head, node) = (self.head.clone(), self.node);
-        let mut records = sessions.records(&head, node).peekable();
+        let timeline = self.store.timeline();
+        let now = timeline.current().steady_time(Clock::wall());
+        let renewed = |(key, mut value): (Key, Bytes)| {
+            Transfer::renew_lifetime(&key, &mut value, timeline.downtime(), now);
+            (key, value)
+        };
+        let mut records = sessions.records(&head, node).map(renewed).peekable();
         if self.online.is_none() {
             records.try_for_each(|record| self.write(put(record)))?;
             return self.flush();
