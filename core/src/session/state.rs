@@ -36,6 +36,7 @@ use crate::sparse::Sparse;
 use crate::store::position::{Position, Seq};
 use crate::sys::drops::{Party, Role};
 use crate::tenant::mount::Mount;
+use crate::tenant::registry::Registry;
 use crate::time::Now;
 use crate::timeline::Downtime;
 use alloc::boxed::Box;
@@ -559,10 +560,11 @@ impl Session {
     }
 
     /// The seconds that it may stay offline: its expiry interval, and the downtime so far that does not count toward it.
-    pub fn lifetime_secs(&self, downtime: &Downtime, now: Now) -> u32 {
+    pub fn lifetime_secs(&self, downtime: &Downtime, registry: &Registry, now: Now) -> u32 {
         let excluded_ms = match (self.expiry_clock, self.away()) {
             (ExpiryClock::Uptime, Some(away)) if self.expiry_secs > 0 => {
-                downtime.millis_between(away.since, now.wall)
+                let tenant = registry.name(self.mount.tenant()).unwrap_or_default();
+                downtime.of_tenant(tenant).millis_between(away.since, now.wall)
             }
             (ExpiryClock::Uptime | ExpiryClock::Elapsed, _) => 0,
         };
@@ -740,8 +742,8 @@ impl Session {
 
     /// Whether the session has expired but has not been removed yet [MQTT-4.1.0-2]. This happens after a node
     /// failure, because the other nodes wait before they take over its sessions.
-    pub fn is_over(&self, downtime: &Downtime, now: Now) -> bool {
-        let left = |away: OfflinePeriod| away.millis_left(self.lifetime_secs(downtime, now), now);
+    pub fn is_over(&self, downtime: &Downtime, registry: &Registry, now: Now) -> bool {
+        let left = |away: OfflinePeriod| away.millis_left(self.lifetime_secs(downtime, registry, now), now);
         self.conn.is_none() && self.expiry_secs != u32::MAX && self.away().is_some_and(|away| left(away) == 0)
     }
 

@@ -199,7 +199,7 @@ impl Shard {
             let now = self.cx.clients.now;
             let redirected = self.awaits_redirect(old);
             if let Some(session) = self.cx.clients.session(old) {
-                let is_over = session.is_over(self.cx.timeline.downtime(), now);
+                let is_over = session.is_over(self.cx.timeline.downtime(), &self.cx.tenancy.registry, now);
                 if connect.clean_start || !may_resume || is_over {
                     // [MQTT-3.1.2-4] The session ends, which publishes a pending will (MQTT 5, 3.1.3.2.2),
                     // unless the client was redirected here from another node.

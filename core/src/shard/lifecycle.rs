@@ -178,8 +178,8 @@ impl Shard {
         let Some(session) = self.cx.clients.live_session(id) else { return };
         let Some(away) = session.away() else { return };
         if session.expiry_secs() != u32::MAX {
-            let downtime = self.cx.timeline.downtime();
-            let left = away.millis_left(session.lifetime_secs(downtime, now), now);
+            let (downtime, registry) = (self.cx.timeline.downtime(), &self.cx.tenancy.registry);
+            let left = away.millis_left(session.lifetime_secs(downtime, registry, now), now);
             self.deadlines.set(id, Due::End, now.mono.after_millis(left));
         }
     }
@@ -192,9 +192,12 @@ impl Shard {
         if session.expiry_secs() == u32::MAX || session.conn().is_some() || session.presence().is_owed() {
             return;
         }
-        let downtime = self.cx.timeline.downtime();
-        let expiry_secs =
-            if delayed::is_empty_holder(session) { 0 } else { session.lifetime_secs(downtime, now) };
+        let (downtime, registry) = (self.cx.timeline.downtime(), &self.cx.tenancy.registry);
+        let expiry_secs = if delayed::is_empty_holder(session) {
+            0
+        } else {
+            session.lifetime_secs(downtime, registry, now)
+        };
         let left = session.offline_millis_left(expiry_secs, hold_secs, now);
         if session.is_busy() || left > 0 {
             // Too early (the client reconnected and left again, or could not connect), or a write is in flight.

@@ -17,8 +17,8 @@ use mast_core::store::position::{Partition, Position};
 use mast_core::store::read::{LogEntry, LogRead, Read};
 use mast_core::tenant::limits::Limits;
 use mast_core::tenant::registry::Registry;
-use mast_core::timeline::Timeline;
-use std::collections::BTreeMap;
+use mast_core::timeline::{Downtime, Timeline};
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
@@ -190,6 +190,26 @@ impl StoreClient {
 
     pub fn timeline(&self) -> Arc<Timeline> {
         self.shared.clock().timeline()
+    }
+
+    /// Records that exactly these tenants are suspended, which pauses their retention. The next maintenance round stores it.
+    pub fn set_suspended(&self, tenants: &BTreeSet<String>) {
+        let now = (self.shared.options.clock)();
+        self.change_downtime(|downtime| downtime.set_suspended(tenants, now));
+    }
+
+    /// Forgets when a deleted tenant was suspended.
+    pub fn forget_suspensions(&self, tenant: &str) {
+        self.change_downtime(|downtime| downtime.forget_tenant(tenant));
+    }
+
+    fn change_downtime(&self, change: impl FnOnce(&mut Downtime)) {
+        let mut clock = self.shared.clock();
+        let mut downtime = clock.downtime().clone();
+        change(&mut downtime);
+        if downtime != *clock.downtime() {
+            clock.set_downtime(downtime);
+        }
     }
 
     /// The position up to which [`StoreClient::peek_log`] reads.

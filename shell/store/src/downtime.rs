@@ -1,7 +1,8 @@
-//! The file that remembers when the store was closed, so that mast's own retention does not count that time.
+//! The file that remembers when the store was closed or a tenant suspended, so that mast's own retention does not count
+//! that time.
 //!
-//! It has a CRC-32, a time at which the store was still open, and then the start and end of each outage. All are
-//! little-endian, and the times are steady time.
+//! It has a CRC-32, a time at which the store was still open, the start and end of each outage, and then the name and
+//! suspensions of each tenant. Lists and names begin with their length. Numbers are little-endian, and times are steady time.
 
 use super::files::Files;
 use super::segment::read_whole;
@@ -45,6 +46,15 @@ impl DowntimeFile {
         for _ in 0..body.try_get_u32_le().ok()? {
             downtime.add(take_outage(&mut body)?);
         }
+        while !body.is_empty() {
+            let length = body.try_get_u32_le().ok()?;
+            let (name, rest) = body.split_at_checked(length as usize)?;
+            let tenant = std::str::from_utf8(name).ok()?;
+            body = rest;
+            for _ in 0..body.try_get_u32_le().ok()? {
+                downtime.add_suspension(tenant, take_outage(&mut body)?);
+            }
+        }
         Some(DowntimeFile { open_at, downtime })
     }
 
@@ -52,6 +62,11 @@ impl DowntimeFile {
         let mut body = Vec::new();
         body.put_u64_le(self.open_at.0);
         put_outages(&mut body, self.downtime.outages());
+        for (tenant, suspensions) in self.downtime.suspensions() {
+            body.put_u32_le(tenant.len() as u32);
+            body.put_slice(tenant.as_bytes());
+            put_outages(&mut body, suspensions);
+        }
         [&crc32fast::hash(&body).to_le_bytes()[..], &body].concat()
     }
 

@@ -118,6 +118,10 @@ impl SteadyClock {
         self.timeline = Arc::new(timeline.with_downtime(self.timeline.downtime().clone()));
     }
 
+    pub fn downtime(&self) -> &Downtime {
+        self.timeline.downtime()
+    }
+
     pub fn set_downtime(&mut self, downtime: Downtime) {
         self.timeline = Arc::new(Timeline::clone(&self.timeline).with_downtime(downtime));
     }

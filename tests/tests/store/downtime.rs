@@ -103,3 +103,18 @@ fn a_backup_that_is_eight_days_old_restores_its_queues() {
     target.configure("[node]\nshards = 8");
     assert_only_own_expiry_applied(&crate::operations::backups::restore(&source, target));
 }
+
+#[test]
+fn a_suspended_tenant_keeps_its_queues_beyond_their_retention() {
+    let mut broker = start_at(0, "[mqtt]\nsession_expiry_max = '5s'\n[offline]\nmax_age = '4s'");
+    fill(&broker);
+    sh(&broker, "mast tenant suspend default");
+    let api = Api::bootstrap(&broker);
+    // This client left last, and its own interval was shortened to the lifetime of the others.
+    broker.until("an expiry", || api.get("/api/v1/tenants/default/sessions/timed").status == 404);
+    broker.crash();
+    sh(&broker, "mast tenant resume default");
+    for connect in without_own_expiry() {
+        assert_queue_kept(&broker, &connect);
+    }
+}

@@ -30,13 +30,14 @@ impl Transfer {
     /// Gives an offline session its whole lifetime from `now` on, unless its client chose the interval. `downtime` is that
     /// of the new store, whose shards exclude it themselves. Other records stay as they are.
     pub fn renew_lifetime(key: &Key, value: &mut Bytes, downtime: &Downtime, now: Wall) {
-        if let Some((Space::Session, ..)) = key.split()
+        if let Some((Space::Session, tenant, _)) = key.split()
             && let Some(mut record) = SessionRecord::decode(value)
             && let Some(since) = record.away_since
             && record.flags.expiry_clock == ExpiryClock::Uptime
             && record.expiry_secs > 0
         {
-            let counted_ms = now.millis_since(since).saturating_sub(downtime.millis_between(since, now));
+            let excluded_ms = downtime.of_tenant(tenant).millis_between(since, now);
+            let counted_ms = now.millis_since(since).saturating_sub(excluded_ms);
             let counted_secs = u32::try_from(counted_ms / 1000).unwrap_or(u32::MAX);
             record.expiry_secs = record.expiry_secs.saturating_add(counted_secs);
             *value = record.encode();

@@ -10,7 +10,8 @@ use mast_base::ticks::until_tick;
 use mast_config::bans::Ban;
 use mast_core::time::Wall;
 use mast_net::auth::{BanSource, Bans};
-use std::collections::BTreeMap;
+use mast_runtime::store_handle::StoreHandle;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -26,6 +27,7 @@ impl Resource for BanObject {
         if cause == Cause::Startup {
             admin.apply_bans();
         }
+        pause_retention(admin, cause);
         let mut new = BTreeMap::<Option<String>, Vec<Ban>>::new();
         for id in cause.changed::<BanObject>().concat() {
             let ban = admin.state().get::<BanObject>(&[&id]).and_then(|stored| stored.value.applicable());
@@ -50,6 +52,31 @@ impl Resource for BanObject {
         }
         Ok(())
     }
+}
+
+/// Gives a single node's store the suspended tenants, if those may have changed.
+fn pause_retention(admin: &Admin, cause: Cause<'_>) {
+    let StoreHandle::Own(store) = admin.control.store() else { return };
+    let may_have_changed = match cause {
+        Cause::Startup => true,
+        Cause::TenantDeleted(tenant) => {
+            store.forget_suspensions(tenant);
+            admin.suspension_of(tenant).is_some()
+        }
+        Cause::Local(_) | Cause::Remote(_) => {
+            cause.changed::<BanObject>().concat().iter().any(|id| id.starts_with(SUSPENSION_PREFIX))
+        }
+        Cause::Ready | Cause::Reload => false,
+    };
+    if may_have_changed {
+        store.set_suspended(&suspended_tenants(admin));
+    }
+}
+
+fn suspended_tenants(admin: &Admin) -> BTreeSet<String> {
+    let state = admin.state();
+    let names = state.bans.values().filter_map(|stored| stored.value.id.strip_prefix(SUSPENSION_PREFIX));
+    names.map(str::to_owned).collect()
 }
 
 impl Admin {

@@ -89,6 +89,7 @@ impl Index {
         if !hurry {
             unneeded_upto = unneeded_upto.min(self.older_than(now, rules.min_retention));
         }
+        let downtime = downtime.of_tenant(&tenant.name);
         let max_age = Duration::from_millis(downtime.age_after(rules.max_age.as_millis() as u64, now));
         let mut target = unneeded_upto.max(self.older_than(now, max_age)).max(tenant.trimmed);
         if let excess @ 1.. = self.excess(slot, rules) {
