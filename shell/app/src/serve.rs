@@ -1,5 +1,6 @@
 //! Runs a broker as a process: logging, signals and the service manager. An [`Engine`] does the actual serving.
 
+mod applied_limits;
 mod console;
 pub mod http;
 pub mod lifecycle;

@@ -32,6 +32,7 @@ pub mod nearest;
 pub(crate) mod operations;
 pub mod place;
 pub mod postgres_auth;
+pub mod queue_limits;
 pub mod reference;
 pub mod rule_forms;
 pub mod rules;

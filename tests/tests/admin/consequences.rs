@@ -230,6 +230,28 @@ fn a_reload_whose_limit_would_cut_a_queue_waits_for_a_confirmation() {
 }
 
 #[test]
+fn a_start_keeps_the_former_limit_of_a_queue_that_the_file_would_cut() {
+    for section in ["[offline]\nmax_messages", "[tenant.default.limits]\noffline_messages"] {
+        for mut broker in node_and_cluster("") {
+            subscribe_and_leave(&broker, "sleeper", "t");
+            publish(&mut Connect::v5("device").open(&broker), "t", 5);
+            broker.configure(&format!("{section} = 2\n"));
+            broker.restart();
+            assert_contains(&broker.log(), &["3 messages", "mast reload --yes"]);
+            let mut sleeper = Connect::v5("sleeper").persistent().open(&broker);
+            for _ in 0..5 {
+                sleeper.message();
+            }
+            sleeper.assert_quiet();
+            sleeper.disconnect();
+            broker.restart();
+            let limit = Api::bootstrap(&broker).get("/api/v1/tenants/default/limits/offline_messages").ok();
+            assert!(limit["value"] == 2 || limit["node_default"] == 2, "{limit}");
+        }
+    }
+}
+
+#[test]
 fn the_response_to_a_move_names_the_readers_that_the_tenant_leaves() {
     let broker = Broker::with("");
     let output = sh(

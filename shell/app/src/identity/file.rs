@@ -114,7 +114,7 @@ impl Identity {
 }
 
 /// Writes a file of the data directory, so that a crash leaves the old or the new one.
-pub(super) fn replace(data_dir: &Path, name: &str, text: &str) -> io::Result<()> {
+pub(crate) fn replace(data_dir: &Path, name: &str, text: &str) -> io::Result<()> {
     let mut file = tempfile::Builder::new().prefix(&format!(".{name}-")).tempfile_in(data_dir)?;
     // The service must be able to read a file that root has written.
     file.as_file().set_permissions(Permissions::from_mode(0o644))?;

@@ -10,6 +10,7 @@ mod forget;
 mod moving;
 mod rules;
 
+pub(crate) use file::replace;
 pub(crate) use forget::{Forgotten, forget};
 pub(crate) use moving::{
     Move, Setup, begin_move, enter_cluster, enter_without_store, leaves_store_behind, lock_store,

@@ -4,7 +4,7 @@
 
 use super::http::{self, HttpState};
 use super::reload::Reloader;
-use super::{Context, Engine, LivenessCheck, ServeError, TlsByName, load_tls};
+use super::{Context, Engine, LivenessCheck, ServeError, TlsByName, applied_limits, load_tls};
 use crate::{banner, identity};
 use mast_admin::changes::consequences::review;
 use mast_admin::process::{ADMIN_LISTENER, Process, Reloads};
@@ -67,6 +67,8 @@ pub struct Prepared {
     pub(super) config: Arc<Config>,
     pub(super) auth: Arc<AuthState>,
     pub(super) tls: TlsByName,
+    /// `config` has former queue limits in place of the file's.
+    has_former_limits: bool,
 }
 
 impl Prepared {
@@ -79,13 +81,14 @@ impl Prepared {
         })?;
         log_warnings(&admitted.warnings);
         config.node_name = admitted.name;
+        let has_former_limits = applied_limits::restore(&mut config);
         // `Checked` holds the validated authentication files; its remarks are warnings, such as outdated password hashes.
         let checked = Checked::read(&config)?;
         log_warnings(&checked.remarks());
         let auth = Arc::new(AuthState::new(checked)?);
         let tls = load_tls(&config)?;
         create_data_dir(&config.data_dir)?;
-        Ok(Prepared { config: Arc::new(config), auth, tls })
+        Ok(Prepared { config: Arc::new(config), auth, tls, has_former_limits })
     }
 
     /// Runs the broker until `host` stops it or the engine fails. `start` creates the engine, on a thread where it may block.
@@ -94,7 +97,7 @@ impl Prepared {
         host: &mut impl Host,
         start: impl FnOnce(Context) -> Result<E, String> + Send + 'static,
     ) -> Result<(), ServeError> {
-        let Prepared { config, auth, tls } = &self;
+        let Prepared { config, auth, tls, has_former_limits } = &self;
         let (metrics, health) = (Metrics::default(), Health::default());
         process::register(&metrics, &config.node_name);
         let listening = health.register("listeners");
@@ -137,11 +140,16 @@ impl Prepared {
             handle.attach(&admin, &metrics);
             task::spawn(mast_api::alarms::watch(Arc::downgrade(&admin)));
         }
+        let mut reloader = Reloader::new(&self);
+        if *has_former_limits {
+            reloader.apply_file_limits(host, &mut engine).await;
+        } else {
+            applied_limits::save(config);
+        }
         banner::log_advice(config, auth);
         announcements.iter().for_each(banner::ListenerAddress::log);
         listening.ready();
         host.started(addresses, engine.pulse());
-        let mut reloader = Reloader::new(self);
         if reload_requested {
             reloader.reload(host, &mut engine).await.unwrap_or_default();
         }

@@ -23,13 +23,20 @@ pub(super) struct Reloader {
 }
 
 impl Reloader {
-    pub fn new(Prepared { config, auth, tls }: Prepared) -> Reloader {
+    pub fn new(Prepared { config, auth, tls, .. }: &Prepared) -> Reloader {
         Reloader {
-            started: Arc::clone(&config),
-            cluster_passwords: cluster_passwords(&config),
-            config,
-            auth,
-            tls,
+            started: Arc::clone(config),
+            cluster_passwords: cluster_passwords(config),
+            config: Arc::clone(config),
+            auth: Arc::clone(auth),
+            tls: tls.clone(),
+        }
+    }
+
+    /// Ends a start with former queue limits. The start has logged the file's warnings.
+    pub async fn apply_file_limits(&mut self, host: &impl Host, engine: &mut impl Engine) {
+        if let Err(error) = self.load_and_apply(host, engine).await {
+            mast_base::error!(%error, "keeping the previous queue limits");
         }
     }
 
@@ -103,6 +110,7 @@ impl Reloader {
         host.set_log_level(config.node.log_level)?;
 
         self.config = Arc::clone(&config);
+        super::applied_limits::save(&config);
         remarks.extend(engine.reload(&config));
         Ok(remarks)
     }
@@ -135,6 +143,7 @@ fn needs_restart(old: &Config, new: &Config) -> Vec<String> {
                 != (&new.admin.bind, &new.admin.token, new.admin.scheme()),
         ),
         ("store", old.store != store),
+        ("offline.max_age", old.offline.max_age != new.offline.max_age),
         ("the caches sized from limits.memory_budget", old.limits.memory_budget != new.limits.memory_budget),
         (
             "mqtt.max_packet_size (increases, with a memory budget)",

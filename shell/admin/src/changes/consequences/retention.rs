@@ -155,7 +155,7 @@ pub(super) fn of_limits(before: View<'_>, after: View<'_>, tenant: &str, hazards
     let drops_oldest = before.config.offline.when_full == WhenFull::DropOldest;
     let keeps_plan_limits =
         before.plan_of(tenant).map(|plan| &plan.limits) == after.plan_of(tenant).map(|plan| &plan.limits);
-    for row in [Row::OfflineMessages, Row::OfflineBytes, Row::ApplicationBytes, Row::LogBytes] {
+    for row in mast_config::queue_limits::ROWS {
         let name = row.name();
         if keeps_plan_limits && !after.is_reloaded && !after.changes::<LimitObject>(&[tenant, name]) {
             continue;
