@@ -3,7 +3,7 @@
 use super::args::{Access, TenantArg};
 use super::http::escape;
 use super::plans::{Plan, PlanArg};
-use super::report::counted;
+use super::report::{counted, its};
 use super::{Job, settings_body, show};
 use crate::cli::{Failure, print};
 use clap::{Args, Subcommand};
@@ -173,9 +173,9 @@ pub fn run(args: GroupArgs) -> Result<(), Failure> {
             &(),
             format!("rewound the group {name} to {to}; its members receive the messages since then again"),
         ),
-        GroupCommand::Delete { name } => job.remove(
-            &at(&name),
-            format!("deleted the declared group {name}; messages wait only while it still has members"),
-        ),
+        GroupCommand::Delete { name } => job.delete(&at(&name), |last| {
+            let backlog = its(&last["backlog"], "waiting message");
+            format!("deleted the declared group {name}; unless it still has members, that drops {backlog}")
+        }),
     }
 }

@@ -346,6 +346,18 @@ fn read_password() -> Result<String, Failure> {
     Ok(password.to_owned())
 }
 
+/// What a tenant with this `usage` holds, for a sentence about its deletion.
+fn contents(usage: &Value) -> String {
+    let part = |field: &str, noun: &str| its(&usage[field], noun);
+    format!(
+        "{}, {}, {} and {}",
+        part("users", "user"),
+        part("sessions", "session"),
+        part("log_messages", "stored message"),
+        part("retained_messages", "retained message")
+    )
+}
+
 pub fn tenant(args: TenantArgs) -> Result<(), Failure> {
     let job = args.access.job()?;
     let at = |name: &str| format!("/api/v1/tenants/{}", escape(name));
@@ -402,12 +414,13 @@ pub fn tenant(args: TenantArgs) -> Result<(), Failure> {
             job.remove(&format!("{}/suspension", at(&name)), format!("resumed the tenant {name}"))
         }
         TenantCommand::Delete { name, wait, timeout } => {
+            let contents = contents(&job.client.get(&format!("{}/usage", at(&name))).unwrap_or_default());
             if !args.access.yes && job.client.exists(&at(&name))? {
-                confirm(&format!("Delete the tenant {name} with its users, sessions and messages?"))?;
+                confirm(&format!("Delete the tenant {name} with {contents}?"))?;
             }
             let answer = job.client.send("DELETE", &at(&name), &())?;
             if !wait {
-                job.report(format!("the tenant {name} is being deleted in the background; `mast tenant list` shows it until then"));
+                job.report(format!("the tenant {name} is being deleted in the background, with {contents}; `mast tenant list` shows it until then"));
                 return job.show(&answer);
             }
             let advice = "the deletion continues; `mast status` shows what may hold it up";
@@ -416,7 +429,7 @@ pub fn tenant(args: TenantArgs) -> Result<(), Failure> {
                 waiting.pause(format_args!("the tenant {name} is still being deleted"))?;
             }
             drop(waiting);
-            job.report(format!("deleted the tenant {name} with its users, sessions and messages"));
+            job.report(format!("deleted the tenant {name} with {contents}"));
             Ok(())
         }
         TenantCommand::Usage { name } => job.get(&format!("{}/usage", at(&name))),
