@@ -84,6 +84,51 @@ fn expect_current_passwords(broker: &Broker) {
 }
 
 #[test]
+fn a_restore_keeps_a_demotion_and_a_disabled_connector_and_names_the_rules_that_it_undoes() {
+    let broker = Broker::start();
+    let api = Api::bootstrap(&broker);
+    sh(
+        &broker,
+        &format!(
+            "mast tenant create acme; echo pw | mast user create root -t acme --superuser true
+             mast connector create hook -t acme url=http://$HOST:1/ 'topics=d/#'; {BACK_UP}
+             mast user set root -t acme --superuser false; mast connector disable hook -t acme"
+        ),
+    );
+    let rules = json!({ "rules": [{ "effect": "deny", "topics": ["secret/#"] }, { "effect": "allow" }] });
+    api.put("/api/v1/tenants/acme/rules", &rules).ok();
+    assert_contains(&sh(&broker, ONLINE), &["the rules of acme are undone"]);
+    assert_eq!(api.get("/api/v1/tenants/acme/users/root").ok()["superuser"], false);
+    assert_eq!(api.get("/api/v1/tenants/acme/connectors/hook").ok()["state"], "disabled");
+}
+
+#[test]
+fn a_user_whose_login_was_withdrawn_returns_disabled_with_its_deleted_tenant() {
+    let broker = Broker::start();
+    sh(
+        &broker,
+        &format!(
+            "mast tenant create acme; for user in ann disabled renewed; do echo pw | mast user create $user -t acme; done
+             {BACK_UP}; mast user disable disabled -t acme; echo new | mast user set renewed -t acme --password"
+        ),
+    );
+    assert_contains(&sh(&broker, "mast tenant delete acme --wait --yes"), &["3 users, 0 sessions"]);
+    assert_contains(&sh(&broker, ONLINE), &["user/acme/disabled", "user/acme/renewed"]);
+    let is_admitted = |user| login(&broker, &format!("acme:{user}"), "pw") == 0;
+    assert_eq!(["ann", "disabled", "renewed"].map(is_admitted), [true, false, false]);
+}
+
+#[test]
+fn a_whole_restore_leaves_the_file_of_a_bootstrap_token_that_it_restores() {
+    let mut broker = Broker::start();
+    sh(&broker, "mast backup whole.backup");
+    assert!(broker.terminate().success());
+    sh(&broker, "mast restore whole.backup --force -c mast.toml --data-dir data");
+    broker.launch();
+    sh(&broker, "mast tenant list");
+}
+
+#[test]
 fn a_tenant_that_was_taken_from_a_restored_copy_keeps_the_bans_since_the_first_backup() {
     let broker = Broker::with("[tenant.filed]");
     sh(

@@ -3,6 +3,7 @@
 
 use super::offline::Offline;
 use bytes::Bytes;
+use mast_admin::access::tokens;
 use mast_admin::jobs::restore::checked::{CheckedBackup, Original, Plan, Progress, has_stored_data};
 use mast_admin::objects::restores::RestoreObject;
 use mast_admin::state::{StoredObject, UNFINISHED_RESTORE};
@@ -140,12 +141,14 @@ impl Backup {
                 }
                 _ => RestoreError::Refused(error),
             })?;
-        self.write(config, &mut target, force, original, progress)?;
+        let plan = self.write(config, &mut target, force, original, progress)?;
         if self.manifest.tenant.is_none() {
             // Waiting edges start now, so the marker has to be gone.
             target.mark_restored().map_err(|error| RestoreError::Incomplete(error.into()))?;
-            // The backup's tokens have replaced the bootstrap token.
-            mast_admin::access::tokens::remove_bootstrap_file(&config.data_dir);
+            let file = std::fs::read_to_string(config.data_dir.join(tokens::BOOTSTRAP_FILE));
+            if file.is_ok_and(|token| !plan.has_token(token.trim())) {
+                tokens::remove_bootstrap_file(&config.data_dir);
+            }
         }
         Ok(())
     }
@@ -158,7 +161,7 @@ impl Backup {
         force: bool,
         progress: Progress<'_>,
     ) -> Result<(), RestoreError> {
-        self.write(config, target, force, Original::Moved, progress)
+        self.write(config, target, force, Original::Moved, progress).map(drop)
     }
 
     fn write(
@@ -168,7 +171,7 @@ impl Backup {
         force: bool,
         original: Original,
         progress: Progress<'_>,
-    ) -> Result<(), RestoreError> {
+    ) -> Result<Plan, RestoreError> {
         let plan = self.plan(config, &target.state, original).map_err(RestoreError::Refused)?;
         let existing = target.state.stored().map_err(|error| RestoreError::Refused(error.into()))?;
         self.check_target(config, target, &existing, force).map_err(RestoreError::Refused)?;
@@ -188,7 +191,7 @@ impl Backup {
         for note in &plan.notes {
             mast_base::warn!("{note}");
         }
-        Ok(())
+        Ok(plan)
     }
 
     fn write_objects(&self, plan: &Plan, target: &mut Offline, existing: &[StoredObject]) -> io::Result<()> {

@@ -10,7 +10,7 @@ use crate::objects::shared_connectors::MemberObject;
 use crate::state::{Kind, State, Stored, StoredObject};
 use bytes::Bytes;
 use mast_base::model::declared::StreamObject;
-use mast_base::model::records::{Object, TenantObject, encode, key};
+use mast_base::model::records::{Object, TenantObject, TokenObject, decode, encode, key};
 use mast_base::model::usage::RecordId;
 use mast_config::Config;
 use mast_core::erasure::{Boundary, Erasure, is_covered};
@@ -75,6 +75,15 @@ pub struct Plan {
     members: Vec<MemberObject>,
     /// The erasures that follow the backup, by tenant.
     erasures: BTreeMap<String, Vec<Erasure>>,
+}
+
+impl Plan {
+    /// Whether this admin token is among the restored objects.
+    pub fn has_token(&self, token: &str) -> bool {
+        let digest = crate::access::tokens::digest_of(token);
+        let tokens = self.objects.iter().filter(|object| object.kind == TokenObject::KIND);
+        tokens.filter_map(|object| decode::<TokenObject>(&object.value).ok()).any(|own| own.digest == digest)
+    }
 }
 
 fn is_of_connector(frame: &Frame) -> bool {
@@ -203,7 +212,7 @@ impl CheckedBackup {
         let later = LaterChanges::find(state, taken, target);
         let comparison =
             Comparison { saved: state, target, later: &later, tenants: &self.tenants, is_whole, taken };
-        let Findings { restrictions, moved } = comparison.run()?;
+        let Findings { restrictions, moved, undone_rules } = comparison.run()?;
         restrictions.apply_to(state)?;
         all.extend(restrictions);
         if is_whole {
@@ -214,6 +223,12 @@ impl CheckedBackup {
             let moved = restrictions::list(&moved);
             notes
                 .push(format!("these devices have moved to another tenant, and are not given back: {moved}"));
+        }
+        if !undone_rules.is_empty() {
+            let owners = restrictions::list(&undone_rules);
+            notes.push(format!(
+                "the later changes to the rules of {owners} are undone; check what they had denied"
+            ));
         }
         Ok((all, notes))
     }

@@ -113,6 +113,14 @@ impl<'a> LaterChanges<'a> {
         self.has_action(object, |action| action == "delete")
     }
 
+    /// The records of an object's updates, oldest first.
+    pub fn updates_of<T: Object>(&self, object: &T) -> impl Iterator<Item = &AuditObject> {
+        let name = audit_name(object);
+        // Most objects have none, and the log is long.
+        let records = if self.actions.contains_key(&*name) { &self.records[..] } else { &[] };
+        records.iter().copied().filter(move |record| record.object == name && record.action == "update")
+    }
+
     /// The objects of a kind as they were last written, each with whether it was deleted afterwards.
     pub fn written<T: Object>(&self) -> impl Iterator<Item = (T, bool)> {
         let prefix = format!("{}/", T::KIND);

@@ -8,6 +8,7 @@ use bytes::Bytes;
 use mast_base::model::records::{Object, encode, key_of};
 use mast_core::store::port::CommittedRecord;
 use mast_core::store::position::Seq;
+use serde_json::json;
 use std::io;
 
 /// The most objects that a message names.
@@ -94,6 +95,8 @@ pub(super) struct Findings {
     pub restrictions: Restrictions,
     /// Each device that has moved, with its tenant.
     pub moved: Vec<String>,
+    /// The owners of the rule lists that have changed since the backup.
+    pub undone_rules: Vec<String>,
 }
 
 impl Findings {
@@ -138,6 +141,8 @@ impl Comparison<'_> {
         self.credentials::<EnrollmentObject>(&mut found, |saved, current| saved.digest != current.digest)?;
         self.service_secrets(&mut found)?;
         self.users(&mut found)?;
+        self.disabled_connectors(&mut found)?;
+        self.undone_rules(&mut found);
         self.moved_devices(&mut found)?;
         self.replacement_tokens(&mut found)?;
         Ok(found)
@@ -201,14 +206,24 @@ impl Comparison<'_> {
         Ok(())
     }
 
-    /// A user keeps its current password and stays disabled. A deleted one comes back, because that is what a restore is for.
+    /// A user keeps its current password, stays disabled and does not become a superuser again. A deleted one comes back, because
+    /// that is what a restore is for.
     fn users(&self, found: &mut Findings) -> io::Result<()> {
         for saved in all::<UserObject>(self.saved) {
-            let Some(current) = counterpart(self.target, saved) else { continue };
+            let Some(current) = counterpart(self.target, saved) else {
+                if self.had_withdrawn_login(saved) {
+                    found.keep(self.saved, &UserObject { enabled: false, ..saved.clone() })?;
+                }
+                continue;
+            };
             if self.later.has_changed(saved) {
-                let enabled = saved.enabled && current.enabled;
-                found
-                    .keep(self.saved, &UserObject { hash: current.hash.clone(), enabled, ..saved.clone() })?;
+                let user = UserObject {
+                    hash: current.hash.clone(),
+                    enabled: saved.enabled && current.enabled,
+                    superuser: saved.superuser && current.superuser,
+                    ..saved.clone()
+                };
+                found.keep(self.saved, &user)?;
             } else if current.hash != saved.hash || current.created != saved.created {
                 continue;
             }
@@ -221,6 +236,38 @@ impl Comparison<'_> {
             }
         }
         Ok(())
+    }
+
+    /// Whether a user that is gone was last disabled, or had got a new password. The audit log has no passwords, so such an update
+    /// shows no difference.
+    fn had_withdrawn_login(&self, user: &UserObject) -> bool {
+        let updates = Vec::from_iter(self.later.updates_of(user));
+        updates.iter().any(|record| record.before == record.after)
+            || updates.last().is_some_and(|record| json!(record.after)["enabled"] == false)
+    }
+
+    /// A connector that the operator has since disabled reaches no target.
+    fn disabled_connectors(&self, found: &mut Findings) -> io::Result<()> {
+        for saved in all::<ConnectorObject>(self.saved).filter(|saved| self.later.has_changed(*saved)) {
+            let enabled =
+                counterpart(self.target, saved).and_then(|own| own.settings.expose().get("enabled"));
+            if enabled == Some(&json!(false)) {
+                let mut settings = saved.settings.expose().clone();
+                settings.insert("enabled".to_owned(), json!(false));
+                found.keep(self.saved, &ConnectorObject { settings: settings.into(), ..saved.clone() })?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Rules go back to the backup's, which can be the restore's purpose, so they are only named.
+    fn undone_rules(&self, found: &mut Findings) {
+        for current in all::<RulesObject>(self.target).filter(|rules| self.is_restored(rules.tenant())) {
+            let saved = counterpart(self.saved, current).map(Object::shown);
+            if self.later.concerns(current) && saved != Some(current.shown()) {
+                found.undone_rules.push(current.tenant().unwrap_or("the node").to_owned());
+            }
+        }
     }
 
     /// A serial number stays with the tenant that has it now, and its user in the former tenant stays deleted.
