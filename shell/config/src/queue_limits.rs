@@ -46,6 +46,7 @@ pub struct QueueLimits {
     max_messages: u64,
     max_bytes: u64,
     application_max_bytes: u64,
+    application_clients: Vec<String>,
     /// 0 means no limit.
     max_offline_bytes_per_tenant: u64,
     all_tenants: Section,
@@ -59,6 +60,7 @@ impl QueueLimits {
             max_messages: config.offline.max_messages,
             max_bytes: config.offline.max_bytes,
             application_max_bytes: config.offline.application_max_bytes,
+            application_clients: config.offline.application_clients.clone(),
             max_offline_bytes_per_tenant: config.limits.max_offline_bytes_per_tenant,
             all_tenants: Section::of(&config.tenant_limits),
             tenants: tenants.filter(|(_, section)| !section.0.is_empty()).collect(),
@@ -72,6 +74,8 @@ impl QueueLimits {
         offline.max_messages = offline.max_messages.max(self.max_messages);
         offline.max_bytes = offline.max_bytes.max(self.max_bytes);
         offline.application_max_bytes = offline.application_max_bytes.max(self.application_max_bytes);
+        let is_unlisted = |pattern: &&String| !wanted.application_clients.contains(pattern);
+        offline.application_clients.extend(self.application_clients.iter().filter(is_unlisted).cloned());
         let per_tenant = &mut config.limits.max_offline_bytes_per_tenant;
         *per_tenant = match (*per_tenant, self.max_offline_bytes_per_tenant) {
             (0, _) | (_, 0) => 0,

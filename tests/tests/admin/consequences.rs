@@ -252,6 +252,40 @@ fn a_start_keeps_the_former_limit_of_a_queue_that_the_file_would_cut() {
 }
 
 #[test]
+fn an_application_with_a_long_queue_becomes_a_device_only_after_a_confirmation() {
+    let file = |patterns: &str| format!("[offline]\nmax_messages = 2\napplication_clients = [{patterns}]\n");
+    for mut broker in node_and_cluster(&file("'backend*', 'unused'")) {
+        sh(
+            &broker,
+            &format!(
+                "mast tenant create acme; {ANN} --client-type application; echo pw | mast user create bob -t acme
+                mast sub --host $HOST -u acme:ann -P pw -c -i billing -q 1 -t t -E
+                mast sub --host $HOST -u acme:bob -P pw -c -i backend1 -q 1 -t t -E"
+            ),
+        );
+        publish(&mut ann(&broker), "t", 5);
+        for user in ["ann", "bob"] {
+            let refusal =
+                sh_fails(&broker, &format!("mast user set {user} -t acme --client-type device </dev/null"));
+            assert_contains(&refusal, &["applications become devices", "3 messages"]);
+        }
+        broker.configure(&file("'backend*'"));
+        assert!(broker.reload());
+        broker.configure(&file(""));
+        assert_contains(&sh_fails(&broker, "mast reload </dev/null"), &["3 messages"]);
+        broker.restart();
+        for (client, user) in [("billing", "acme:ann"), ("backend1", "acme:bob")] {
+            let mut client = Connect::v5(client).persistent().login(user, "pw").open(&broker);
+            for _ in 0..5 {
+                client.message();
+            }
+            client.assert_quiet();
+        }
+        sh(&broker, "mast user set ann -t acme --client-type device </dev/null");
+    }
+}
+
+#[test]
 fn the_response_to_a_move_names_the_readers_that_the_tenant_leaves() {
     let broker = Broker::with("");
     let output = sh(

@@ -1,5 +1,6 @@
 //! Counts the messages and sessions that a hazard concerns, on all edges and in a bounded time.
 
+use super::demotions::Demotion;
 use crate::Admin;
 use futures_util::{FutureExt, StreamExt};
 use mast_base::model::declared::StreamObject;
@@ -92,8 +93,8 @@ pub(super) enum HistoryLimit {
 pub(super) enum EdgeProbe {
     /// The sessions of a tenant's clients, without the broker's own.
     Sessions { tenant: String },
-    /// The messages beyond a limit in the queues of devices, or of applications.
-    Queues { tenant: String, of_applications: bool, limit: QueueLimit },
+    /// The messages beyond a limit in the queues of sessions.
+    Queues { tenant: String, owners: Owners, limit: QueueLimit },
     /// The same in the backlogs of groups.
     Groups { tenant: String, names: GroupNames, limit: QueueLimit },
     /// The messages of a tenant's log that are beyond a size.
@@ -109,6 +110,26 @@ impl EdgeProbe {
             EdgeProbe::Sessions { .. } | EdgeProbe::Queues { .. } | EdgeProbe::Groups { .. } => {
                 one.plus(other)
             }
+        }
+    }
+}
+
+/// Whose queues are counted.
+#[derive(Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(super) enum Owners {
+    Devices,
+    Applications,
+    Demoted(Demotion),
+}
+
+impl Owners {
+    fn contains(&self, session: &SessionInfo) -> bool {
+        let is_application = session.client_type == ClientType::Application;
+        match self {
+            Owners::Devices => !is_application,
+            Owners::Applications => is_application,
+            Owners::Demoted(demotion) => is_application && demotion.covers(session),
         }
     }
 }
@@ -186,17 +207,10 @@ async fn count_sessions(admin: &Admin, tenant: TenantId) -> Option<Count> {
     Some(Count::exactly(count))
 }
 
-async fn count_queues(
-    admin: &Admin,
-    tenant: TenantId,
-    of_applications: bool,
-    limit: QueueLimit,
-) -> Option<Count> {
+async fn count_queues(admin: &Admin, tenant: TenantId, owners: &Owners, limit: QueueLimit) -> Option<Count> {
     let mut clients = Vec::new();
     let visit = |session: SessionInfo| {
-        let is_limited = session.persistent
-            && (session.client_type == ClientType::Application) == of_applications
-            && !is_anchor(&session.client);
+        let is_limited = session.persistent && owners.contains(&session) && !is_anchor(&session.client);
         let may_have_backlog = session.subscriptions > 0 && (session.lag > Some(0) || session.queued > 0);
         if is_limited && may_have_backlog {
             clients.push(session.client);
@@ -317,8 +331,8 @@ async fn count_here(admin: &Admin, probe: &Probe) -> Option<Count> {
             Some(Count::exactly(QueueLimit::Bytes(*max_bytes).excess(messages, bytes)))
         }
         Probe::Edges(EdgeProbe::Sessions { tenant }) => count_sessions(admin, id(tenant)?).await,
-        Probe::Edges(EdgeProbe::Queues { tenant, of_applications, limit }) => {
-            count_queues(admin, id(tenant)?, *of_applications, *limit).await
+        Probe::Edges(EdgeProbe::Queues { tenant, owners, limit }) => {
+            count_queues(admin, id(tenant)?, owners, *limit).await
         }
         Probe::Edges(EdgeProbe::Groups { tenant, names, limit }) => {
             count_groups(admin, id(tenant)?, names, *limit).await

@@ -6,6 +6,7 @@
 
 mod access;
 pub mod counting;
+mod demotions;
 mod departures;
 mod retention;
 pub mod review;
@@ -131,7 +132,7 @@ impl Admin {
         let after = before.reloaded(config);
         let mut hazards = access::hazards(before, after, &self.catalog(), &tenants);
         for tenant in &tenants {
-            retention::of_limits(before, after, tenant, &mut hazards);
+            retention::of_queues(before, after, tenant, &mut hazards);
         }
         Box::pin(async move {
             let Some(consequences) = self.unconfirmed(&hazards).await else { return Ok(()) };

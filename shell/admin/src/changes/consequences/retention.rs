@@ -1,7 +1,8 @@
 //! The hazards of a change that keeps fewer messages: in a stream, a group, a service's backlog or a tenant's queues.
 
 use super::Hazard;
-use super::counting::{Count, EdgeProbe, GroupNames, HistoryLimit, Probe, QueueLimit};
+use super::counting::{Count, EdgeProbe, GroupNames, HistoryLimit, Owners, Probe, QueueLimit};
+use super::demotions::Demotion;
 use super::view::View;
 use crate::node::limit_layers::{LimitLayers, ResolvedLimit};
 use crate::objects::kinds::{GroupObject, LimitObject, ServiceObject, StreamObject};
@@ -151,8 +152,17 @@ fn limit_in(view: View<'_>, tenant: &str, row: Row) -> u64 {
     }
 }
 
-pub(super) fn of_limits(before: View<'_>, after: View<'_>, tenant: &str, hazards: &mut Vec<Hazard>) {
+/// A limit of queues as a probe counts it, and as a message shows it.
+fn queue_limit(row: Row, max: u64) -> (QueueLimit, String) {
+    match row {
+        Row::OfflineMessages => (QueueLimit::Messages(max), max.to_string()),
+        _ => (QueueLimit::Bytes(max), show_size(max)),
+    }
+}
+
+pub(super) fn of_queues(before: View<'_>, after: View<'_>, tenant: &str, hazards: &mut Vec<Hazard>) {
     let drops_oldest = before.config.offline.when_full == WhenFull::DropOldest;
+    let queues = |owners, limit| Probe::Edges(EdgeProbe::Queues { tenant: tenant.to_owned(), owners, limit });
     let keeps_plan_limits =
         before.plan_of(tenant).map(|plan| &plan.limits) == after.plan_of(tenant).map(|plan| &plan.limits);
     for row in mast_config::queue_limits::ROWS {
@@ -164,22 +174,24 @@ pub(super) fn of_limits(before: View<'_>, after: View<'_>, tenant: &str, hazards
         if max >= limit_in(before, tenant, row) {
             continue;
         }
-        let queues = |of_applications, limit| {
-            Probe::Edges(EdgeProbe::Queues { tenant: tenant.to_owned(), of_applications, limit })
-        };
+        let (limit, value) = queue_limit(row, max);
         let probe = match row {
             Row::LogBytes => Probe::Edges(EdgeProbe::Log { tenant: tenant.to_owned(), max_bytes: max }),
             _ if !drops_oldest => continue,
-            Row::OfflineMessages => queues(false, QueueLimit::Messages(max)),
-            _ => queues(row == Row::ApplicationBytes, QueueLimit::Bytes(max)),
+            Row::ApplicationBytes => queues(Owners::Applications, limit),
+            _ => queues(Owners::Devices, limit),
         };
-        let value = if row == Row::OfflineMessages { max.to_string() } else { show_size(max) };
-        hazards.push(deletion(
-            tenant,
-            format!("limit/{name}"),
-            format!("the limit {name} falls to {value}"),
-            probe,
-        ));
+        let cause = format!("the limit {name} falls to {value}");
+        hazards.push(deletion(tenant, format!("limit/{name}"), cause, probe));
+    }
+    if drops_oldest && let Some(demotion) = Demotion::of(before, after, tenant) {
+        for row in [Row::OfflineMessages, Row::OfflineBytes] {
+            let name = row.name();
+            let (limit, value) = queue_limit(row, limit_in(after, tenant, row));
+            let cause = format!("applications become devices, whose limit {name} is {value}");
+            let probe = queues(Owners::Demoted(demotion.clone()), limit);
+            hazards.push(deletion(tenant, format!("limit/{name}"), cause, probe));
+        }
     }
 }
 
@@ -188,7 +200,7 @@ pub(super) fn hazards(before: View<'_>, after: View<'_>, tenants: &[String]) -> 
     for tenant in tenants {
         of_streams(before, after, tenant, &mut hazards);
         of_groups(before, after, tenant, &mut hazards);
-        of_limits(before, after, tenant, &mut hazards);
+        of_queues(before, after, tenant, &mut hazards);
     }
     of_services(before, after, tenants, &mut hazards);
     hazards

@@ -12,7 +12,7 @@ use mast_core::store::position::Seq;
 use std::collections::BTreeSet;
 
 /// The kinds whose change can have consequences.
-const EXAMINED_KINDS: [&str; 8] = [
+const EXAMINED_KINDS: [&str; 9] = [
     PlanObject::KIND,
     AssignmentObject::KIND,
     RulesObject::KIND,
@@ -21,6 +21,7 @@ const EXAMINED_KINDS: [&str; 8] = [
     GroupObject::KIND,
     ServiceObject::KIND,
     SharedConnectorObject::KIND,
+    UserObject::KIND,
 ];
 
 /// The writes of a batch that can have consequences.
@@ -111,6 +112,12 @@ impl<'a> View<'a> {
             Some(_) | None => self.state,
         };
         state.get::<T>(name).map(|stored| &stored.value)
+    }
+
+    /// The objects of a tenant that the proposal writes.
+    pub fn written<T: Kind + 'a>(self, tenant: &'a str) -> impl Iterator<Item = &'a T> {
+        let stored = self.proposal.into_iter().flat_map(|proposal| proposal.written.of_tenant::<T>(tenant));
+        stored.map(|stored| &stored.value)
     }
 
     pub fn plan_name_of(self, tenant: &str) -> Option<&'a str> {
