@@ -119,6 +119,24 @@ fn a_user_whose_login_was_withdrawn_returns_disabled_with_its_deleted_tenant() {
 }
 
 #[test]
+fn a_restore_names_the_limits_that_keep_less_than_at_the_source() {
+    let mut broker = Broker::start();
+    sh(
+        &broker,
+        &format!(
+            "mast plan create p; mast stream create s 'd/#' --keep 30d --plan p; mast tenant create acme --plan p
+             echo pw | mast user create ann -t acme; mast sub --host $HOST -u acme:ann -P pw -c -i panel -q 1 -t 'd/#' -E
+             mast pub --host $HOST -u acme:ann -P pw -q 1 -t d/1 -m reading; {BACK_UP}"
+        ),
+    );
+    assert!(!sh(&broker, ONLINE).contains("lower here"));
+    sh(&broker, "mast limit set offline_messages 5 --plan p; mast stream set s --keep 1h --plan p");
+    assert_contains(&sh(&broker, ONLINE), &["lower here", "limit/acme/offline_messages, stream/acme/s;"]);
+    broker.configure("[offline]\nmax_bytes = '1MiB'\n");
+    assert_contains(&restore_stopped(&mut broker, "whole.backup"), &["limit/acme/offline_bytes"]);
+}
+
+#[test]
 fn a_whole_restore_leaves_the_file_of_a_bootstrap_token_that_it_restores() {
     let mut broker = Broker::start();
     sh(&broker, "mast backup whole.backup");

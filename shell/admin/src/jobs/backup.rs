@@ -1,11 +1,13 @@
 //! Selects what a backup contains.
 
+use super::restore::lower_limits::queue_limits;
 use crate::objects::listeners::ListenerObject;
 use crate::objects::restores::RestoreObject;
 use crate::state::{State, StoredObject};
 use mast_base::model::kinds::is_statistics;
 use mast_base::model::operators::LoginObject;
 use mast_base::model::records::{AuditObject, Object, TenantObject, encode, key};
+use mast_config::Config;
 use mast_core::ids::TenantId;
 use mast_runtime::backup::Contents;
 use std::io;
@@ -23,6 +25,7 @@ pub fn includes(object: &StoredObject, only: Option<&str>) -> bool {
 
 /// Selects the objects and tenants to back up, except for tenants that are being deleted or restored.
 pub fn contents(
+    config: &Config,
     state: &State,
     tenants: impl Iterator<Item = (TenantId, String)>,
     only: Option<String>,
@@ -44,11 +47,14 @@ pub fn contents(
             objects.push((key(record), encode(record)?));
         }
     }
+    let tenants = Vec::from_iter(
+        tenants.filter(|(_, name)| !deleting(name) && only.as_ref().is_none_or(|only| only == name)),
+    );
+    let limits_of = |name: &String| (name.clone(), queue_limits(config, state, name, state.plan_of(name)));
     Ok(Contents {
         objects,
-        tenants: tenants
-            .filter(|(_, name)| !deleting(name) && only.as_ref().is_none_or(|only| only == name))
-            .collect(),
+        queue_limits: tenants.iter().map(|(_, name)| limits_of(name)).collect(),
+        tenants,
         streams: state.streams.values().map(|stored| stored.value.clone()).collect(),
         only,
         connector_naming: None,
@@ -60,7 +66,8 @@ pub fn of_running(admin: &crate::Admin, only: Option<String>) -> io::Result<Cont
     let names = admin.control.tenant_names().into_iter();
     let mut tenants = Vec::from_iter(names.filter_map(|name| Some((admin.control.tenant(&name)?, name))));
     tenants.extend(admin.control.unloaded_tenants());
-    let mut contents = contents(&admin.state(), tenants.into_iter(), only)?;
+    let config = admin.control.config();
+    let mut contents = contents(&config, &admin.state(), tenants.into_iter(), only)?;
     contents.connector_naming = crate::resources::connectors::portable_naming(&admin.control);
     Ok(contents)
 }

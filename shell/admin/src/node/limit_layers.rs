@@ -1,7 +1,9 @@
 //! The precedence among the places that can set a tenant's limit. The API, the shards and the fair shares all take their
 //! values from [`LimitLayers::resolve`].
 
+use crate::objects::kinds::{LimitObject, PlanObject};
 use mast_config::Config;
+use mast_config::tenant_limits::node_default;
 use mast_core::tenant::limits::{Limit, Row};
 
 /// The layer that a limit's value comes from.
@@ -73,6 +75,26 @@ impl LimitLayers {
     /// The limit that the tenant would have without a value of its own.
     pub fn inherited(self) -> Option<Limit> {
         LimitLayers { configured: None, stored: None, ..self }.resolve().and_then(ResolvedLimit::active)
+    }
+}
+
+/// The value that is enforced for a tenant with this stored limit and plan. `u64::MAX` means no limit.
+pub(crate) fn enforced(
+    config: &Config,
+    tenant: &str,
+    row: Row,
+    stored: Option<&LimitObject>,
+    plan: Option<&PlanObject>,
+) -> u64 {
+    let stored = stored.map(|limit| Limit { value: limit.value, observe: limit.observe });
+    let layers = LimitLayers::new(config, tenant, row, stored, plan.and_then(|plan| plan.limit(row)));
+    match layers.resolve().and_then(ResolvedLimit::active) {
+        Some(limit) if !limit.observe => limit.value,
+        Some(_) | None => match node_default(config, row) {
+            // That key's value for "no limit".
+            Some(0) if row == Row::LogBytes => u64::MAX,
+            value => value.unwrap_or(u64::MAX),
+        },
     }
 }
 

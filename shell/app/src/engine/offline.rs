@@ -303,7 +303,7 @@ pub(crate) fn back_up(config: &Config, only: Option<String>, out: impl io::Write
     }
     offline.store.set_streams(&streams);
     let tenants = offline.registry.ids().filter_map(|id| Some((id, offline.registry.name(id)?.to_owned())));
-    let mut contents = mast_admin::jobs::backup::contents(&offline.state, tenants, only)?;
+    let mut contents = mast_admin::jobs::backup::contents(config, &offline.state, tenants, only)?;
     contents.connector_naming =
         Some(naming_of_stopped_node(config, identity::single_node_name(&config.data_dir)));
     mast_runtime::backup::write(&offline.store, contents, out)

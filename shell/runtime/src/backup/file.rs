@@ -9,6 +9,7 @@ use mast_core::store::position::Seq;
 use mast_core::time::Wall;
 use mast_store::export::Logged;
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
 use std::fmt;
 use std::io::{self, Read, Write};
 use std::sync::Arc;
@@ -64,7 +65,13 @@ pub struct Manifest {
     /// Set for a whole backup of a single node, or of a cluster that has grown from one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub connector_naming: Option<ConnectorNaming>,
+    /// Empty in a backup of 0.1.5 or earlier.
+    #[serde(default)]
+    pub queue_limits: QueueLimitsByTenant,
 }
+
+/// For each tenant, the limits of queued messages that the source enforced, by their names.
+pub type QueueLimitsByTenant = BTreeMap<String, BTreeMap<String, u64>>;
 
 /// The source of the default identities that connectors have at their targets, such as a bridge's client ID.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

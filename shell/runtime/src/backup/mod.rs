@@ -35,6 +35,7 @@ pub struct Contents {
     /// The streams of those tenants, and possibly others.
     pub streams: Vec<StreamObject>,
     pub connector_naming: Option<file::ConnectorNaming>,
+    pub queue_limits: file::QueueLimitsByTenant,
 }
 
 pub fn unreadable(tenant: &str, Unreadable(key): Unreadable) -> io::Error {
@@ -64,6 +65,7 @@ fn write_frames(store: &StoreHandle, contents: Contents, out: &mut Writer<impl i
         version,
         tenant: contents.only,
         connector_naming,
+        queue_limits: contents.queue_limits,
     }))?;
     store.begin().map_err(|error| match error.kind() {
         io::ErrorKind::WriteZero => io::Error::other(format!(

@@ -4,15 +4,14 @@ use super::Hazard;
 use super::counting::{Count, EdgeProbe, GroupNames, HistoryLimit, Owners, Probe, QueueLimit};
 use super::demotions::Demotion;
 use super::view::View;
-use crate::node::limit_layers::{LimitLayers, ResolvedLimit};
+use crate::node::limit_layers::enforced;
 use crate::objects::kinds::{GroupObject, LimitObject, ServiceObject, StreamObject};
 use mast_base::model::consequences::Effect;
 use mast_config::WhenFull;
 use mast_config::declared::{given_group, given_stream};
 use mast_config::kind::{show_size, show_time};
-use mast_config::tenant_limits::node_default;
 use mast_core::declared::service_group;
-use mast_core::tenant::limits::{Limit, Row};
+use mast_core::tenant::limits::Row;
 use std::time::Duration;
 
 fn deletion(tenant: &str, object: String, cause: String, probe: Probe) -> Hazard {
@@ -136,20 +135,8 @@ fn of_services(before: View<'_>, after: View<'_>, tenants: &[String], hazards: &
     }
 }
 
-/// The value that is enforced for a tenant.
 fn limit_in(view: View<'_>, tenant: &str, row: Row) -> u64 {
-    let stored = view.get::<LimitObject>(&[tenant, row.name()]);
-    let stored = stored.map(|limit| Limit { value: limit.value, observe: limit.observe });
-    let of_plan = view.plan_of(tenant).and_then(|plan| plan.limit(row));
-    let layers = LimitLayers::new(view.config, tenant, row, stored, of_plan);
-    match layers.resolve().and_then(ResolvedLimit::active) {
-        Some(limit) if !limit.observe => limit.value,
-        Some(_) | None => match node_default(view.config, row) {
-            // That key's value for "no limit".
-            Some(0) if row == Row::LogBytes => u64::MAX,
-            value => value.unwrap_or(u64::MAX),
-        },
-    }
+    enforced(view.config, tenant, row, view.get(&[tenant, row.name()]), view.plan_of(tenant))
 }
 
 /// A limit of queues as a probe counts it, and as a message shows it.

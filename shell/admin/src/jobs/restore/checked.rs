@@ -1,8 +1,8 @@
 //! Verifies a backup file, and turns it into the writes of a restore.
 
 use super::later::{LaterChanges, is_continued};
-use super::merge;
 use super::restrictions::{self, Comparison, Findings};
+use super::{lower_limits, merge};
 use crate::objects::plans::PlanObject;
 use crate::objects::restores::Restrictions;
 use crate::objects::services::ServiceGroupObject;
@@ -246,6 +246,7 @@ impl CheckedBackup {
         }
         let applied = BTreeSet::from_iter(state.erasures.keys().cloned());
         let (restrictions, mut notes) = self.keep_restrictions(&mut state, target)?;
+        notes.extend(lower_limits::note(&self.manifest, &self.totals, &state, config, target));
         if state.holds_connectors() {
             notes.push(
                 "connectors stay off in this copy; if it replaces the original, start the broker and run `mast connector start`"

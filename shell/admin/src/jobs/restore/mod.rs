@@ -2,6 +2,7 @@
 
 pub mod checked;
 mod later;
+pub(super) mod lower_limits;
 mod merge;
 pub mod online;
 mod restrictions;
