@@ -1,4 +1,5 @@
-//! A CONNECT waits up to two seconds for the QoS 0 publishes of its session's previous connection.
+//! A new connection inherits the waiting QoS 0 publishes of its session's previous one. If it cannot, its CONNECT waits up to two
+//! seconds for them.
 
 use crate::shard_support::{Client, Node, WillSpec, packet, text};
 use mast_core::admin_request::AdminRequest;
@@ -9,6 +10,9 @@ use mast_core::tenant::limits::{Limit, Limits, TenantLimits};
 use mast_core::tenant::registry::Registry;
 
 const SHARDS: [u16; 2] = [1, 8];
+const DISCONNECT: &[u8] = &[0xE0, 0];
+/// The publishes before it are not inherited.
+const DISCONNECT_WITH_WILL: &[u8] = &[0xE0, 1, 4];
 
 /// Its tenant may publish two messages per second, and have one persistent session.
 fn node(shards: u16) -> Node {
@@ -41,11 +45,93 @@ fn dropped(node: &Node) -> usize {
     node.counters().iter().map(|shard| shard.drops[Drop::ConnectionClosed as usize] as usize).sum()
 }
 
+fn letters(count: u8) -> Vec<String> {
+    (0..count).map(|n| char::from(b'a' + n).to_string()).collect()
+}
+
+#[test]
+fn inherited_publishes_keep_their_order_and_their_rate_limit() {
+    for shards in SHARDS {
+        let mut node = node(shards);
+        let (watcher, first) = throttled(&mut node, 20, DISCONNECT);
+        let second = node.try_connect(Version::V5, "device", 0);
+        assert_eq!(connack(&mut node, second), Some(0));
+        assert!(!node.is_open(first));
+        node.send(second, &packet(0x30, &[&text("m"), &[0, b'u']]));
+        node.advance_ms(3000);
+        let mut messages = node.messages(watcher);
+        assert!(messages.len() <= 10, "{messages:?} exceed the rate limit");
+        node.advance_ms(20_000);
+        messages.extend(node.messages(watcher));
+        assert_eq!(messages, letters(21));
+        assert_eq!(dropped(&node), 0);
+    }
+}
+
+#[test]
+fn inherited_publishes_do_not_depend_on_topic_aliases() {
+    let aliased = |topic: &str, payload: u8| packet(0x30, &[&text(topic), &[3, 0x23, 0, 1, payload]]);
+    let mut node = node(1);
+    let (watcher, first) = throttled(&mut node, 0, &aliased("m", b'a'));
+    let mut burst = Vec::from_iter((b'b'..=b'e').flat_map(|payload| aliased("", payload)));
+    burst.extend([aliased("other", b'x'), aliased("", b'y'), aliased("m", b'f'), aliased("", b'g')].concat());
+    node.send(first, &burst);
+    node.send(first, DISCONNECT);
+    let second = node.try_connect(Version::V5, "device", 0);
+    assert_eq!(connack(&mut node, second), Some(0));
+    node.advance_ms(20_000);
+    assert_eq!(node.messages(watcher), letters(7));
+    assert!(node.is_open(second));
+}
+
+#[test]
+fn a_connect_waits_only_while_the_previous_connection_has_inherited_publishes() {
+    let mut node = node(1);
+    let (watcher, _) = throttled(&mut node, 20, DISCONNECT);
+    let second = node.connect(Version::V5, "device", 0);
+    node.send(second, DISCONNECT);
+    // Unlike a driver, the test node would give the next connection a closed one's ID.
+    node.connect(Version::V5, "other", 0);
+    let third = node.try_connect(Version::V5, "device", 0);
+    assert_eq!(connack(&mut node, third), None);
+    node.advance_ms(20_000);
+    assert_eq!(connack(&mut node, third), Some(0));
+    assert_eq!(node.messages(watcher), letters(20));
+
+    node.send(third, &packet(0x30, &[&text("m"), &[0, b'z']]).repeat(20));
+    node.send(third, DISCONNECT);
+    let fourth = node.try_connect(Version::V5, "device", 0);
+    assert_eq!(connack(&mut node, fourth), Some(0));
+}
+
+#[test]
+fn a_connection_with_other_claims_inherits_nothing() {
+    let mut node = node(1);
+    let (watcher, _) = throttled(&mut node, 20, DISCONNECT);
+    node.claims.superuser = true;
+    let second = node.try_connect(Version::V5, "device", 0);
+    node.advance_ms(20_000);
+    assert_eq!(connack(&mut node, second), Some(0));
+    assert!(dropped(&node) > 0);
+    assert_eq!(node.messages(watcher).len() + dropped(&node), 20);
+}
+
+#[test]
+fn an_invalid_publish_does_not_close_the_next_connection() {
+    let mut node = node(1);
+    let invalid = packet(0x30, &[&text("m/#"), &[0]]);
+    throttled(&mut node, 20, &[&invalid[..], DISCONNECT].concat());
+    let second = node.try_connect(Version::V5, "device", 0);
+    node.advance_ms(20_000);
+    assert_eq!(connack(&mut node, second), Some(0));
+    assert!(node.is_open(second));
+}
+
 #[test]
 fn the_wait_ends_when_the_previous_connection_has_finished() {
     for shards in SHARDS {
         let mut node = node(shards);
-        let (watcher, _) = throttled(&mut node, 3, &[0xE0, 0]);
+        let (watcher, _) = throttled(&mut node, 3, DISCONNECT_WITH_WILL);
         let second = node.try_connect(Version::V5, "device", 0);
         assert_eq!(connack(&mut node, second), None);
         node.advance_ms(1600);
@@ -60,7 +146,7 @@ fn the_wait_ends_when_the_previous_connection_has_finished() {
 fn a_later_connect_replaces_the_waiting_one_and_keeps_its_deadline() {
     for shards in SHARDS {
         let mut node = node(shards);
-        let (watcher, first) = throttled(&mut node, 20, &[0xE0, 0]);
+        let (watcher, first) = throttled(&mut node, 20, DISCONNECT_WITH_WILL);
         let second = node.try_connect(Version::V5, "device", 0);
         node.advance_ms(1500);
         let third = node.try_connect(Version::V5, "device", 0);
@@ -88,7 +174,7 @@ fn a_connect_that_a_limit_refuses_leaves_the_previous_connection_alone() {
 #[test]
 fn a_connect_after_a_refused_one_waits_too() {
     let mut node = node(1);
-    let (watcher, _) = throttled(&mut node, 8, &[0xE0, 0]);
+    let (watcher, _) = throttled(&mut node, 8, DISCONNECT_WITH_WILL);
     node.try_connect(Version::V5, "device", 60);
     node.advance_ms(2100);
     // Unlike a driver, the test node would give the next connection the refused one's ID.

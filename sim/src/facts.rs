@@ -173,6 +173,9 @@ pub struct Publication {
     /// Its publisher started a clean session before the acknowledgement, so it may be delivered after later messages.
     #[serde(skip)]
     pub forgotten: bool,
+    /// It has QoS 0 and a normal DISCONNECT followed it, so a later connection of its publisher may inherit it.
+    #[serde(skip)]
+    pub inheritable: bool,
 }
 
 /// Builds the payload of a publication, followed by `pad` bytes of padding.

@@ -395,6 +395,11 @@ impl DeliveryTracker {
     /// Handles the end of a connection, unless the client has already opened a newer one.
     fn ended(&mut self, client: usize, link: usize, end: End, was_online: bool) {
         let now = self.now;
+        if end == End::Clean {
+            for publication in self.publications.iter_mut().filter(|p| p.link == Some(link)) {
+                publication.inheritable = publication.qos == 0 && !publication.will;
+            }
+        }
         if self.sessions[client].link != Some(link) {
             return;
         }

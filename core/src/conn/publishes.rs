@@ -118,9 +118,15 @@ impl Publishes {
         self.stored.holds.iter().any(|(other, _)| *other == key)
     }
 
-    /// Notes that a QoS 0 message was stored in a cluster. Other nodes read it from the log, which is slower than the direct
-    /// route of unstored messages.
-    pub fn stored_in_cluster(&mut self, key: u64, now: Mono) {
+    /// The keys for which [`Publishes::must_be_stored`] is true.
+    pub fn stored_keys(&self, now: Mono) -> Vec<u64> {
+        let is_active = |hold: &Hold| hold.deadline().is_none_or(|until| until > second_of(now));
+        self.stored.holds.iter().filter(|(_, hold)| is_active(hold)).map(|(key, _)| *key).collect()
+    }
+
+    /// Notes a stored message whose delivery this connection cannot observe. Either other nodes read it from the log, which is
+    /// slower than the direct route of unstored messages, or the previous connection has published it.
+    pub fn stored_unobserved(&mut self, key: u64, now: Mono) {
         self.stored.holds.retain(|(other, hold)| *other != key || hold.deadline().is_none());
         let recent = || {
             self.stored.holds.iter().enumerate().filter_map(|(at, (_, hold))| Some((hold.deadline()?, at)))
@@ -176,7 +182,7 @@ mod tests {
     #[test]
     fn publishes_to_a_recently_stored_topic_are_also_stored_until_the_topic_is_idle() {
         let mut publishes = Publishes::new(10);
-        publishes.stored_in_cluster(1, at(0));
+        publishes.stored_unobserved(1, at(0));
         assert!(publishes.must_be_stored(1, at(14)) && !publishes.must_be_stored(2, at(14)));
         publishes.begin_append(1);
         assert!(publishes.must_be_stored(1, at(20)), "an append is in flight");
@@ -187,8 +193,8 @@ mod tests {
     #[test]
     fn a_connections_list_of_recently_stored_topics_evicts_the_oldest_when_full() {
         let mut publishes = Publishes::new(10);
-        publishes.stored_in_cluster(0, at(0));
-        (1..=MAX_RECENT as u64).for_each(|key| publishes.stored_in_cluster(key, at(1)));
+        publishes.stored_unobserved(0, at(0));
+        (1..=MAX_RECENT as u64).for_each(|key| publishes.stored_unobserved(key, at(1)));
         assert!(!publishes.must_be_stored(0, at(2)));
         assert!((1..=MAX_RECENT as u64).all(|key| publishes.must_be_stored(key, at(2))));
     }

@@ -183,6 +183,7 @@ impl Shard {
         self.cx.clients.counters.disconnects += 1;
         self.cx.decisions.set(id, None);
         self.owner_checks.forget(id);
+        self.successors.forget(id);
         if let Some(mut conn) = self.cx.clients.conns[id.idx as usize].take()
             && let Some(tenant) = self.cx.tenants.state_mut(conn.tenant())
         {

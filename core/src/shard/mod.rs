@@ -46,6 +46,7 @@ mod will;
 pub use crate::report::memory::MemorySweep;
 pub use schedule::FanoutBacklog;
 pub use stats::Census;
+pub use successors::MAX_INHERITED_BYTES;
 
 use crate::cluster::moving::Redirects;
 use crate::config::{ShardConfig, ShardIdentity};

@@ -566,7 +566,7 @@ impl Shard {
         let Some(conn) = self.cx.clients.conn(id) else { return };
         conn.publishes_mut().end_append(key);
         if number.is_none() && has_other_nodes && !matches!(result, CommitResult::Refused(_)) {
-            conn.publishes_mut().stored_in_cluster(key, now);
+            conn.publishes_mut().stored_unobserved(key, now);
         }
         let v5 = conn.version() == Version::V5;
         match number {

@@ -75,6 +75,7 @@ impl Shard {
         if conn.may_process() && !conn.unprocessed().is_empty() {
             let hold = conn.take_unprocessed();
             let used = self.process(id, &hold);
+            self.successors.note_processed(id, used);
             if let Some(conn) = self.cx.clients.conn(id) {
                 conn.return_unprocessed(hold, used);
             }

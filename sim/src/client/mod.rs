@@ -241,6 +241,7 @@ impl Client {
             sends: 0,
             doubtful: false,
             forgotten: false,
+            inheritable: false,
         });
         uid
     }

@@ -18,7 +18,7 @@ pub struct Response {
 #[derive(Debug)]
 pub struct Attempt<'a> {
     pub client: usize,
-    /// The connections on which it may have been sent.
+    /// The connections on which it may have been processed.
     pub links: std::ops::RangeInclusive<usize>,
     pub sent: u64,
     pub topic: &'a str,
@@ -30,9 +30,10 @@ pub struct Attempt<'a> {
 impl Attempt<'_> {
     pub fn of(publication: &Publication) -> Attempt<'_> {
         let first = publication.link.unwrap_or(0);
+        let has_one_link = publication.sends == 1 && !publication.inheritable;
         Attempt {
             client: publication.client,
-            links: first..=if publication.sends == 1 { first } else { usize::MAX },
+            links: first..=if has_one_link { first } else { usize::MAX },
             sent: publication.sent_at.unwrap_or(0),
             topic: &publication.topic,
             is_subscribe: false,

@@ -96,7 +96,7 @@ fn a_client_that_publishes_and_disconnects_at_once_loses_nothing() {
 }
 
 #[test]
-fn a_reconnect_to_the_same_node_waits_for_the_last_publishes_of_the_previous_connection() {
+fn a_reconnect_to_the_same_node_keeps_the_last_publishes_of_the_previous_connection() {
     for broker in node_and_cluster("") {
         let service = emqx_service();
         use_service(&broker, &service, "wire=emqx");
@@ -118,7 +118,7 @@ fn a_reconnect_to_the_same_node_waits_for_the_last_publishes_of_the_previous_con
 }
 
 #[test]
-fn a_reconnect_waits_for_a_burst_whose_disconnect_is_still_unread() {
+fn a_reconnect_keeps_a_burst_whose_disconnect_is_still_unread() {
     let broker = Broker::start();
     let service = emqx_service();
     use_service(&broker, &service, "wire=emqx");
@@ -135,6 +135,27 @@ fn a_reconnect_waits_for_a_burst_whose_disconnect_is_still_unread() {
 }
 
 #[test]
+fn a_reconnect_inherits_the_publishes_that_wait_for_the_service() {
+    let gate = Arc::new(RwLock::new(()));
+    let service = service_behind(Arc::clone(&gate));
+    let broker = Broker::start();
+    use_service(&broker, &service, "wire=status timeout=10s");
+    let mut reader = ann(Connect::v5("reader")).open(&broker);
+    reader.subscribe("t/#", 0);
+    let closed = gate.write().expect("the gate");
+    let mut first = ann(Connect::v311("writer")).open(&broker);
+    let topics = Vec::from_iter((0..60).map(|number| format!("t/{number}")));
+    for topic in &topics {
+        first.publish(topic, "x", 0);
+    }
+    first.send_bytes(&[0xE0, 0]);
+    broker.until("the request", || service.seen().len() == 2);
+    let _second = ann(Connect::v311("writer")).open(&broker);
+    drop(closed);
+    assert_eq!(Vec::from_iter(reader.messages(60).into_iter().map(|message| message.topic)), topics);
+}
+
+#[test]
 fn a_silent_service_delays_a_reconnect_only_briefly() {
     let gate = Arc::new(RwLock::new(()));
     let service = service_behind(Arc::clone(&gate));
@@ -143,7 +164,6 @@ fn a_silent_service_delays_a_reconnect_only_briefly() {
     let _closed = gate.write().expect("the gate");
     let mut first = ann(Connect::v5("device")).open(&broker);
     first.publish("a", "x", 0);
-    first.send_bytes(&[0xE0, 0]);
     broker.until("the request", || service.seen().len() == 1);
     ann(Connect::v5("device")).open(&broker).ping();
     // A timeout of the service would give 0x89.

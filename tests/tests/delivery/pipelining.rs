@@ -153,17 +153,25 @@ fn qos_0_messages_that_a_takeover_discards_are_counted() {
 }
 
 #[test]
-fn a_reconnect_to_the_same_node_waits_for_the_throttled_publishes_of_the_previous_connection() {
-    let broker = Broker::with("[tenant_limits]\npublishes_per_second = 100");
+fn a_reconnect_to_the_same_node_inherits_the_throttled_publishes_of_the_previous_connection() {
+    let broker = Broker::with("[tenant_limits]\npublishes_per_second = 10");
     let mut reader = broker.client("reader");
     reader.subscribe("t", 0);
     let node = broker.address();
-    let mut first = Connect::v5("c").open_on(mast_tests::ws::tcp(node));
-    let publishes = raw::publish5(0x30, b"t", None, &[], b"x").repeat(150);
-    first.send_bytes(&[&[0xC0, 0], &publishes[..], DISCONNECT].concat());
+    let mut first = Connect::v5("c").will("t", "will", 0, false).open_on(mast_tests::ws::tcp(node));
+    let payloads = Vec::from_iter((0..=60).map(|number: u32| number.to_string()));
+    let burst = |payloads: &[String]| {
+        Vec::from_iter(payloads.iter().flat_map(|text| raw::publish5(0x30, b"t", None, &[], text.as_bytes())))
+    };
+    first.send_bytes(&[vec![0xC0, 0], burst(&payloads[..40])].concat());
     first.expect(PacketType::PingResp);
-    let _second = Connect::v5("c").open_on(mast_tests::ws::tcp(node));
-    assert_eq!(reader.messages(150).len(), 150);
+    // The connection is paused by now, so these stay in its socket.
+    first.send_bytes(&[burst(&payloads[40..60]), DISCONNECT.to_vec()].concat());
+    let mut second = Connect::v5("c").open_on(mast_tests::ws::tcp(node));
+    second.send_bytes(&burst(&payloads[60..]));
+    for payload in &payloads {
+        assert_eq!(reader.message().text(), payload.as_str());
+    }
 }
 
 #[test]

@@ -7,6 +7,7 @@ use crate::driver::rounds::Ticket;
 use crate::driver::{Driver, EARLY_FLUSH_BYTES, READ_BUFFER_BYTES};
 use mast_core::codec::Reason;
 use mast_core::ids::{ConnId, TenantId};
+use mast_core::shard::MAX_INHERITED_BYTES;
 use mast_core::shard::input::Input;
 use mast_mailbox::{Arrival, Permit};
 use mast_net::auth::login_basis::LoginBasis;
@@ -149,8 +150,10 @@ impl Driver {
         let mut block = std::mem::take(&mut self.block);
         block.resize(READ_BUFFER_BYTES, 0);
         for _ in 0..READS_PER_TURN {
-            let reading =
-                self.slot(id).filter(|io| io.closing == Closing::No && !io.ended && !io.paused && !io.parked);
+            let has_room = self.shard.unprocessed(id).len() <= MAX_INHERITED_BYTES;
+            let reading = self.slot(id).filter(|io| {
+                io.closing == Closing::No && !io.ended && !io.parked && (has_room || !io.paused)
+            });
             let Some(n) = reading.and_then(|io| io.socket.read_pending(&mut block)) else { break };
             self.receive(id, &block[..n]);
         }
