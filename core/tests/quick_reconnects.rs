@@ -14,12 +14,12 @@ const DISCONNECT: &[u8] = &[0xE0, 0];
 /// The publishes before it are not inherited.
 const DISCONNECT_WITH_WILL: &[u8] = &[0xE0, 1, 4];
 
-/// Its tenant may publish two messages per second, and have one persistent session.
+/// Its tenant may publish two messages per second, use four topic levels, and have one persistent session.
 fn node(shards: u16) -> Node {
     let mut node = Node::new(shards, Settings::default());
     node.tenancy.registry = Registry::placed(&[("t", true)]).expect("a valid tenant name");
     let mut limits = TenantLimits::default();
-    for (name, value) in [("publishes_per_second", 2), ("persistent_sessions", 1)] {
+    for (name, value) in [("publishes_per_second", 2), ("persistent_sessions", 1), ("topic_levels", 4)] {
         limits.set(name, Some(Limit::enforced(value))).expect("a valid limit");
     }
     node.tenancy.limits = Limits::shared(limits);
@@ -118,13 +118,15 @@ fn a_connection_with_other_claims_inherits_nothing() {
 
 #[test]
 fn an_invalid_publish_does_not_close_the_next_connection() {
-    let mut node = node(1);
-    let invalid = packet(0x30, &[&text("m/#"), &[0]]);
-    throttled(&mut node, 20, &[&invalid[..], DISCONNECT].concat());
-    let second = node.try_connect(Version::V5, "device", 0);
-    node.advance_ms(20_000);
-    assert_eq!(connack(&mut node, second), Some(0));
-    assert!(node.is_open(second));
+    for topic in ["m/#", "one/level/over/the/limit"] {
+        let mut node = node(1);
+        let invalid = packet(0x30, &[&text(topic), &[0]]);
+        throttled(&mut node, 20, &[&invalid[..], DISCONNECT].concat());
+        let second = node.try_connect(Version::V5, "device", 0);
+        node.advance_ms(20_000);
+        assert_eq!(connack(&mut node, second), Some(0));
+        assert!(node.is_open(second), "{topic}");
+    }
 }
 
 #[test]

@@ -332,6 +332,17 @@ impl Quotas {
         Ok(())
     }
 
+    /// Whether [`Quotas::check_limited`] would accept a QoS 0 publish. Counts no hit.
+    pub(crate) fn accepts_qos0(&self, tenant: TenantId, topic: &str, retain: bool) -> bool {
+        let allows = |row: Row, value: u64| {
+            self.limit(tenant, row).is_none_or(|limit| limit.observe || value <= limit.value)
+        };
+        let (bytes, levels) = topic::measure(topic);
+        allows(Row::TopicBytes, bytes)
+            && allows(Row::TopicLevels, levels)
+            && allows(Row::Retain, u64::from(retain))
+    }
+
     /// Counts a hit if a packet exceeds an observed size limit.
     pub(crate) fn observe_packet(&mut self, tenant: TenantId, total: usize) {
         if self.limit(tenant, Row::PacketSize).is_some_and(|l| l.observe) {

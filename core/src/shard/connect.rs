@@ -186,7 +186,7 @@ impl Shard {
                 self.cx.clients.counters.takeovers += 1;
                 self.cx.clients.counters.takeovers_replaying += u64::from(replaying);
                 self.cx.log(LogEvent::TakenOver { conn: displaced });
-                self.successors.hand_over(&mut self.cx, id, admission, displaced);
+                self.successors.hand_over(&mut self.cx, &self.quotas, id, admission, displaced);
                 // [MQTT-3.1.4-3]
                 self.disconnect(displaced, Reason::SESSION_TAKEN_OVER);
             }

@@ -15,6 +15,7 @@ use crate::context::Context;
 use crate::ids::ConnId;
 use crate::message::QoS;
 use crate::pending::timer::Timer;
+use crate::quota::Quotas;
 use crate::shard::Shard;
 use crate::shard::publish_checks::check_publish;
 use alloc::boxed::Box;
@@ -63,8 +64,15 @@ crate::field::fields! { Successors { by_predecessor, inherited } }
 
 impl Successors {
     /// Moves the publishes that `conn` can inherit out of `predecessor`, which is about to be disconnected.
-    pub fn hand_over(&mut self, cx: &mut Context, conn: ConnId, admission: &Admission, predecessor: ConnId) {
-        let Some(inheritance) = Inheritance::find(cx, conn, admission, predecessor) else { return };
+    pub fn hand_over(
+        &mut self,
+        cx: &mut Context,
+        quotas: &Quotas,
+        conn: ConnId,
+        admission: &Admission,
+        predecessor: ConnId,
+    ) {
+        let Some(inheritance) = Inheritance::find(cx, quotas, conn, admission, predecessor) else { return };
         let now = cx.clients.now.mono;
         let Some(former) = cx.clients.live_conn(predecessor) else { return };
         let input = former.take_unprocessed();
@@ -132,6 +140,7 @@ impl Inheritance {
     /// `None` if there are no such publishes, or `conn` cannot process them in place of `predecessor`.
     fn find(
         cx: &mut Context,
+        quotas: &Quotas,
         conn: ConnId,
         admission: &Admission,
         predecessor: ConnId,
@@ -163,8 +172,12 @@ impl Inheritance {
                 Packet::Publish(publish) => {
                     let topic = resolve_topic(&publish, former.aliases_in(), &mut new_aliases)?;
                     // The new connection must not be closed for an invalid packet of the previous one.
-                    check_publish(&clients.settings, &publish, topic, false).ok()?;
+                    let (_, target) = clients.settings.split_delay(topic);
+                    check_publish(&clients.settings, &publish, target, false).ok()?;
                     if publish.qos == QoS::AtMostOnce {
+                        if !quotas.accepts_qos0(former.tenant(), target, publish.retain) {
+                            return None;
+                        }
                         props.clear();
                         for property in publish.props.iter().filter(|p| p.id() != prop_id::TOPIC_ALIAS) {
                             props.push(&property).ok()?;
@@ -234,7 +247,8 @@ pub(super) fn must_wait(shard: &mut Shard, conn: ConnId, admission: &Admission, 
     let follows_waiting = matches!(successors.get(&predecessor.idx), Some(Successor::Waiting { .. }));
     let may_inherit_now = !follows_waiting && !shard.successors.inherited.contains_key(&predecessor.idx);
     if may_inherit_now
-        && Inheritance::find(cx, conn, admission, predecessor).is_some_and(|found| !found.has_other_packets)
+        && Inheritance::find(cx, &shard.quotas, conn, admission, predecessor)
+            .is_some_and(|found| !found.has_other_packets)
     {
         return false;
     }
