@@ -165,8 +165,10 @@ impl Inheritance {
             let frame = codec::cut(input, former.max_packet_in()).ok()??;
             match codec::decode(&frame, version).ok()? {
                 Packet::Disconnect(disconnect) => {
-                    // Any other reason publishes the will, which has to follow the publishes.
-                    let is_normal = disconnect.reason == Reason::SUCCESS;
+                    // Any other DISCONNECT publishes the will, which has to follow the publishes.
+                    let raises_zero_expiry = session.expiry_secs() == 0
+                        && disconnect.props.session_expiry().is_some_and(|secs| secs != 0);
+                    let is_normal = disconnect.reason == Reason::SUCCESS && !raises_zero_expiry;
                     return (is_normal && !found.publishes.is_empty()).then_some(found);
                 }
                 Packet::Publish(publish) => {
