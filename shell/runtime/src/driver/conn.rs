@@ -150,7 +150,8 @@ impl Driver {
         let mut block = std::mem::take(&mut self.block);
         block.resize(READ_BUFFER_BYTES, 0);
         for _ in 0..READS_PER_TURN {
-            let has_room = self.shard.unprocessed(id).len() <= MAX_INHERITED_BYTES;
+            let has_room =
+                self.shard.unprocessed(id).len() <= MAX_INHERITED_BYTES && !self.waits_for_memory(id);
             let reading = self.slot(id).filter(|io| {
                 io.closing == Closing::No && !io.ended && !io.parked && (has_room || !io.paused)
             });
