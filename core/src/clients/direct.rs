@@ -33,6 +33,7 @@ impl DirectReceiver {
         if session.tenant() != tenant
             || session.feed().is_behind()
             || session.feed().has_qos0()
+            || session.may_have_downgraded_backlog()
             || !conn.is_online()
             || conn.quota().limits_deliveries()
         {

@@ -273,8 +273,15 @@ impl Clients {
         let overtakes = if grant.qos > QoS::AtMostOnce {
             has_unread || session.feed().may_overtake(item.parts.topic)
         } else {
-            has_unread && session.has_downgraded_backlog(item.parts.topic, &self.head)
+            // A connector lowers a subscription to stop collecting its messages, so none waits for that backlog.
+            has_unread
+                && conn.is_connector()
+                && session.has_downgraded_backlog(item.parts.topic, &session.feed().floor(&self.head))
         };
+        let follows_backlog = grant.qos == QoS::AtMostOnce
+            && session.may_have_downgraded_backlog()
+            && !conn.is_connector()
+            && session.follows_downgraded_backlog(item.parts.topic, &self.head);
         // Pausing publishers is not enough to protect memory: a fan-out multiplies the messages that were already read.
         let tenant = conn.tenant();
         let is_restricted = || restrictions.of(tenant).is_some_and(|restriction| restriction.output);
@@ -282,7 +289,7 @@ impl Clients {
             !is_restricted()
                 && session
                     .feed()
-                    .qos0_backlog()
+                    .live_qos0()
                     .has_room(&self.settings, restrictions.qos0_backlog_bytes(tenant))
         };
         let is_blocked = conn.is_slow(self.settings.out_high_water);
@@ -294,6 +301,7 @@ impl Clients {
         // A live message must queue after retained copies and after messages delayed by the tenant's rate
         // limit.
         let queued = is_blocked
+            || follows_backlog
             || session.feed().has_qos0()
             || item.parts.retain && session.has_unsent_retained(item.parts.topic);
         let held = conn.quota().limits_deliveries()
@@ -309,14 +317,17 @@ impl Clients {
             }
             let (message, pos) = (item.message(), None);
             let (retain, sub_ids) = (grant.retain, grant.sub_ids.clone());
-            session.feed_mut().push(Queued {
-                message,
-                pos,
-                source: Source::Live,
-                qos: QoS::AtMostOnce,
-                retain,
-                sub_ids,
-            });
+            let live = Queued { message, pos, source: Source::Live, qos: QoS::AtMostOnce, retain, sub_ids };
+            if follows_backlog && session.feed().is_behind() {
+                session.feed_mut().defer(live);
+                return;
+            }
+            let queue_empty = session.feed().pending().is_empty();
+            session.feed_mut().push(live);
+            if follows_backlog && queue_empty {
+                // The rest of the backlog is in the window, and may have been sent already.
+                self.pump(id);
+            }
             return;
         }
         let head = Head {
@@ -401,7 +412,7 @@ impl Clients {
                 return;
             }
             // The topic's earlier messages may have been queued while the subscription had QoS 2.
-            let is_lowered = parts.qos == QoS::ExactlyOnce && awaits_cursor;
+            let is_lowered = awaits_cursor && (parts.qos == QoS::ExactlyOnce || next.qos == QoS::AtMostOnce);
             if (parts.retain || is_lowered) && next.qos < QoS::ExactlyOnce && window.is_reserving(parts.topic)
             {
                 return;

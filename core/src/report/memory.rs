@@ -121,6 +121,9 @@ impl MemorySweep {
         footprint.subscriptions += session.subscription_bytes();
         footprint.output += queue_bytes(session.feed().pending(), |queued: &Queued| Some(&queued.message))
             + queue_bytes(session.window().inflight(), |entry: &Inflight| entry.message.as_ref());
+        if let Some(deferred) = session.feed().deferred() {
+            footprint.output += queue_bytes(deferred, |queued: &Queued| Some(&queued.message));
+        }
     }
 }
 

@@ -12,11 +12,13 @@ use crate::ids::OpId;
 use crate::message::{Message, QoS};
 use crate::peer::GroupRef;
 use crate::peer::delivery::Delivery;
+use crate::session::deferred::Deferred;
 use crate::session::qos0_backlog::Qos0Backlog;
 use crate::session::replays::ReplayPart;
 use crate::sparse::{Empty, Sparse};
 use crate::store::port::CommitResult;
 use crate::store::position::{EMBEDDED, Partition, Position, Seq};
+use alloc::boxed::Box;
 use alloc::collections::VecDeque;
 use alloc::sync::Arc;
 use core::hash::BuildHasher;
@@ -128,21 +130,30 @@ struct Lag {
     /// The topics of the QoS 0 messages that the receiver has had to read from the log since it fell behind.
     /// Each topic sets one of the 64 bits, chosen by hash.
     left_qos0: u64,
+    /// `None` unless the receiver is a session that is behind and has deferred messages.
+    deferred: Option<Box<Deferred>>,
 }
 
 impl Empty for Lag {
-    const EMPTY: &'static Lag =
-        &Lag { due: None, overflows_from: None, reading: None, spills: 0, waits: false, left_qos0: 0 };
+    const EMPTY: &'static Lag = &Lag {
+        due: None,
+        overflows_from: None,
+        reading: None,
+        spills: 0,
+        waits: false,
+        left_qos0: 0,
+        deferred: None,
+    };
 }
 
 crate::field::fields! {
     Feed { queue, behind, read_pos, offered, lag }
     Queue { messages, bytes, qos0, qos0_backlog }
-    Lag { due, overflows_from, reading, spills, waits, left_qos0 }
+    Lag { due, overflows_from, reading, spills, waits, left_qos0, deferred }
 }
 
-/// The bit that stands for `topic` in `Lag::left_qos0`.
-fn bit_of(topic: &str) -> u64 {
+/// The bit that stands for `topic` in a set of topics such as `Lag::left_qos0`.
+pub(super) fn bit_of(topic: &str) -> u64 {
     1 << (foldhash::fast::FixedState::with_seed(0).hash_one(topic) % 64)
 }
 
@@ -156,8 +167,9 @@ impl Feed {
         &self.queue.messages
     }
 
+    /// The bytes of the queued and the deferred messages.
     pub fn pending_bytes(&self) -> usize {
-        self.queue.bytes
+        self.queue.bytes + self.deferred_totals().bytes()
     }
 
     pub const fn is_behind(&self) -> bool {
@@ -172,17 +184,65 @@ impl Feed {
         self.queue.qos0 > 0
     }
 
-    /// Keeps only the queued messages that `keep` selects. Returns the number removed.
-    pub fn retain(&mut self, keep: impl FnMut(&Queued) -> bool) -> usize {
-        let Some(queue) = self.queue.if_allocated() else { return 0 };
+    /// Keeps only the queued and deferred messages that `keep` selects. Returns the number removed.
+    pub fn retain(&mut self, mut keep: impl FnMut(&Queued) -> bool) -> usize {
+        let Some(queue) = self.queue.if_allocated() else { return self.retain_deferred(keep) };
         let before = queue.messages.len();
-        queue.messages.retain(keep);
+        queue.messages.retain(&mut keep);
         queue.recount();
-        before - queue.messages.len()
+        let removed = before - queue.messages.len();
+        removed + self.retain_deferred(keep)
     }
 
-    /// Replaces the queued messages that the erasures cover with blanks.
+    /// Like [`Feed::retain`], for the deferred messages only.
+    pub fn retain_deferred(&mut self, keep: impl FnMut(&Queued) -> bool) -> usize {
+        let Some(lag) = self.lag.if_allocated() else { return 0 };
+        let Some(mut deferred) = lag.deferred.take() else { return 0 };
+        let removed = deferred.retain(keep);
+        if !deferred.messages().is_empty() {
+            lag.deferred = Some(deferred);
+        }
+        removed
+    }
+
+    /// Keeps a live QoS 0 message out of the queue until the receiver has read what was logged before it.
+    pub fn defer(&mut self, queued: Queued) {
+        debug_assert!(self.behind);
+        self.lag.deferred.get_or_insert_default().push(queued);
+    }
+
+    pub fn deferred(&self) -> Option<&VecDeque<Queued>> {
+        self.lag.deferred.as_deref().map(Deferred::messages)
+    }
+
+    /// Whether a message on `topic` may be among the deferred ones.
+    pub fn may_have_deferred(&self, topic: &str) -> bool {
+        self.lag.deferred.as_deref().is_some_and(|deferred| deferred.may_have_topic(topic))
+    }
+
+    fn deferred_totals(&self) -> Qos0Backlog {
+        self.lag.deferred.as_deref().map_or(Qos0Backlog::NONE, Deferred::totals)
+    }
+
+    /// Queues the deferred messages that no unread message precedes.
+    fn release_deferred(&mut self, head: &Position) {
+        let Some(mut deferred) = self.lag.if_allocated().and_then(|lag| lag.deferred.take()) else { return };
+        if self.behind {
+            let read_pos = self.read_pos.clone();
+            deferred.release_batch(&read_pos, head, |queued| self.push(queued));
+        } else {
+            deferred.release_all(|queued| self.push(queued));
+        }
+        if !deferred.messages().is_empty() {
+            self.lag.deferred = Some(deferred);
+        }
+    }
+
+    /// Replaces the queued and deferred messages that the erasures cover with blanks.
     pub fn erase(&mut self, erasures: &[Erasure]) {
+        if let Some(deferred) = self.lag.if_allocated().and_then(|lag| lag.deferred.as_deref_mut()) {
+            deferred.erase(erasures);
+        }
         let Some(queue) = self.queue.if_allocated() else { return };
         for queued in &mut queue.messages {
             erase(erasures, &mut queued.message);
@@ -284,6 +344,11 @@ impl Feed {
         self.queue.qos0_backlog
     }
 
+    /// The QoS 0 backlog and the deferred messages, which share one bound.
+    pub fn live_qos0(&self) -> Qos0Backlog {
+        self.queue.qos0_backlog.plus(self.deferred_totals())
+    }
+
     /// The messages and bytes in the queue, apart from the QoS 0 backlog.
     pub fn load(&self) -> (usize, usize) {
         (
@@ -303,9 +368,10 @@ impl Feed {
         self.retain(|queued| !Qos0Backlog::includes(queued))
     }
 
-    /// Whether the queue has reached either limit.
+    /// Whether the queued and the deferred messages together have reached either limit.
     pub fn is_full(&self, max_messages: usize, max_bytes: usize) -> bool {
-        self.queue.messages.len() >= max_messages || self.queue.bytes >= max_bytes
+        let messages = self.queue.messages.len() + self.deferred_totals().messages();
+        messages >= max_messages || self.pending_bytes() >= max_bytes
     }
 
     /// Whether a live message is new to the receiver, and no other waits before it.
@@ -400,8 +466,8 @@ impl Feed {
         self.read_pos.raise_to(upto);
     }
 
-    /// Goes live again if the receiver has read all its logged messages. `head` is the position offered to
-    /// all receivers.
+    /// Goes live again if the receiver has read all its logged messages, and queues the deferred messages
+    /// that are due. `head` is the position offered to all receivers.
     pub fn catch_up(&mut self, head: &Position) {
         let read = self.lag.due.is_none_or(|(partition, seq)| self.read_pos.covers(partition, seq));
         if self.lag.spills == 0 && read && self.read_pos.covers_all(head) {
@@ -410,6 +476,7 @@ impl Feed {
             self.lag.overflows_from = None;
             self.lag.left_qos0 = 0;
         }
+        self.release_deferred(head);
     }
 
     /// Removes the queued messages that the log or a replay can supply again, and moves the read position

@@ -12,20 +12,27 @@ pub(super) struct LogScope {
     filters: Option<Arc<[LogFilter]>>,
     /// Logged messages up to this position may predate one of the subscriptions. `None` before the first subscription.
     newest_start: Option<Position>,
+    /// A subscription has had a downgrade, which may have ended since.
+    had_downgrade: bool,
 }
 
 impl Empty for LogScope {
-    const EMPTY: &'static LogScope = &LogScope { filters: None, newest_start: None };
+    const EMPTY: &'static LogScope = &LogScope { filters: None, newest_start: None, had_downgrade: false };
 }
 
 impl Field for LogScope {
     fn put(&self, out: &mut Sink) {
-        let LogScope { filters, newest_start } = self;
+        let LogScope { filters, newest_start, had_downgrade } = self;
         filters.put(out);
         newest_start.clone().unwrap_or_default().put(out);
+        had_downgrade.put(out);
     }
     fn take(from: &mut Source<'_>) -> Option<LogScope> {
-        Some(LogScope { filters: Field::take(from)?, newest_start: Some(Position::take(from)?) })
+        Some(LogScope {
+            filters: Field::take(from)?,
+            newest_start: Some(Position::take(from)?),
+            had_downgrade: Field::take(from)?,
+        })
     }
 }
 
@@ -44,6 +51,16 @@ impl LogScope {
 
     pub fn add_start(&mut self, start: &Position) {
         self.newest_start.get_or_insert_default().raise_to(start);
+    }
+
+    /// Records a downgrade whose backlog ends at `until`.
+    pub fn add_downgrade(&mut self, until: &Position) {
+        self.add_start(until);
+        self.had_downgrade = true;
+    }
+
+    pub const fn had_downgrade(&self) -> bool {
+        self.had_downgrade
     }
 
     /// Whether a logged message may predate one of the subscriptions.

@@ -29,6 +29,7 @@ pub(crate) mod table;
 pub(crate) mod will;
 pub(crate) mod window;
 
+mod deferred;
 mod drop_barrier;
 mod expiry_clock;
 mod inbound;

@@ -31,6 +31,13 @@ impl Qos0Backlog {
         self.bytes as usize
     }
 
+    pub const fn plus(self, other: Qos0Backlog) -> Qos0Backlog {
+        Qos0Backlog {
+            messages: self.messages + other.messages,
+            bytes: self.bytes.saturating_add(other.bytes),
+        }
+    }
+
     pub fn add(&mut self, queued: &Queued) {
         if Qos0Backlog::includes(queued) {
             self.messages += 1;

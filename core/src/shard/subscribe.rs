@@ -28,6 +28,8 @@ use crate::shard::suback::{FilterWrite, PendingSubAck, RequestKind};
 use crate::store::key::Space;
 use crate::store::port::{Expect, Write};
 use crate::store::read::Read;
+use crate::sys::Drop;
+use crate::sys::drops::{Lost, Role};
 use crate::tenant::limits::Row;
 use crate::tenant::memory::{OVER_SHARE, SESSION_TOO_LARGE, max_subscription_bytes, subscription_bytes};
 use crate::topic;
@@ -350,6 +352,9 @@ impl Shard {
             }
             None => {
                 self.index_subscription(id, raw, &subscription, existing.as_ref(), batch);
+                if subscription.is_durable() {
+                    self.drop_deferred(id, raw);
+                }
                 if wants_retained {
                     let filter = Box::from(raw);
                     let qos = options.qos;
@@ -363,6 +368,18 @@ impl Shard {
             tenant.counters.subscriptions += u64::from(is_counted);
         }
         Reason(options.qos as u8)
+    }
+
+    /// Drops the deferred QoS 0 messages that match a new subscription of QoS 1 or 2. Its messages come from the log, so they
+    /// could overtake or repeat those.
+    fn drop_deferred(&mut self, id: SessionId, filter: &str) {
+        let Some(session) = self.cx.clients.live_session(id) else { return };
+        let Some(deferred) = session.feed().deferred() else { return };
+        self.cx.meter.charge(deferred.len());
+        let count =
+            session.feed_mut().retain_deferred(|queued| !topic::matches(filter, queued.message.topic()));
+        let lost = Lost::unseen(count as u64, Some(QoS::AtMostOnce));
+        self.cx.clients.dropped_of(id, Role::Receiver, Drop::SlowConsumerQos0, &lost);
     }
 
     /// Records that a rule denied a filter, and adds the explanation to the SUBACK.

@@ -1,8 +1,8 @@
-//! Backlogs of offline sessions: expiry, counting and alarms.
+//! Backlogs of offline sessions: order, expiry, counting and alarms.
 
-use crate::support::{node_and_cluster, subscribe_and_leave};
+use crate::support::{node_and_cluster, publish, publish_many, subscribe_and_leave};
 use mast_tests::client::Out;
-use mast_tests::{Api, Broker, Connect, Property, SubOptions};
+use mast_tests::{Api, Broker, Client, Connect, Property, SubOptions};
 
 fn expire_backlogs(broker: &Broker) {
     for (client, filter) in [("device", "t"), ("worker", "$share/g/t"), ("unrelated", "u")] {
@@ -80,4 +80,73 @@ fn a_backlog_right_after_the_start_raises_no_false_disk_alarm() {
     broker.client("writer").publish("t", "x", 1);
     let alarms = Api::bootstrap(&broker).get("/api/v1/alarms").text;
     assert!(!alarms.contains("has 0 MiB"), "{alarms}");
+}
+
+/// The messages that [`return_at_qos_0`] queues in addition to the states.
+const MARKERS: usize = 3;
+
+/// Queues `count` numbered states on `{name}/state` for the session `name`, resumes it and subscribes again at QoS 0. The
+/// states wait until the client acknowledges a message.
+fn return_at_qos_0(broker: &Broker, name: &str, count: usize, qos: u8) -> Client {
+    let [filter, state, marker] = ["#", "state", "marker"].map(|level| format!("{name}/{level}"));
+    let mut hub = Connect::v5(name).persistent().open(broker);
+    hub.subscribe(&filter, 2);
+    hub.disconnect();
+    let mut writer = broker.client("writer");
+    // The first marker fills the window, and the second blocks the queue.
+    writer.publish(&marker, "", 1);
+    writer.publish(&marker, "", 1);
+    if qos == 1 {
+        publish_many(&mut writer, count, |n, id| publish(&state, id, &n.to_string()));
+    } else {
+        for n in 0..count {
+            writer.publish(&state, n.to_string(), qos);
+        }
+    }
+    writer.publish(&marker, "", 1);
+    writer.disconnect();
+    let mut hub = Connect::v5(name).persistent().prop(Property::ReceiveMaximum(1)).open(broker);
+    assert_eq!(hub.subscribe(&filter, 0), 0);
+    hub
+}
+
+#[test]
+fn new_messages_follow_the_backlog_of_a_session_that_subscribes_again_at_qos_0() {
+    const NEW: usize = 20;
+    // A long backlog is still in the log when the new messages arrive, and a short one is in the queue.
+    let cases = [("long", 2000, 1, 1), ("short", 20, 1, 0), ("exact", 20, 2, 0), ("kept", 2000, 0, 0)];
+    for broker in node_and_cluster("[messages]\nkeep_qos0_topics = ['kept/#']") {
+        for (name, count, backlog_qos, new_qos) in cases {
+            let mut hub = return_at_qos_0(&broker, name, count, backlog_qos);
+            let state = format!("{name}/state");
+            let mut device = broker.client("device");
+            for n in count..count + NEW {
+                device.publish(&state, n.to_string(), new_qos);
+            }
+            device.disconnect();
+            let received = hub.messages(MARKERS + count + NEW);
+            for (n, message) in received.iter().filter(|message| message.topic == state).enumerate() {
+                assert_eq!(message.text(), n.to_string(), "{name}");
+                assert_eq!(message.qos, if n < count { backlog_qos } else { 0 }, "{name}");
+            }
+        }
+    }
+}
+
+#[test]
+fn messages_that_wait_for_a_backlog_are_bounded_and_end_with_the_connection() {
+    let broker =
+        Broker::with("[node]\nshards = 1\n[limits]\nmax_queued_messages = 100\nmax_queued_bytes = '64KiB'");
+    let hub = return_at_qos_0(&broker, "hub", 500, 1);
+    let mut device = broker.client("device");
+    for _ in 0..200 {
+        device.publish("hub/state", [0; 1000], 0);
+    }
+    device.ping();
+    broker.until("the drops at the bound", || broker.dropped("slow_consumer_qos0") >= 100.0);
+    hub.reset();
+    broker.until("all drops", || {
+        broker.dropped("slow_consumer_qos0") + broker.dropped("offline_qos0") == 200.0
+    });
+    assert!(broker.dropped("offline_qos0") > 0.0);
 }

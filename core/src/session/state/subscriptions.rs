@@ -34,7 +34,7 @@ impl Session {
         }
         self.log_scope.add_start(subscription.start());
         if let Some(downgrade) = subscription.downgrade() {
-            self.log_scope.add_start(downgrade.until());
+            self.log_scope.add_downgrade(downgrade.until());
         }
         if let Some(own_from) = subscription.own_from() {
             self.log_scope.add_start(own_from);
@@ -111,14 +111,29 @@ impl Session {
         }
     }
 
-    /// Whether a subscription for this topic was lowered to QoS 0, and has not read the backlog that it had then.
+    /// A quick check that is false if no message [follows a downgraded backlog](Session::follows_downgraded_backlog).
+    #[inline]
+    pub fn may_have_downgraded_backlog(&self) -> bool {
+        let is_delivering =
+            self.feed.is_behind() || !self.feed.pending().is_empty() || !self.window.inflight().is_empty();
+        is_delivering && self.log_scope.had_downgrade()
+    }
+
+    /// Whether a subscription for this topic was lowered to QoS 0, and the backlog that it had then extends beyond `finished`.
     #[cold]
-    pub fn has_downgraded_backlog(&self, topic: &str, head: &Position) -> bool {
-        self.subscriptions().iter().any(|(filter, subscription)| {
-            subscription.downgrade().is_some_and(|downgrade| {
-                crate::topic::matches(filter, topic) && !self.feed().floor(head).covers_all(downgrade.until())
-            })
-        })
+    pub fn has_downgraded_backlog(&self, topic: &str, finished: &Position) -> bool {
+        let mut has_backlog = false;
+        topic::ordered::for_each_match(self.subscriptions(), topic, |subscription| {
+            has_backlog |=
+                subscription.downgrade().is_some_and(|downgrade| !finished.covers_all(downgrade.until()));
+        });
+        has_backlog
+    }
+
+    /// Whether a live QoS 0 message on this topic has to follow such a backlog, or the messages that wait for one.
+    #[cold]
+    pub fn follows_downgraded_backlog(&self, topic: &str, head: &Position) -> bool {
+        self.feed.may_have_deferred(topic) || self.has_downgraded_backlog(topic, &self.floor(head))
     }
 
     /// The subscriptions for which the session reads the log, which excludes shared ones.
