@@ -12,7 +12,7 @@ pub(super) struct LogScope {
     filters: Option<Arc<[LogFilter]>>,
     /// Logged messages up to this position may predate one of the subscriptions. `None` before the first subscription.
     newest_start: Option<Position>,
-    /// A subscription has had a downgrade, which may have ended since.
+    /// A subscription has had a downgrade, and the session may not have finished that backlog.
     had_downgrade: bool,
 }
 
@@ -57,6 +57,13 @@ impl LogScope {
     pub fn add_downgrade(&mut self, until: &Position) {
         self.add_start(until);
         self.had_downgrade = true;
+    }
+
+    /// Forgets the downgrades if the session has finished the log beyond all of them.
+    pub fn forget_downgrades(&mut self, finished: &Position) {
+        if self.newest_start.as_ref().is_none_or(|start| finished.covers_all(start)) {
+            self.had_downgrade = false;
+        }
     }
 
     pub const fn had_downgrade(&self) -> bool {

@@ -131,9 +131,17 @@ impl Session {
     }
 
     /// Whether a live QoS 0 message on this topic has to follow such a backlog, or the messages that wait for one.
+    /// This walks the queue and the window, so it turns the quick check off once no backlog is left.
     #[cold]
-    pub fn follows_downgraded_backlog(&self, topic: &str, head: &Position) -> bool {
-        self.feed.may_have_deferred(topic) || self.has_downgraded_backlog(topic, &self.floor(head))
+    pub fn follows_downgraded_backlog(&mut self, topic: &str, head: &Position) -> bool {
+        if self.feed.may_have_deferred(topic) {
+            return true;
+        }
+        let finished = self.floor(head);
+        if self.feed.deferred().is_none() {
+            self.log_scope.forget_downgrades(&finished);
+        }
+        self.has_downgraded_backlog(topic, &finished)
     }
 
     /// The subscriptions for which the session reads the log, which excludes shared ones.
