@@ -383,6 +383,7 @@ impl Clients {
             let persistent = session.is_persistent();
             let may_repeat = session.may_repeat_next();
             let has_unstored_drop = session.stored().has_unstored_drop();
+            let may_have_downgraded_backlog = awaits_cursor && session.may_have_downgraded_backlog();
             let (feed, window) = session.feed_and_window_mut();
             let Some(next) = feed.pending().front() else { break };
             if conn.out().len() >= self.settings.out_high_water {
@@ -412,7 +413,8 @@ impl Clients {
                 return;
             }
             // The topic's earlier messages may have been queued while the subscription had QoS 2.
-            let is_lowered = awaits_cursor && (parts.qos == QoS::ExactlyOnce || next.qos == QoS::AtMostOnce);
+            let is_lowered = awaits_cursor && parts.qos == QoS::ExactlyOnce
+                || may_have_downgraded_backlog && next.qos == QoS::AtMostOnce;
             if (parts.retain || is_lowered) && next.qos < QoS::ExactlyOnce && window.is_reserving(parts.topic)
             {
                 return;
