@@ -1,4 +1,4 @@
-//! The format of receipts. A *command* is a QoS 1 message with the User Property `mast-receipt`. Its outcome at each
+//! The format of receipts. A *command* is a QoS 1 or 2 message with the User Property `mast-receipt`. Its outcome at each
 //! receiver is published as a *receipt* on `$receipts/CLIENT_ID`.
 
 use crate::codec::{Place, Props};

@@ -85,6 +85,18 @@ fn command_packet(id: &str) -> Vec<u8> {
     packet(0x32, &[&text("cmd"), &[0, 7], &[props.len() as u8], &props, b"open"])
 }
 
+/// Like [`command_packet`] at QoS 2, followed by its PUBREL.
+fn send_qos_2_command(fixture: &mut Fixture, id: &str) {
+    let mut bytes = command_packet(id);
+    bytes[0] = 0x34;
+    fixture.node.send(fixture.backend, &bytes);
+    fixture.node.send(fixture.backend, &pubrel(7));
+}
+
+fn pubrel(packet_id: u8) -> Vec<u8> {
+    vec![0x62, 2, 0, packet_id]
+}
+
 fn receipt(client_id: &str, status: &str, id: &str) -> String {
     format!(r#"$receipts/{client_id} {{"status":"{status}","id":"{id}"}}"#)
 }
@@ -208,6 +220,49 @@ fn a_crash_before_the_receipt_is_stored_repeats_the_command() {
     fixture.node.resume_reads();
     assert_eq!(fixture.receipts(), NONE, "a PUBACK from before the resend confirms nothing");
     assert_eq!(fixture.acknowledge(device, 0), 1);
+    assert_eq!(fixture.receipts(), [receipt("device", "delivered", "1")]);
+}
+
+#[test]
+fn pubrels_wait_in_order_for_the_receipt_of_a_qos_2_command() {
+    for expiry in [0, 100] {
+        let mut fixture = Fixture::new();
+        let device = fixture.node.connect(Version::V5, "device", expiry);
+        fixture.node.subscribe(device, "cmd", 2);
+        send_qos_2_command(&mut fixture, "1");
+        send_qos_2_command(&mut fixture, "2");
+        fixture.node.publish(fixture.backend, "cmd", b"plain", 2);
+        assert_eq!(fixture.node.take(device).len(), 3);
+
+        fixture.node.message_refusal = Some(Refusal::Unavailable);
+        fixture.node.send(device, &[0x50, 2, 0, 1, 0x50, 3, 0, 2, 0x99, 0x50, 2, 0, 3]);
+        assert!(fixture.node.take(device).is_empty());
+        fixture.node.message_refusal = None;
+        fixture.node.advance_ms(2500);
+        assert_eq!(fixture.node.take(device), [pubrel(1), pubrel(3)]);
+        let rejected = r#"$receipts/device {"status":"rejected","id":"2","reason":"payload_format_invalid"}"#;
+        assert_eq!(fixture.receipts(), [receipt("device", "delivered", "1"), rejected.to_owned()]);
+    }
+}
+
+#[test]
+fn a_crash_before_the_receipt_is_stored_repeats_a_qos_2_command_with_its_packet_id() {
+    let mut fixture = Fixture::new();
+    let device = fixture.node.connect(Version::V5, "device", 100);
+    fixture.node.subscribe(device, "cmd", 2);
+    send_qos_2_command(&mut fixture, "1");
+    assert_eq!(fixture.node.take(device).len(), 1);
+    fixture.node.message_refusal = Some(Refusal::Unavailable);
+    fixture.node.send(device, &[0x50, 2, 0, 1]);
+    fixture.node.advance_ms(3000);
+    fixture.node.message_refusal = None;
+    fixture.crash();
+
+    let device = fixture.node.connect(Version::V5, "device", 100);
+    let resent = fixture.node.take(device);
+    assert!(resent.len() == 1 && resent[0][0] == 0x3C, "{resent:02x?}");
+    fixture.node.send(device, &[0x50, 2, 0, 1]);
+    assert_eq!(fixture.node.take(device), [pubrel(1)]);
     assert_eq!(fixture.receipts(), [receipt("device", "delivered", "1")]);
 }
 

@@ -10,6 +10,7 @@ use crate::invariant::DebugExpect;
 use crate::message::QoS;
 use crate::pending::ops::Op;
 use crate::persistence;
+use crate::receipt::Status;
 use crate::session::feed::Source;
 use crate::session::record::inbound_tail;
 use crate::session::window::{Inflight, Stage};
@@ -64,14 +65,52 @@ pub(crate) fn pubacks(
     Ok(())
 }
 
-/// Removes an acknowledged command from the window once its receipt is stored or given up.
-pub(crate) fn finish_confirmed(cx: &mut Context, id: SessionId, packet_id: u16) {
-    let Some(index) = cx.clients.session(id).and_then(|session| session.window().find(packet_id)) else {
-        return;
-    };
+/// Continues the exchange of an acknowledged command that no longer waits for its receipt. A delivered QoS 2 command goes on
+/// to its PUBREL, and any other leaves the window.
+pub(crate) fn finish_confirmed(cx: &mut Context, id: SessionId, packet_id: u16, status: Status) {
+    let Some(session) = cx.clients.session(id) else { return };
+    let Some(index) = session.window().find(packet_id) else { return };
+    let Some(entry) = session.window_mut().get_mut(index) else { return };
+    let is_qos2 = entry.qos == QoS::ExactlyOnce;
+    if is_qos2 && status == Status::Delivered {
+        entry.stage = Stage::Received;
+        return release_received(cx, id);
+    }
     forget_inflight(&mut cx.clients, id, index);
+    if is_qos2 {
+        release_received(cx, id);
+    }
     if cx.clients.is_attached(id) {
         refill_window(cx, id);
+    }
+}
+
+/// Releases the [`Stage::Received`] entries, up to the first QoS 2 command that still waits for its receipt.
+fn release_received(cx: &mut Context, id: SessionId) {
+    let conn = cx.clients.session(id).and_then(|s| s.conn()).filter(|c| cx.clients.is_online(*c));
+    let mut index = 0;
+    while let Some(session) = cx.clients.session(id) {
+        let persistent = session.is_persistent();
+        let Some(entry) = session.window_mut().get_mut(index) else { return };
+        match entry.stage {
+            Stage::Confirming if entry.qos == QoS::ExactlyOnce => return,
+            Stage::Received if persistent => {
+                if session.begin_release(index) {
+                    cx.clients.followups.push(Followup::Store(id));
+                }
+            }
+            Stage::Received => {
+                entry.stage = Stage::Released;
+                entry.message = None;
+                entry.sent = conn.is_some();
+                let packet_id = entry.packet_id;
+                if let Some(conn) = conn {
+                    cx.put_ack(conn, AckKind::PubRel, packet_id, Reason::SUCCESS);
+                }
+            }
+            Stage::Reserving | Stage::Sent | Stage::Releasing | Stage::Released | Stage::Confirming => {}
+        }
+        index += 1;
     }
 }
 
@@ -106,12 +145,19 @@ pub(crate) fn pubrec(
         }
         return Ok(());
     };
-    let Some(entry) = session.window_mut().get_mut(index).debug_expect("the entry was just found") else {
-        return Ok(());
-    };
+    let entry = &session.window().inflight()[index];
     if entry.qos != QoS::ExactlyOnce {
         return wrong_type(entry);
     }
+    let may_need_receipt = entry.stage == Stage::Sent && (entry.is_command || !entry.sent);
+    if may_need_receipt && receipts::acknowledged(cx, id, index, reason) {
+        return Ok(());
+    }
+    let Some(session) = cx.clients.live_session(id) else { return Ok(()) };
+    let must_wait = session.window().follows_unconfirmed(index);
+    let Some(entry) = session.window_mut().get_mut(index).debug_expect("the entry was just found") else {
+        return Ok(());
+    };
     if reason.is_error() {
         // The client rejected the message, which counts as acknowledged and is not resent [MQTT-4.4.0-2].
         if entry.stage == Stage::Sent {
@@ -120,6 +166,7 @@ pub(crate) fn pubrec(
         return Ok(());
     }
     match entry.stage {
+        Stage::Sent if must_wait => entry.stage = Stage::Received,
         Stage::Sent if persistent => {
             if session.begin_release(index) {
                 cx.clients.followups.push(Followup::Store(id));
@@ -131,7 +178,7 @@ pub(crate) fn pubrec(
             cx.put_ack(conn, AckKind::PubRel, packet_id, Reason::SUCCESS);
         }
         Stage::Released => cx.put_ack(conn, AckKind::PubRel, packet_id, Reason::SUCCESS),
-        Stage::Releasing | Stage::Reserving | Stage::Confirming => {}
+        Stage::Releasing | Stage::Reserving | Stage::Confirming | Stage::Received => {}
     }
     Ok(())
 }
@@ -143,7 +190,7 @@ pub(crate) fn pubcomp(cx: &mut Context, id: SessionId, packet_id: u16) -> Result
     let entry = &session.window().inflight()[index];
     match entry.stage {
         Stage::Released => finish(cx, id, index),
-        Stage::Sent | Stage::Confirming => return wrong_type(entry),
+        Stage::Sent | Stage::Confirming | Stage::Received => return wrong_type(entry),
         Stage::Reserving | Stage::Releasing => {}
     }
     Ok(())
@@ -258,7 +305,7 @@ pub(super) fn resend(cx: &mut Context, id: SessionId) {
                 let packet_id = entry.packet_id;
                 cx.put_ack(conn, AckKind::PubRel, packet_id, Reason::SUCCESS);
             }
-            Stage::Releasing | Stage::Reserving | Stage::Confirming => {}
+            Stage::Releasing | Stage::Reserving | Stage::Confirming | Stage::Received => {}
         }
         index += 1;
     }

@@ -121,10 +121,10 @@ fn count_lost(cx: &mut Context, receipt: &Receipt) {
     cx.clients.dropped(Drop::StoreRefused, &party, &lost);
 }
 
-/// Ends the delivery of the command that has waited for a receipt.
+/// Continues the delivery of the command that has waited for a receipt.
 fn finish_command(cx: &mut Context, persistence: &mut Persistence, receipt: &Receipt) {
     let Some(packet_id) = receipt.packet_id else { return };
-    qos::finish_confirmed(cx, receipt.session, packet_id);
+    qos::finish_confirmed(cx, receipt.session, packet_id, receipt.status);
     let Some(session) = cx.clients.session(receipt.session) else { return };
     if session.conn().is_none() && session.outlives_connection() {
         // The cursor that was stored at the disconnect still lists the command.

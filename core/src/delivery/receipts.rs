@@ -27,7 +27,7 @@ fn has_receipts(policies: &TenantPolicies, session: &Session) -> bool {
         && session.client_id().len() <= MAX_CLIENT_ID_BYTES
 }
 
-/// Handles the PUBACK for the entry at `index`, which may be a command. Returns true if the entry stays in flight.
+/// Handles the PUBACK or PUBREC for the entry at `index`, which may be a command. Returns true if the entry stays in flight.
 #[cold]
 pub(super) fn acknowledged(cx: &mut Context, id: SessionId, index: usize, code: Reason) -> bool {
     let Some(session) = cx.clients.sessions.get(id.idx, id.generation) else { return false };
@@ -36,7 +36,7 @@ pub(super) fn acknowledged(cx: &mut Context, id: SessionId, index: usize, code: 
         return false;
     }
     if !entry.sent {
-        // The PUBACK may belong to another exchange of an earlier connection. Only that of the resend confirms the command.
+        // The packet may belong to another exchange of an earlier connection. Only that of the resend confirms the command.
         return true;
     }
     let Some(command) = entry.message.clone() else { return false };

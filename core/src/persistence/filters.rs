@@ -107,7 +107,7 @@ fn has_in_flight(session: &Session, filter: &str) -> bool {
     let filter = topic::split_share(filter).ok().flatten().map_or(filter, |shared| shared.filter);
     session.window().inflight().iter().any(|entry| {
         entry.pos.is_some_and(|(partition, _)| partition.0 > 0)
-            && matches!(entry.stage, Stage::Reserving | Stage::Sent | Stage::Confirming)
+            && matches!(entry.stage, Stage::Reserving | Stage::Sent | Stage::Confirming | Stage::Received)
             && entry.message.as_ref().is_none_or(|message| topic::matches(filter, message.topic()))
     })
 }

@@ -491,7 +491,7 @@ fn cursor_reached(cx: &mut Context, id: SessionId, version: u64) {
                         cx.put_ack(conn, AckKind::PubRel, packet_id, Reason::SUCCESS);
                     }
                 }
-                Stage::Sent | Stage::Released | Stage::Confirming => {}
+                Stage::Sent | Stage::Released | Stage::Confirming | Stage::Received => {}
             }
         }
         index += 1;

@@ -96,7 +96,7 @@ variants! {
 
     RequestKind { 0 Subscribe, 1 Unsubscribe }
     Due { 0 End, 1 Will, 2 Presence }
-    Stage { 0 Reserving, 1 Sent, 2 Releasing, 3 Released, 4 Confirming }
+    Stage { 0 Reserving, 1 Sent, 2 Releasing, 3 Released, 4 Confirming, 5 Received }
 
     AckKind { 0 PubAck, 1 PubRec, 2 PubRel, 3 PubComp }
     AckState {

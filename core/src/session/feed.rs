@@ -57,7 +57,7 @@ impl Queued {
     #[inline]
     pub fn is_command(&self) -> bool {
         crate::origin::is_command(self.message.stored_props())
-            && self.qos == QoS::AtLeastOnce
+            && self.qos > QoS::AtMostOnce
             && !matches!(self.source, Source::Group { .. })
     }
 }

@@ -22,8 +22,11 @@ pub(crate) enum Stage {
     Releasing,
     /// PUBREL sent; awaiting PUBCOMP.
     Released,
-    /// PUBACK received for a command, whose receipt is not yet durable. A cursor lists it as `Sent`.
+    /// PUBACK or PUBREC received for a command, whose receipt is not yet durable. A cursor lists it as `Sent`.
     Confirming,
+    /// PUBREC received, but an earlier QoS 2 command is `Confirming`, and PUBRELs keep their order [MQTT-4.6.0-4]. A cursor
+    /// lists it as `Sent`.
+    Received,
 }
 
 /// One message in flight.
@@ -40,7 +43,7 @@ pub(crate) struct Inflight {
     pub retain: bool,
     pub sub_ids: SmallVec<u32, 1>,
     pub stage: Stage,
-    /// It was sent as a command. This spares every other PUBACK a look at the body.
+    /// It was sent as a command. This spares every other acknowledgement a look at the body.
     pub is_command: bool,
     /// Sent on the current connection.
     pub sent: bool,
@@ -61,9 +64,7 @@ impl Inflight {
         // A group's delivery is restored as a live one with a position.
         let is_of_group =
             matches!(self.source, Source::Group { .. }) || self.source == Source::Live && self.pos.is_some();
-        self.qos == QoS::AtLeastOnce
-            && !is_of_group
-            && self.message.as_ref().is_none_or(|message| origin::is_command(message.stored_props()))
+        !is_of_group && self.message.as_ref().is_none_or(|message| origin::is_command(message.stored_props()))
     }
 }
 
@@ -168,6 +169,13 @@ impl DeliveryWindow {
     pub fn is_reserving(&self, topic: &str) -> bool {
         let reserving = self.inflight.iter().filter(|entry| entry.stage == Stage::Reserving);
         reserving.filter_map(|entry| entry.message.as_ref()).any(|message| message.topic() == topic)
+    }
+
+    /// Whether the QoS 2 message before the entry at `index` waits for a receipt: its own, or that of an earlier command.
+    #[inline]
+    pub fn follows_unconfirmed(&self, index: usize) -> bool {
+        let previous = self.inflight().range(..index).rfind(|entry| entry.qos == QoS::ExactlyOnce);
+        previous.is_some_and(|entry| matches!(entry.stage, Stage::Confirming | Stage::Received))
     }
 
     /// Records that the connection has ended.

@@ -274,7 +274,7 @@ impl Shard {
         };
         if !publish.props.is_empty() {
             publish.props.forwardable(props);
-            if publish.qos == QoS::AtLeastOnce
+            if publish.qos > QoS::AtMostOnce
                 && self.cx.policies.of(mount.tenant()).receipts
                 && crate::receipt::requested_id(&publish.props).is_some()
             {

@@ -49,7 +49,7 @@ impl World {
                 let sent = &self.tracker.publications[uid as usize];
                 let is_same =
                     |got: &Delivery| got.uid.map_or(sent.clear && got.topic == sent.topic, |own| own == uid);
-                if !self.deliveries_at_qos_1().any(|got| got.client == client && is_same(got)) {
+                if !self.deliveries_above_qos_0().any(|got| got.client == client && is_same(got)) {
                     return Err("never received");
                 }
                 self.confirmed.insert((client, uid));
@@ -66,24 +66,24 @@ impl World {
 
     fn is_command(&self, uid: Uid) -> bool {
         self.tracker.publications.get(uid as usize).is_some_and(|sent| {
-            sent.tenant == 0 && sent.qos == 1 && !sent.will && self.tracker.clients[sent.client].v5
+            sent.tenant == 0 && sent.qos > 0 && !sent.will && self.tracker.clients[sent.client].v5
         })
     }
 
     /// The newest comes first.
-    fn deliveries_at_qos_1(&self) -> impl Iterator<Item = &Delivery> {
+    fn deliveries_above_qos_0(&self) -> impl Iterator<Item = &Delivery> {
         self.facts.iter().rev().filter_map(|(_, fact)| match fact {
-            Fact::Delivered(delivery) if delivery.qos == 1 => Some(delivery),
+            Fact::Delivered(delivery) if delivery.qos > 0 => Some(delivery),
             _ => None,
         })
     }
 
-    /// The PUBACKs of an earlier connection may have been lost, and the deliveries of groups have no receipts.
+    /// The acknowledgements of an earlier connection may have been lost, and the deliveries of groups have no receipts.
     pub(super) fn check_commands_are_confirmed(&mut self) {
         if !has_receipts(&self.tracker.clients) {
             return;
         }
-        let unconfirmed = self.deliveries_at_qos_1().find(|got| {
+        let unconfirmed = self.deliveries_above_qos_0().find(|got| {
             got.uid.is_some_and(|uid| self.is_command(uid) && !self.confirmed.contains(&(got.client, uid)))
                 && self.clients[got.client].wire.as_ref().is_some_and(|wire| wire.link == got.link)
                 && self.tracker.worker_filters(got.client).is_empty()

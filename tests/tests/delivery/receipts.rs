@@ -67,6 +67,30 @@ fn each_outcome_of_a_command_has_a_receipt() {
 }
 
 #[test]
+fn a_qos_2_command_has_a_receipt_from_subscribers_at_qos_1_and_2() {
+    for broker in node_and_cluster("") {
+        sh(&broker, "mast tenant set default --receipts on");
+        let mut backend = subscriber(&broker, "backend", "$receipts/#");
+        let mut sender = broker.client("sender");
+        let devices = [
+            ("lowered", Connect::v5("lowered").persistent(), 1),
+            ("persistent", Connect::v5("persistent").persistent(), 2),
+            ("clean", Connect::v5("clean"), 2),
+        ];
+        for (name, connect, qos) in devices {
+            let mut device = connect.open(&broker);
+            assert_eq!(device.subscribe(name, qos), qos);
+            let props = [Property::UserProperty("mast-receipt", "1")];
+            let command = Out { topic: name, payload: b"open", qos: 2, props: &props, ..Out::default() };
+            assert!(sender.publish_out(&command) < 0x80);
+            assert_eq!(device.message().qos, qos);
+            assert_eq!(next_receipt(&mut backend), format!("$receipts/{name} delivered 1"));
+        }
+        backend.assert_quiet();
+    }
+}
+
+#[test]
 fn receipts_and_unconfirmed_commands_survive_a_crash_and_are_erased_with_their_device() {
     let mut broker = Broker::with("");
     sh(&broker, "mast tenant set default --receipts on");

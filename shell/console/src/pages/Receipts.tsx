@@ -8,7 +8,7 @@ import { RecentMessages } from "./topics/RecentMessages";
 export const RECEIPTS_TEXT = {
   label: "Publish receipts",
   description:
-    "For a QoS 1 message with the User Property mast-receipt, the broker publishes each receiver's outcome at $receipts/CLIENT_ID.",
+    "For a QoS 1 or 2 message with the User Property mast-receipt, the broker publishes each receiver's outcome at $receipts/CLIENT_ID.",
 };
 
 export function Receipts() {
