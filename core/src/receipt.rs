@@ -27,6 +27,11 @@ pub(crate) enum Status {
 impl Status {
     pub const ALL: [Status; 4] = [Status::Delivered, Status::Rejected, Status::Expired, Status::Dropped];
 
+    /// Whether the receiver has acknowledged the command.
+    pub const fn is_acknowledged(self) -> bool {
+        matches!(self, Status::Delivered | Status::Rejected)
+    }
+
     pub const fn as_str(self) -> &'static str {
         match self {
             Status::Delivered => "delivered",

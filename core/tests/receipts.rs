@@ -267,15 +267,45 @@ fn a_crash_before_the_receipt_is_stored_repeats_a_qos_2_command_with_its_packet_
 }
 
 #[test]
-fn a_receipt_without_room_is_counted_and_frees_the_window() {
+fn a_receipt_without_room_frees_the_window_and_is_stored_later() {
     let mut fixture = Fixture::new();
     fixture.node.connect_props = vec![0x21, 0, 1];
-    let device = fixture.device("device", 100);
+    let device = fixture.device("device", 0);
     fixture.command("1");
     fixture.command("2");
     fixture.node.message_refusal = Some(Refusal::Full);
     assert_eq!(fixture.node.messages(device).len(), 2);
-    assert_eq!(fixture.lost_receipts(), 2);
+    fixture.node.drop_socket(device);
+    fixture.node.advance_ms(2500);
+    assert_eq!(fixture.node.messages(fixture.backend).len(), 2, "a connected reader gets one copy of each");
+    assert_eq!(fixture.node.shards[0].receipt_counts()[0], ("delivered", 0));
+
+    fixture.node.message_refusal = None;
+    fixture.node.advance_ms(2500);
+    assert_eq!(fixture.receipts(), ["1", "2"].map(|id| receipt("device", "delivered", id)));
+    assert_eq!(fixture.lost_receipts(), 0);
+}
+
+#[test]
+fn a_receipt_that_waits_for_room_is_erased_with_its_device() {
+    let mut fixture = Fixture::new();
+    let devices = ["erased", "kept"].map(|client_id| fixture.device(client_id, 0));
+    fixture.command("1");
+    fixture.node.drop_socket(fixture.backend);
+    fixture.node.message_refusal = Some(Refusal::Full);
+    for device in devices {
+        assert_eq!(fixture.acknowledge(device, 0), 1);
+    }
+    let mut erasing = policy(true);
+    erasing.add_erasure(Erasure::new(Some("erased"), None, Boundary::Number(1)));
+    erasing.erasure_number = 1;
+    fixture.node.set_policy(erasing);
+    fixture.node.set_policy(policy(true));
+
+    fixture.node.message_refusal = None;
+    fixture.node.advance_ms(2500);
+    fixture.backend = fixture.node.connect(Version::V5, "backend", 1000);
+    assert_eq!(fixture.receipts(), [receipt("kept", "delivered", "1")]);
 }
 
 #[test]

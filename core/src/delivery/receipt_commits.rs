@@ -1,11 +1,14 @@
 //! Stores [receipts](crate::receipt).
 //!
 //! An acknowledged command stays in its session's window until its receipt is stored. After a crash, the client therefore
-//! receives and acknowledges it again, and no other state is needed. The window also bounds these receipts. Those of
-//! expired and dropped commands get one attempt, and share [`MAX_UNHELD`].
+//! receives and acknowledges it again, and no other state is needed. The window also bounds these receipts.
+//!
+//! All other receipts share a *reserve* of [`MAX_UNHELD`] places in memory. A receipt that a full store refuses moves there
+//! from the window, and waits for room. Those of expired and dropped commands get one attempt.
 
 use crate::context::Context;
 use crate::delivery::qos;
+use crate::erasure::{Erasure, erase};
 use crate::ids::TenantId;
 use crate::message::QoS;
 use crate::pending::ops::Op;
@@ -21,11 +24,11 @@ use alloc::collections::BTreeMap;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 
-/// A shard's unfinished commits of receipts that no window holds. A tenant may use as many as it leaves free.
+/// The most receipts of a shard that no window holds. A tenant may use as many as it leaves free.
 const MAX_UNHELD: u32 = 32_768;
 const RETRY_MS: u64 = 1000;
-/// The commits that are repeated at a time.
-const MAX_RETRIES: usize = 4096;
+/// The commits that are repeated at a time. A store can stay full for days, so they are few, and each success starts another.
+const MAX_RETRIES: usize = 256;
 
 /// A shard's receipts on their way to the store.
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -67,10 +70,7 @@ impl Receipts {
         if receipt.packet_id.is_none() && !self.reserve(receipt.message.tenant) {
             return count_lost(cx, &receipt);
         }
-        let message = Arc::clone(&receipt.message);
-        let append = Append { message, partition: EMBEDDED, log: true, retain: false, spill: None };
-        let durability = cx.durability();
-        cx.commit(Op::Receipt(receipt), alloc::vec![Write::Append(append)], durability);
+        commit(cx, receipt);
     }
 
     /// Handles the result of [`Op::Receipt`].
@@ -82,36 +82,89 @@ impl Receipts {
         result: &CommitResult,
     ) {
         let tenant = receipt.message.tenant;
-        if receipt.packet_id.is_none() {
-            self.release(tenant);
-        }
         match result {
-            CommitResult::Done { .. } => self.stored[receipt.status as usize] += 1,
-            CommitResult::Refused(Refusal::Unavailable) | CommitResult::Unknown
-                if receipt.packet_id.is_some() =>
-            {
-                self.retries.push(tenant, receipt);
-                return cx.arm_once(Timer::Receipts, RETRY_MS);
+            CommitResult::Done { .. } => {
+                self.stored[receipt.status as usize] += 1;
+                self.finish(cx, persistence, &receipt);
+                if self.retries.has(tenant) {
+                    self.retry_next(cx, persistence);
+                }
             }
-            // A tenant without room must not wait for it, because finishing its deliveries is how it makes room.
-            CommitResult::Refused(_) | CommitResult::Unknown => count_lost(cx, &receipt),
+            // The command must not wait for room, because finishing its deliveries is how a tenant makes room.
+            CommitResult::Refused(Refusal::Full) if receipt.packet_id.is_some() => {
+                self.finish(cx, persistence, &receipt);
+                if self.reserve(tenant) {
+                    self.retry_later(cx, Receipt { packet_id: None, ..receipt });
+                } else {
+                    count_lost(cx, &receipt);
+                }
+            }
+            CommitResult::Refused(Refusal::Full | Refusal::Unavailable) | CommitResult::Unknown
+                if receipt.status.is_acknowledged() =>
+            {
+                self.retry_later(cx, receipt);
+            }
+            CommitResult::Refused(_) | CommitResult::Unknown => {
+                count_lost(cx, &receipt);
+                self.finish(cx, persistence, &receipt);
+            }
         }
-        finish_command(cx, persistence, &receipt);
+    }
+
+    /// Frees a receipt's place in its session's window or in the reserve.
+    fn finish(&mut self, cx: &mut Context, persistence: &mut Persistence, receipt: &Receipt) {
+        match receipt.packet_id {
+            Some(packet_id) => finish_command(cx, persistence, receipt, packet_id),
+            None => self.release(receipt.message.tenant),
+        }
+    }
+
+    fn retry_later(&mut self, cx: &mut Context, receipt: Receipt) {
+        self.retries.push(receipt.message.tenant, receipt);
+        cx.arm_once(Timer::Receipts, RETRY_MS);
     }
 
     /// Handles [`Timer::Receipts`].
     pub fn retry(&mut self, cx: &mut Context, persistence: &mut Persistence) {
         for _ in 0..MAX_RETRIES {
-            let Some(receipt) = self.retries.pop() else { return };
-            if cx.clients.session(receipt.session).is_none() || cx.policies.is_erased(&receipt.message) {
+            self.retry_next(cx, persistence);
+        }
+        if !self.retries.is_empty() {
+            cx.arm_once(Timer::Receipts, RETRY_MS);
+        }
+    }
+
+    /// Repeats the commit of the next waiting receipt that is still wanted, if there is one.
+    fn retry_next(&mut self, cx: &mut Context, persistence: &mut Persistence) {
+        while let Some(receipt) = self.retries.pop() {
+            // Only its session's window bounds a receipt that is not in the reserve.
+            let is_unbounded = receipt.packet_id.is_some() && cx.clients.session(receipt.session).is_none();
+            if cx.serves(receipt.message.tenant) {
+                if !is_unbounded && !cx.policies.is_erased(&receipt.message) {
+                    return commit(cx, receipt);
+                }
                 count_lost(cx, &receipt);
-                finish_command(cx, persistence, &receipt);
-            } else {
-                self.store(cx, receipt);
+            }
+            self.finish(cx, persistence, &receipt);
+        }
+    }
+
+    /// Blanks the waiting receipts that an erasure covers, because it can end before their next attempt.
+    pub fn erase(&mut self, changed: &BTreeMap<TenantId, Vec<Erasure>>) {
+        for (tenant, erasures) in changed {
+            for mut receipt in self.retries.take(*tenant) {
+                erase(erasures, &mut receipt.message);
+                self.retries.push(*tenant, receipt);
             }
         }
-        cx.arm_once(Timer::Receipts, RETRY_MS);
     }
+}
+
+fn commit(cx: &mut Context, receipt: Receipt) {
+    let message = Arc::clone(&receipt.message);
+    let append = Append { message, partition: EMBEDDED, log: true, retain: false, spill: None };
+    let durability = cx.durability();
+    cx.commit(Op::Receipt(receipt), alloc::vec![Write::Append(append)], durability);
 }
 
 /// Counts a receipt that is not stored. The statistics do not name its client, which may have been erased.
@@ -122,8 +175,7 @@ fn count_lost(cx: &mut Context, receipt: &Receipt) {
 }
 
 /// Continues the delivery of the command that has waited for a receipt.
-fn finish_command(cx: &mut Context, persistence: &mut Persistence, receipt: &Receipt) {
-    let Some(packet_id) = receipt.packet_id else { return };
+fn finish_command(cx: &mut Context, persistence: &mut Persistence, receipt: &Receipt, packet_id: u16) {
     qos::finish_confirmed(cx, receipt.session, packet_id, receipt.status);
     let Some(session) = cx.clients.session(receipt.session) else { return };
     if session.conn().is_none() && session.outlives_connection() {

@@ -121,6 +121,10 @@ impl Shard {
                 self.presence_stored(session, is_online, has_record, &result)
             }
             Op::Receipt(receipt) => {
+                // Only the first refusal finds the command in flight.
+                if is_full && receipt.packet_id.is_some() {
+                    unstored::route(self, &receipt.message);
+                }
                 self.receipts.commit_done(&mut self.cx, &mut self.persistence, receipt, &result)
             }
             Op::End { mut fallback, .. } if fallback.applies_to(&result) => {

@@ -30,5 +30,6 @@ pub(super) fn follow_policies(shard: &mut Shard, former: &TenantPolicies, tenant
         delayed::erase(shard, id, erasures);
     }
     shard.groups.erase(&changed);
+    shard.receipts.erase(&changed);
     permissions::refresh_tenants(&mut shard.cx, |tenant| changed.contains_key(&tenant));
 }

@@ -91,6 +91,32 @@ fn a_qos_2_command_has_a_receipt_from_subscribers_at_qos_1_and_2() {
 }
 
 #[test]
+fn a_command_that_is_acknowledged_while_the_store_is_full_has_a_receipt() {
+    let broker = Broker::with(
+        "[store]\nsegment_size = '1MiB'\nmax_bytes = '16MiB'\nmin_age = '0s'\ncheckpoint_interval = '500ms'\n",
+    );
+    sh(&broker, "mast tenant set default --receipts on");
+    subscribe_and_leave(&broker, "backend", "$receipts/#");
+    subscribe_and_leave(&broker, "hoarder", "data");
+    let mut watcher = broker.client("watcher");
+    watcher.subscribe("$receipts/#", 1);
+    let mut door = subscriber(&broker, "door", "cmd");
+    let mut sender = broker.client("sender");
+    send_command(&mut sender, "cmd", "1", 600);
+    let received = door.expect_publish();
+    broker.until("a full store", || sender.publish("data", [0; 50_000], 1) == 0x97);
+
+    door.acknowledge(&received);
+    assert_eq!(next_receipt(&mut watcher), "$receipts/door delivered 1");
+
+    // A clean start discards the backlog.
+    broker.client("hoarder").disconnect();
+    broker.until("a stored receipt", || broker.metric_sum("mast_receipts_total") == 1.0);
+    let mut backend = Connect::v5("backend").persistent().open(&broker);
+    assert_eq!(next_receipt(&mut backend), "$receipts/door delivered 1");
+}
+
+#[test]
 fn receipts_and_unconfirmed_commands_survive_a_crash_and_are_erased_with_their_device() {
     let mut broker = Broker::with("");
     sh(&broker, "mast tenant set default --receipts on");
