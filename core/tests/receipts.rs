@@ -246,6 +246,24 @@ fn pubrels_wait_in_order_for_the_receipt_of_a_qos_2_command() {
 }
 
 #[test]
+fn a_pubrel_waits_for_an_earlier_command_even_if_a_message_between_them_is_unacknowledged() {
+    let mut fixture = Fixture::new();
+    let device = fixture.node.connect(Version::V5, "device", 0);
+    fixture.node.subscribe(device, "cmd", 2);
+    send_qos_2_command(&mut fixture, "1");
+    send_qos_2_command(&mut fixture, "2");
+    fixture.node.publish(fixture.backend, "cmd", b"plain", 2);
+    assert_eq!(fixture.node.take(device).len(), 3);
+
+    fixture.node.message_refusal = Some(Refusal::Unavailable);
+    fixture.node.send(device, &[0x50, 2, 0, 1, 0x50, 2, 0, 3]);
+    assert!(fixture.node.take(device).is_empty());
+    fixture.node.message_refusal = None;
+    fixture.node.advance_ms(2500);
+    assert_eq!(fixture.node.take(device), [pubrel(1), pubrel(3)]);
+}
+
+#[test]
 fn a_crash_before_the_receipt_is_stored_repeats_a_qos_2_command_with_its_packet_id() {
     let mut fixture = Fixture::new();
     let device = fixture.node.connect(Version::V5, "device", 100);

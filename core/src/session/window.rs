@@ -171,11 +171,11 @@ impl DeliveryWindow {
         reserving.filter_map(|entry| entry.message.as_ref()).any(|message| message.topic() == topic)
     }
 
-    /// Whether the QoS 2 message before the entry at `index` waits for a receipt: its own, or that of an earlier command.
+    /// Whether a QoS 2 command before the entry at `index` waits for its receipt.
     #[inline]
     pub fn follows_unconfirmed(&self, index: usize) -> bool {
-        let previous = self.inflight().range(..index).rfind(|entry| entry.qos == QoS::ExactlyOnce);
-        previous.is_some_and(|entry| matches!(entry.stage, Stage::Confirming | Stage::Received))
+        let mut earlier = self.inflight().range(..index);
+        earlier.any(|entry| entry.qos == QoS::ExactlyOnce && entry.stage == Stage::Confirming)
     }
 
     /// Records that the connection has ended.
