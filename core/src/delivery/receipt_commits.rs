@@ -86,9 +86,8 @@ impl Receipts {
             CommitResult::Done { .. } => {
                 self.stored[receipt.status as usize] += 1;
                 self.finish(cx, persistence, &receipt);
-                if self.retries.has(tenant) {
-                    self.retry_next(cx, persistence);
-                }
+                // Only this tenant is known to have room.
+                self.retry_next(cx, persistence, |retries| retries.pop_of(tenant));
             }
             // The command must not wait for room, because finishing its deliveries is how a tenant makes room.
             CommitResult::Refused(Refusal::Full) if receipt.packet_id.is_some() => {
@@ -127,16 +126,21 @@ impl Receipts {
     /// Handles [`Timer::Receipts`].
     pub fn retry(&mut self, cx: &mut Context, persistence: &mut Persistence) {
         for _ in 0..MAX_RETRIES {
-            self.retry_next(cx, persistence);
+            self.retry_next(cx, persistence, TenantTurns::pop);
         }
         if !self.retries.is_empty() {
             cx.arm_once(Timer::Receipts, RETRY_MS);
         }
     }
 
-    /// Repeats the commit of the next waiting receipt that is still wanted, if there is one.
-    fn retry_next(&mut self, cx: &mut Context, persistence: &mut Persistence) {
-        while let Some(receipt) = self.retries.pop() {
+    /// Repeats the commit of the first receipt from `pop` that is still wanted, if there is one.
+    fn retry_next(
+        &mut self,
+        cx: &mut Context,
+        persistence: &mut Persistence,
+        pop: impl Fn(&mut TenantTurns<Receipt>) -> Option<Receipt>,
+    ) {
+        while let Some(receipt) = pop(&mut self.retries) {
             // Only its session's window bounds a receipt that is not in the reserve.
             let is_unbounded = receipt.packet_id.is_some() && cx.clients.session(receipt.session).is_none();
             if cx.serves(receipt.message.tenant) {

@@ -67,12 +67,18 @@ impl<T> TenantTurns<T> {
         let (tenant, _) =
             self.queues.range(TenantId(self.next)..).next().or(self.queues.first_key_value())?;
         let tenant = *tenant;
+        self.next = tenant.0.wrapping_add(1);
+        self.pop_of(tenant)
+    }
+
+    /// The oldest item of a tenant, which keeps its turn.
+    pub fn pop_of(&mut self, tenant: TenantId) -> Option<T> {
         let queue = self.queues.get_mut(&tenant)?;
         let item = queue.pop_front()?;
         if queue.is_empty() {
             self.queues.remove(&tenant);
         }
-        (self.next, self.len) = (tenant.0.wrapping_add(1), self.len - 1);
+        self.len -= 1;
         Some(item)
     }
 
