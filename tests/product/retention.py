@@ -64,7 +64,7 @@ class Log:
         self.size += size
 
     def beyond_common_size(self, limit: float, queues: list[Queue]) -> list[tuple[str | None, list]]:
-        """A single node shortens its largest queues to one size. Their consumers lose all before the cut."""
+        """A single node shortens its largest queues to one size. Each loses only its own oldest messages."""
         sizes = [[size * (not each or queue.holds(each.topic)) for size, each in self.entries] for queue in queues]
         level = common_size([sum(own) for own in sizes], limit * TRIMMED_PERCENT // 100)
         losses = []
@@ -75,7 +75,7 @@ class Log:
                 if excess <= 0:
                     break
                 excess -= size
-                if message:
+                if message and queue.holds(message.topic):
                     taken.append(message)
             losses.append((queue.consumer, taken))
         return losses

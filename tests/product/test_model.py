@@ -171,6 +171,15 @@ class Limits(Case):
         self.assertTrue(self.tenant.account_of("d2").unexplained())
         self.assert_needs(burst[-94], burst[-93:])
 
+    def test_a_log_above_its_limit_spares_the_small_queue_of_a_session_with_a_large_one(self):
+        self.subscribe()
+        self.tenant.limits["log_bytes"] = 10_000
+        self.tenant.sessions["d1"].filters["cmd"] = 1
+        command = Message(0, "cmd", "." * 97, 1, "p", False, 0)
+        self.tenant.publish(command)
+        burst = self.publish(200, size=100)
+        self.assert_needs(command, burst[-94:])
+
 
 class Ages(Case):
     def test_the_maximum_age_spares_a_younger_message(self):

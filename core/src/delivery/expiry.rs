@@ -135,9 +135,13 @@ impl ExpirySweep {
         result: ReadResult,
     ) {
         let now = cx.clients.now.wall;
+        let page = result.into_page();
+        // A loss after the new position would be counted twice. A read of one message reports only the loss before it.
+        let needs_single_read =
+            !cx.is_clustered() && page.as_ref().is_some_and(|page| may_have_loss_after_front(page, now));
         let offline = cx.clients.session(id).filter(|s| s.epoch() == epoch && s.conn().is_none());
-        let again = match (offline, result.into_page()) {
-            (Some(_), Some(page)) => self.skip_expired(cx, persistence, id, &page),
+        let again = match (offline, page) {
+            (Some(_), Some(page)) => needs_single_read || self.skip_expired(cx, persistence, id, &page),
             (Some(session), _) => {
                 self.schedule(session.tenant(), now);
                 false
@@ -145,7 +149,7 @@ impl ExpirySweep {
             (None, _) => false,
         };
         self.finish(again);
-        self.read_backlog_front(cx, again);
+        self.read_backlog_front(cx, again && !needs_single_read);
     }
 
     /// Advances the session past the expired messages at the start of `page`. Returns true if more may follow.
@@ -166,9 +170,6 @@ impl ExpirySweep {
         let has_gap = if clustered { page.trimmed > 0 } else { page.may_have_lost_after(after) };
         if has_gap || !page.lost.is_empty() || cx.clients.session(id).is_some_and(|s| s.feed().is_reading()) {
             return false;
-        }
-        if page.upto.get(EMBEDDED) > after {
-            cx.clients.dropped_of(id, Role::Receiver, Drop::LogTrimmed, &Lost::unseen(page.trimmed, None));
         }
         let expired = page.entries.iter().take_while(|entry| entry.message.is_expired(now)).count();
         for entry in &page.entries[..expired] {
@@ -201,6 +202,9 @@ impl ExpirySweep {
         for entry in &page.entries[expired..] {
             upto.lower(entry.seq.partition(), Seq(entry.seq.0 - 1));
         }
+        if upto.get(EMBEDDED) > after {
+            cx.clients.dropped_of(id, Role::Receiver, Drop::LogTrimmed, &Lost::unseen(page.trimmed, None));
+        }
         let Some(session) = cx.clients.live_session(id) else { return false };
         session.feed_mut().skip_to(&upto);
         // Store the new position if messages expired. A single node stores any advance, because it trims its log by this position.
@@ -210,6 +214,12 @@ impl ExpirySweep {
         }
         (expired > 0 || page.trimmed > 0) && front.is_none()
     }
+}
+
+/// Whether a single node's page may count trimmed messages that follow its first unexpired one.
+fn may_have_loss_after_front(page: &LogPage, now: Wall) -> bool {
+    let end = page.upto.get(EMBEDDED);
+    page.trimmed > 0 && page.entries.iter().any(|entry| entry.seq < end && !entry.message.is_expired(now))
 }
 
 /// Whether a session is offline and may have messages in the log.

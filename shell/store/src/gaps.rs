@@ -3,6 +3,7 @@
 use crate::reader::select_for;
 use crate::shared::{Event, Shared};
 use mast_core::ids::ShardIx;
+use mast_core::origin::is_history_only;
 use mast_core::store::notice::StoreNotice;
 use mast_core::store::port::Refusal;
 use mast_core::store::position::{Partition, Seq};
@@ -53,23 +54,35 @@ pub(super) fn trimmed_backlog(shared: &Shared, read: &LogRead, upto: u64) -> Res
     Ok((count_all(BacklogScope::All, shared, read, cut)?.0, Seq(cut)))
 }
 
-/// Adds the size of the gap before a page. The page stays as it is if there is no gap, or nothing is known of it.
+/// Adds the number of messages that a page has skipped, and ends it at the reader's last cut or trim mark. The page stays as it
+/// is if it has skipped none, or nothing is known of them. `read` must include expired messages.
 pub(super) fn add_gap(
     shared: &Shared,
     read: &LogRead,
     scope: BacklogScope,
     announced: u64,
-    page: LogPage,
+    mut page: LogPage,
 ) -> Result<LogPage, Refusal> {
     let end = match page.uncounted_upto {
-        Some(end) if end > read.after_seq() => end.0.min(announced),
+        Some(end) if end > read.after_seq() => end.min(Seq(announced)).min(page.upto.get(Partition(0))),
         _ => return Ok(page),
     };
-    Ok(match count_all(scope, shared, read, end)? {
+    let (total, is_complete) = count_all(scope, shared, read, end.0)?;
+    // The page has messages up to `end` if their queue has no cut there, or if a trim has overtaken the read.
+    let entries = page.entries.partition_point(|entry| entry.seq <= end);
+    let damaged = page.lost.partition_point(|seq| *seq <= end);
+    let in_scope = page.entries[..entries]
+        .iter()
+        .filter(|entry| scope.includes_history_only() || !is_history_only(entry.message.stored_props()))
+        .count();
+    Ok(match (total.saturating_sub((in_scope + damaged) as u64), is_complete) {
         (0, false) => page,
         (0, true) => LogPage { uncounted_upto: None, ..page },
-        // The trim may have overtaken the read, so the page's messages are left to the next one.
-        (trimmed, _) => LogPage { upto: Seq(end).into(), trimmed, ..LogPage::default() },
+        (trimmed, _) => {
+            page.entries.truncate(entries);
+            page.lost.truncate(damaged);
+            LogPage { upto: end.into(), trimmed, uncounted_upto: None, ..page }
+        }
     })
 }
 

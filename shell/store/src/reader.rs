@@ -76,7 +76,7 @@ pub fn serve(shared: &Shared, request: ReadRequest) {
 }
 
 /// Calls `take` for each message up to `upto` that `read` selects. Returns the sequence at which `take` stopped, or
-/// `None` if it reached the end. `floor` replaces the reader's trim mark.
+/// `None` if it reached the end. `floor` replaces the tenant's trim mark and the cuts of the reader's queues.
 pub(super) fn select(
     shared: &Shared,
     read: &LogRead,
@@ -110,9 +110,6 @@ pub(super) fn select_for(
         from = wanted.resolve(&*lock_index()?, read, i, STEPS_PER_LOCK as usize);
     }
     let mut after = read.after_seq().0;
-    if floor.is_none() {
-        after = after.max(lock_index()?.tenants.get(slot).mark_for(read));
-    }
     loop {
         let index = lock_index()?;
         let mut on_pick = |seq: u64, place: &super::index::blocks::Place| {
@@ -224,16 +221,13 @@ fn bound_backlog(
     announced: u64,
     measurement: Measurement,
 ) -> Result<Option<Measured>, Refusal> {
-    let trimmed = || {
+    let marks = || {
         let index = shared.index();
-        index
-            .tenants
-            .slot_of(read.tenant)
-            .map(|slot| index.tenants.get(slot).mark_for(read).max(read.after_seq().0))
+        index.tenants.slot_of(read.tenant).map(|slot| index.tenants.get(slot).marks_for(read))
     };
     let scope = measurement.scope(reader);
     let (max_count, max_bytes) = measurement.limits();
-    let before = trimmed();
+    let before = marks();
     // Two passes, so that memory does not grow with the backlog. The first counts messages (`left`) and bytes
     // (`total`). The second subtracts the oldest ones until the rest fits; `floor` is the last sequence that it drops.
     let mut left = 0u64;
@@ -255,7 +249,7 @@ fn bound_backlog(
             is_over(left, total) && left > 0
         })?;
         // Trimming between the passes would move the cut beyond what the limit requires.
-        if trimmed() != before {
+        if marks() != before {
             return Ok(None);
         }
     }

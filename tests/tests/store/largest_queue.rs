@@ -69,6 +69,54 @@ fn an_offline_session_loses_only_its_own_messages_even_if_it_shares_those_of_a_s
 }
 
 #[test]
+fn a_session_keeps_the_messages_of_its_other_filters_and_counts_each_loss_once() {
+    const READINGS_PER_COMMAND: usize = READINGS / COMMANDS;
+    let mut broker = start();
+    subscribe_and_leave(&broker, "device", "data/#");
+    let mut writer = broker.client("writer");
+    for command in 0..COMMANDS {
+        publish_many(&mut writer, READINGS_PER_COMMAND, |n, id| {
+            publish("data/0", id, &format!("{:01000}", command * READINGS_PER_COMMAND + n))
+        });
+        assert_eq!(writer.publish("cmd", "command", 1), 0);
+    }
+    writer.disconnect();
+    let api = Api::bootstrap(&broker);
+    broker.until("the limit", || logged_bytes(&api) <= LIMIT);
+    // An offline session counts only the loss before its oldest message.
+    let counted_offline = READINGS_PER_COMMAND as f64;
+    broker.until("a count while it is offline", || broker.dropped("log_trimmed") == counted_offline);
+    broker.restart();
+
+    let mut device = resume(&broker, "device");
+    let (mut commands, mut readings) = (0, Vec::new());
+    while readings.last() != Some(&(READINGS - 1)) {
+        match device.message().text().parse::<usize>() {
+            Ok(number) => readings.push(number),
+            Err(_) => commands += 1,
+        }
+    }
+    assert_eq!(commands, COMMANDS - 1);
+    assert_eq!(device.message().text(), "command");
+    let lost = READINGS - readings.len();
+    assert!(readings.len() >= 900 && readings.iter().copied().eq(lost..READINGS), "{readings:?}");
+    let uncounted = lost as f64 - counted_offline;
+    broker.until("the count", || broker.dropped("log_trimmed") >= uncounted);
+    assert_eq!(broker.dropped("log_trimmed"), uncounted);
+}
+
+#[test]
+fn a_session_receives_a_message_that_the_smaller_of_its_overlapping_filters_keeps() {
+    let broker = start();
+    subscribe_and_leave(&broker, "device", "#");
+    overfill(&broker);
+    let mut device = resume(&broker, "device");
+    for number in 0..COMMANDS {
+        assert_eq!(device.message().text(), number.to_string());
+    }
+}
+
+#[test]
 fn a_group_loses_only_its_own_messages() {
     let broker = start();
     subscribe_and_leave(&broker, "hoarder", "$share/g/data/#");

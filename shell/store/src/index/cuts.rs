@@ -1,7 +1,7 @@
 //! The *cuts* of a tenant's queues: trim marks that apply only to the readers of one queue. See `largest_queues/mod.rs`.
 //!
-//! A reader skips and counts all of its messages up to the latest cut of its queues, even those that stay in the log for
-//! another queue. Its loss therefore has the same form as after a trim of the whole tenant.
+//! A reader skips and counts a queue's messages up to its cut, even those that stay in the log for other readers. It still
+//! receives the earlier messages of its other queues, so a page can have both messages and a loss (`gaps.rs`).
 
 use super::Index;
 use super::evicted::name_of_reader;
@@ -43,6 +43,11 @@ impl Cuts {
         self.by_queue.get(queue).copied().unwrap_or(0)
     }
 
+    /// The cut of the messages that were stored for one reader; 0 if they have none.
+    pub fn of_reader(&self, reader: SessionUid) -> u64 {
+        if self.is_empty() { 0 } else { self.of(&name_of_reader(reader)) }
+    }
+
     pub fn set(&mut self, queue: &str, cut: u64) {
         debug_assert!(cut >= self.of(queue), "a cut only rises");
         self.by_queue.insert(queue.into(), cut);
@@ -66,18 +71,27 @@ impl Cuts {
 }
 
 impl Tenant {
-    /// A reader's trim mark: the sequence up to which its messages count as deleted.
+    /// The sequence after which a reader has lost no message.
     pub(crate) fn mark_for(&self, read: &LogRead) -> u64 {
         if self.cuts.is_empty() {
             return self.trimmed;
         }
+        self.cuts_for(read).fold(self.trimmed, u64::max)
+    }
+
+    /// The cuts and the trim mark that apply to a read. They change whenever a limit takes messages from it.
+    pub(crate) fn marks_for(&self, read: &LogRead) -> Vec<u64> {
+        let floor = self.trimmed.max(read.after_seq().0);
+        self.cuts_for(read).filter(|cut| *cut > floor).chain([floor]).collect()
+    }
+
+    fn cuts_for(&self, read: &LogRead) -> impl Iterator<Item = u64> {
         // A subscription that starts after the cut has lost nothing.
-        let of_filters = read.filters.iter().filter_map(|own| {
+        let of_filters = read.filters.iter().filter_map(move |own| {
             let cut = self.cuts.of(&own.filter);
             (cut > own.start.get(Partition(0)).0).then_some(cut)
         });
-        let of_spills = read.spill_of.map(|reader| self.cuts.of(&name_of_reader(reader)));
-        of_filters.chain(of_spills).fold(self.trimmed, u64::max)
+        of_filters.chain(read.spill_of.map(|reader| self.cuts.of_reader(reader)))
     }
 }
 

@@ -38,9 +38,11 @@ pub struct Wanted {
     broad_filters: Vec<(Box<str>, u64)>,
     /// The session whose spilled messages are included.
     spill_of: Option<SessionUid>,
+    /// Its spilled messages up to this sequence are skipped.
+    spill_cut: u64,
     /// Whether to include the spilled messages of all sessions.
     all_spills: bool,
-    /// Replaces the tenant's trim mark, for a read that includes history.
+    /// Replaces the tenant's trim mark and the cuts of its queues, for a read that includes history.
     floor: Option<u64>,
     /// Caches each topic's generation and start sequence during a log scan. The start is `None` if no filter matches.
     start_cache: HashMap<u32, (u32, Option<u64>), FixedState>,
@@ -87,13 +89,14 @@ impl Wanted {
             topics: Vec::new(),
             broad_filters: Vec::new(),
             spill_of: read.spill_of,
+            spill_cut: 0,
             all_spills: false,
             floor: None,
             start_cache: HashMap::with_hasher(FixedState::default()),
         }
     }
 
-    /// Selects the messages after `floor` instead of those after the tenant's trim mark.
+    /// Selects the messages after `floor` instead of those after the tenant's trim mark and the cuts of its queues.
     pub(crate) fn above(self, floor: Option<u64>) -> Wanted {
         Wanted { floor, ..self }
     }
@@ -106,6 +109,7 @@ impl Wanted {
             topics: Vec::new(),
             broad_filters: Vec::new(),
             spill_of: None,
+            spill_cut: 0,
             all_spills: true,
             // A replay's backlog can be in the history of a stream.
             floor: (!index.tenants.get(slot).streams.is_empty()).then_some(0),
@@ -122,9 +126,12 @@ impl Wanted {
     /// Resolves the filters from index `from` on, for about `budget` steps. Returns the index to resume at, or `None`
     /// when done.
     pub fn resolve(&mut self, index: &Index, read: &LogRead, from: usize, budget: usize) -> Option<usize> {
+        let cuts = self.floor.is_none().then_some(&index.tenants.get(self.slot).cuts);
+        self.spill_cut = cuts.zip(self.spill_of).map_or(0, |(cuts, reader)| cuts.of_reader(reader));
         let mut left = budget;
         for (i, filter) in read.filters.iter().enumerate().skip(from) {
-            let start = filter.start.get(Partition(0)).0;
+            let cut = cuts.map_or(0, |cuts| cuts.of(&filter.filter));
+            let start = filter.start.get(Partition(0)).0.max(cut);
             if has_wildcard(&filter.filter) {
                 left = left.saturating_sub(self.resolve_wildcard(index, &filter.filter, start));
             } else if let Some(ix) = index.tenants.find(self.slot, &filter.filter) {
@@ -239,8 +246,8 @@ impl Wanted {
             let topic = index.tenants.topic_at(ix).filter(|t| t.generation == generation)?;
             Some((index.tenants.seqs(topic), start.max(after)))
         });
-        let lists: Vec<(Seqs<'_>, u64)> =
-            lists.chain(self.spills(index).map(|newer| (Seqs { older: None, newer }, after))).collect();
+        let spills = self.spills(index).map(|newer| (Seqs { older: None, newer }, self.spill_cut.max(after)));
+        let lists: Vec<(Seqs<'_>, u64)> = lists.chain(spills).collect();
         let mut heap = BinaryHeap::with_capacity(lists.len());
         for (i, (list, above)) in lists.iter().enumerate() {
             let at = list.first_above(*above);
@@ -287,7 +294,8 @@ impl Wanted {
             };
             at = seq;
             let wanted = if place.spilled {
-                self.spills(index).is_some_and(|list| list.binary_search(&seq).is_ok())
+                seq > self.spill_cut
+                    && self.spills(index).is_some_and(|list| list.binary_search(&seq).is_ok())
             } else {
                 self.start_of(index, place.topic).is_some_and(|start| seq > start)
             };
