@@ -79,6 +79,30 @@ fn device_and_application_backlogs_do_not_evict_each_other_and_every_drop_is_cou
 }
 
 #[test]
+fn a_flooded_filter_costs_a_session_no_message_of_its_other_filters() {
+    let broker = cluster("[tenant_limits]\nlog_bytes = '1MiB'");
+    let mut writer = broker.client("writer");
+    // The application shares all of the device's messages, and devices together need more space than it does.
+    for (client, filter) in [("device", "t/cmd"), ("device", "t/data"), ("app", "t/#"), ("other", "other")] {
+        subscribe_and_leave(&broker, client, filter);
+    }
+    publish_many(&mut writer, 10, |_, id| publish("t/cmd", id, "command"));
+    publish_many(&mut writer, 100, |_, id| publish("other", id, "state"));
+    wait_until_trimmed(&broker);
+    publish_many(&mut writer, 3000, |n, id| publish("t/data", id, &format!("{n:01000}")));
+    wait_until_trimmed(&broker);
+    let mut device = Connect::v5("device").persistent().open(&broker);
+    let (mut commands, mut readings) = (0, Vec::new());
+    while commands < 10 || readings.last() != Some(&2999) {
+        match device.message().text().parse::<u32>() {
+            Ok(number) => readings.push(number),
+            Err(_) => commands += 1,
+        }
+    }
+    assert!(readings.len() < 2000, "{} readings", readings.len());
+}
+
+#[test]
 fn a_shared_group_keeps_its_backlog_across_a_log_trim_after_its_last_persistent_member_leaves() {
     let broker = cluster("");
     subscribe_and_leave(&broker, "worker", "$share/g/t/#");

@@ -109,20 +109,25 @@ impl TenantQueues {
 
     /// Removes chunks until the sum of their `size` is within `budget`.
     ///
-    /// A shared chunk counts for the queue that is least at risk: the smallest one of the client type that needs less. So
-    /// a large queue does not take the messages of a small one with it.
+    /// A shared chunk counts for the queue that is least at risk: one that fits into its share of the budget, or else the
+    /// smallest one of the client type that needs less. So a large queue does not take the messages of a small one with it.
     pub fn shrink(&mut self, budget: u64, size: fn(&LiveChunk) -> u64) -> Vec<LiveChunk> {
-        let (mut of_type, mut of_queue) = ([0; 2], BTreeMap::<&str, u64>::new());
+        let mut of_type = [0_u64; 2];
+        let mut of_queue: [BTreeMap<&str, u64>; 2] = [BTreeMap::new(), BTreeMap::new()];
         for chunk in &self.chunks {
             let mut needed = [0; 2];
             for (entry, application) in &chunk.keys {
                 needed[usize::from(*application)] = size(chunk);
-                *of_queue.entry(&entry.queue).or_default() += size(chunk);
+                *of_queue[usize::from(*application)].entry(&entry.queue).or_default() += size(chunk);
             }
             of_type = [of_type[0] + needed[0], of_type[1] + needed[1]];
         }
+        let allowed = fair_cap(of_type.into_iter(), budget);
+        let shares = of_queue.each_ref().map(|queues| fair_cap(queues.values().copied(), allowed));
         let risk = |(entry, application): &&(IndexEntry, bool)| {
-            (of_type[usize::from(*application)], *application, of_queue[&*entry.queue])
+            let class = usize::from(*application);
+            let bytes = of_queue[class][&*entry.queue];
+            (bytes > shares[class], of_type[class], *application, bytes)
         };
         let mut classes = [Class::new(), Class::new()];
         for (at, chunk) in self.chunks.iter().enumerate() {
@@ -224,6 +229,22 @@ mod tests {
             [0, 1]
         );
         assert_eq!(classes[0]["0"].len(), 2);
+    }
+
+    #[test]
+    fn a_small_queue_keeps_a_chunk_that_it_shares_with_a_large_queue_of_the_smaller_client_type() {
+        let key = |queue: &str, application: bool| {
+            (IndexEntry { queue: queue.to_owned(), bytes: 10_000, ..IndexEntry::default() }, application)
+        };
+        let mut tenant = TenantQueues::default();
+        tenant.push(LiveChunk { keys: vec![key("commands", false), key("all", true)], unwritten: None });
+        tenant.push(LiveChunk { keys: vec![key("other", false)], unwritten: None });
+        for _ in 0..100 {
+            tenant.push(LiveChunk { keys: vec![key("flood", false), key("all", true)], unwritten: None });
+        }
+        let evicted = tenant.shrink(100_000, LiveChunk::charged_bytes);
+        assert!(evicted.iter().all(|chunk| chunk.first_key().queue == "flood"));
+        assert!(tenant.amount().bytes <= 100_000);
     }
 
     #[test]
