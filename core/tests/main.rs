@@ -25,6 +25,7 @@ mod half_close;
 mod large_scale;
 mod load_shedding;
 mod match_budget;
+mod offline_expiry;
 mod offline_refuse_new;
 mod quick_reconnects;
 mod receipts;

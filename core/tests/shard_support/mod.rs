@@ -82,6 +82,8 @@ pub struct Node {
     pub stalled: BTreeSet<Client>,
     /// The payloads of messages that the store reports as damaged.
     pub damaged: BTreeSet<Vec<u8>>,
+    /// The payloads of messages that a page of the log omits and counts as trimmed.
+    pub trimmed: BTreeSet<Vec<u8>>,
     /// The client IDs of the claims that the node has broadcast.
     pub claimed: Vec<Box<str>>,
     /// The largest number of effects that one poll has returned.
@@ -189,6 +191,7 @@ impl Node {
             inbox: BTreeMap::new(),
             stalled: BTreeSet::new(),
             damaged: BTreeSet::new(),
+            trimmed: BTreeSet::new(),
             claimed: Vec::new(),
             longest_step: 0,
             single_steps: false,

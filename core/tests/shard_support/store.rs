@@ -130,17 +130,24 @@ impl Node {
         LogPage { entries, lost, upto: Seq(self.head).into(), ..LogPage::default() }
     }
 
+    fn next_page(&self, read: &LogRead) -> LogPage {
+        let is_trimmed = |e: &LogEntry| self.trimmed.contains(e.message.payload());
+        let (trimmed, mut entries): (Vec<LogEntry>, Vec<LogEntry>) =
+            self.matching_entries(read).into_iter().partition(is_trimmed);
+        let max_entries = read.max_entries as usize;
+        let left = entries.split_off(entries.len().min(max_entries));
+        let mut end = left.first().map_or(Seq(self.head), |next| Seq(next.seq.0 - 1));
+        // As in the real store, a full page counts no loss after its last message.
+        if !trimmed.is_empty() && entries.len() == max_entries {
+            end = entries.last().map_or(end, |last| last.seq);
+        }
+        let trimmed = trimmed.iter().filter(|e| e.seq <= end).count() as u64;
+        LogPage { upto: end.into(), trimmed, ..self.page(entries) }
+    }
+
     pub(super) fn read(&self, read: &Read) -> ReadResult {
         match read {
-            Read::Log { read, .. } => {
-                let mut entries = self.matching_entries(read);
-                let left = entries.split_off(entries.len().min(read.max_entries as usize));
-                let mut page = self.page(entries);
-                if let Some(next) = left.first() {
-                    page.upto = Seq(next.seq.0 - 1).into();
-                }
-                ReadResult::Page(page)
-            }
+            Read::Log { read, .. } => ReadResult::Page(self.next_page(read)),
             Read::At { seqs, .. } => {
                 // As in the real store, a message that is only retained is not in the log.
                 let found = self.log.iter().filter(|e| e.append.log && seqs.contains(&e.seq));
