@@ -1,7 +1,9 @@
 //! Publishes and wills that the store refuses.
 
-use crate::shard_support::{Node, WillSpec, packet, text};
+use crate::shard_support::{Client, Node, WillSpec, packet, text};
+use mast_core::cluster::ClusterConfig;
 use mast_core::codec::Version;
+use mast_core::ids::NodeId;
 use mast_core::settings::Settings;
 use mast_core::store::key::Space;
 use mast_core::store::port::Refusal;
@@ -127,5 +129,54 @@ fn a_client_whose_qos_2_retry_is_refused_gets_a_second_to_acknowledge_its_backlo
         assert!(node.is_open(client));
         node.advance_ms(1100);
         assert!(!node.is_open(client));
+    }
+}
+
+/// A cluster node whose store takes no messages, a subscriber of `plug`, and a client whose retained will has that topic.
+fn full_cluster(will_qos: u8, expiry: u32) -> (Node, Client, Client) {
+    let cluster = ClusterConfig { node: NodeId(7), lease_ms: 10_000, grace_ms: 10_000 };
+    let mut node = Node::in_cluster(1, Settings::default(), Some(cluster));
+    let watcher = node.connect(Version::V5, "watcher", 0);
+    node.subscribe(watcher, "plug", 1);
+    (node.will, node.retains_will) = (Some(WillSpec { topic: "plug".into(), qos: will_qos, delay: 0 }), true);
+    let device = node.connect(Version::V5, "device", expiry);
+    (node.will, node.message_refusal) = (None, Some(Refusal::Full));
+    (node, watcher, device)
+}
+
+#[test]
+fn a_full_cluster_delivers_a_retained_qos_0_state_but_no_refused_command() {
+    let (mut node, watcher, device) = full_cluster(0, 0);
+    node.publish_with(device, 0x31, "plug", b"on");
+    assert_eq!(node.publish(device, "plug", b"refused", 1)[0][4], 0x97);
+    assert_eq!(node.messages(watcher), ["on"]);
+}
+
+#[test]
+fn a_full_cluster_delivers_a_will_once_while_it_is_retried() {
+    for (qos, expiry) in [(0, 0), (0, 100), (1, 0), (1, 100)] {
+        let (mut node, watcher, device) = full_cluster(qos, expiry);
+        node.drop_socket(device);
+        node.advance_ms(3000);
+        assert_eq!(node.messages(watcher), ["will"], "QoS {qos}, expiry {expiry}");
+    }
+}
+
+#[test]
+fn a_qos_0_will_that_a_full_cluster_has_delivered_is_not_left_for_the_next_owner() {
+    let has_stored_will = |node: &Node| {
+        node.records(Space::Session).iter().any(|(_, record)| record.windows(4).any(|part| part == b"plug"))
+    };
+    for expiry in [0, 100] {
+        let (mut node, watcher, device) = full_cluster(0, expiry);
+        assert!(has_stored_will(&node));
+        node.drop_socket(device);
+        node.advance_ms(3000);
+        assert_eq!(node.messages(watcher), ["will"], "expiry {expiry}");
+        assert!(!has_stored_will(&node), "expiry {expiry}");
+
+        node.message_refusal = None;
+        node.advance_ms(3000);
+        assert!(node.messages(watcher).is_empty(), "a second copy, with expiry {expiry}");
     }
 }

@@ -122,6 +122,8 @@ pub(crate) enum Op {
         /// Published by this commit or not at all.
         will: Option<Arc<Message>>,
     },
+    /// Repeats an [`Op::End`] in a cluster without its messages, which connected subscribers get if this succeeds.
+    EndWithoutMessages { fallback: Fallback },
     /// Publishes a will. `again` is set if an earlier attempt timed out.
     Will {
         tenant: TenantId,
@@ -131,6 +133,8 @@ pub(crate) enum Op {
         live: Option<Arc<Message>>,
         again: bool,
     },
+    /// Removes a QoS 0 will from its record in a full cluster. Connected subscribers get `message` if this succeeds.
+    WillRemoval { session: SessionId, will: Box<Will>, message: Arc<Message> },
     /// Appends a spilled message for a group.
     GroupSpill { idx: u32, generation: u32 },
     /// Reads a page of the log for a group.

@@ -174,7 +174,9 @@ variants! {
         45 LowWaterReport,
         46 Preview { conn, session, from, max_bytes },
         47 Receipt(receipt),
-        48 DelayedPublish { conn, number, key, inbound, holder }
+        48 DelayedPublish { conn, number, key, inbound, holder },
+        49 EndWithoutMessages { fallback },
+        50 WillRemoval { session, will, message }
     }
     Timer {
         0 Idle(conn), 3 OpTimeouts, 4 Flush, 5 Floor, 6 Sys, 7 Retry(session),

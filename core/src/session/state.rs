@@ -374,7 +374,7 @@ impl Session {
             moved: self.redirected,
             principal: self.principal.clone(),
             claims: self.claims.clone(),
-            will: self.will.as_deref().cloned(),
+            will: self.will.as_deref().filter(|will| will.may_be_published()).cloned(),
             flags,
         }
     }

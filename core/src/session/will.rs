@@ -42,6 +42,11 @@ impl Will {
         }
     }
 
+    /// Whether subscribers may still get it. QoS 0 allows no second copy, so such a will must not return to the record.
+    pub fn may_be_published(&self) -> bool {
+        !self.was_routed || self.qos != QoS::AtMostOnce
+    }
+
     /// Builds the message to publish. Its expiry interval starts at `now` (MQTT 5, 3.1.3.2.4).
     pub fn message(&self, mount: Mount, publisher: SessionUid, origin: &[u8], now: Wall) -> Arc<Message> {
         let content = Content {

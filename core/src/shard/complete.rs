@@ -108,13 +108,11 @@ impl Shard {
             Op::GroupCursor { idx, generation } => {
                 self.groups.cursor_stored(&mut self.cx, (idx, generation), &result)
             }
-            Op::Will { tenant, session, mut will, live, again } => {
-                if is_full && let Some(message) = &live {
-                    unstored::route(self, message);
-                    will.was_routed = true;
-                }
-                self.will_stored(tenant, session, will, again, &result)
-            }
+            Op::Will { tenant, session, will, live, again } => match live {
+                Some(message) if is_full => self.route_refused_will(session, will, message, again),
+                Some(_) | None => self.will_stored(tenant, session, will, again, &result),
+            },
+            Op::WillRemoval { session, will, message } => self.will_removed(session, will, &message, &result),
             Op::Offline { session, cursor: true } => self.offline_cursor_stored(session, &result),
             Op::Offline { session, cursor: false } => self.offline_record_stored(session, &result),
             Op::Presence { session, is_online, has_record } => {
@@ -137,6 +135,11 @@ impl Shard {
                     // The session has ended, so the client ID is no longer known.
                     let party = Party { tenant: will.tenant, role: Role::Publisher, name: "" };
                     self.cx.clients.dropped(Drop::StoreRefused, &party, &Lost::message(&will, will.qos));
+                }
+            }
+            Op::EndWithoutMessages { fallback } => {
+                if matches!(result, CommitResult::Done { .. }) {
+                    unstored::route_undelivered(self, &fallback);
                 }
             }
             Op::Event { message } => {
@@ -303,8 +306,10 @@ impl Shard {
             | Op::GroupSpill { .. }
             | Op::GroupCursor { .. }
             | Op::Will { .. }
+            | Op::WillRemoval { .. }
             | Op::Offline { .. }
             | Op::End { .. }
+            | Op::EndWithoutMessages { .. }
             | Op::Event { .. }
             | Op::Presence { .. }
             | Op::Receipt(_)
@@ -542,12 +547,12 @@ fn name(op: &Op) -> &'static str {
         | Op::Inspect { .. } => "offline limit",
         Op::Reload { .. } => "messages in flight",
         Op::Offline { .. } => "session going offline",
-        Op::End { .. } => "session end",
+        Op::End { .. } | Op::EndWithoutMessages { .. } => "session end",
         Op::Event { .. } => "client event",
         Op::Presence { .. } => "presence",
         Op::Receipt(_) => "receipt",
         Op::RewriteFilters { .. } => "subscription rewrite",
-        Op::Will { .. } => "will",
+        Op::Will { .. } | Op::WillRemoval { .. } => "will",
         Op::GroupCursor { .. } => "group cursor",
         Op::Owned { .. } | Op::Verify { .. } => "session lookup",
         Op::Retained { .. } | Op::Payloads(_) => "retained messages",

@@ -343,6 +343,7 @@ impl Shard {
     fn connect_without_messages(&mut self, mut connecting: Connecting, needs_record: bool) {
         let fallback = core::mem::take(&mut connecting.fallback);
         self.drop_messages(&fallback, &connecting.admission.client_id);
+        super::unstored::route_undelivered(self, &fallback);
         connecting.previous = None;
         let mut writes = fallback.into_writes();
         if needs_record {
@@ -412,6 +413,10 @@ impl Shard {
                 // The session that a clean start has ended cannot take its will back.
                 if !connecting.present && *result != CommitResult::Unknown {
                     self.drop_messages(&connecting.fallback, &connecting.admission.client_id);
+                    // In a cluster, the session's next owner finds the will in the record.
+                    if !self.cx.is_clustered() {
+                        super::unstored::route_undelivered(self, &connecting.fallback);
+                    }
                 }
                 // After a timeout, the previous will may have been published by the same commit.
                 let previous = if *result == CommitResult::Unknown { None } else { connecting.previous };

@@ -235,12 +235,9 @@ impl Shard {
 
     /// Counts the messages that a commit is about to be repeated without.
     pub(super) fn drop_messages(&mut self, fallback: &Fallback, client_id: &str) {
-        for (message, is_undelivered) in fallback.messages() {
+        for (message, _) in fallback.messages() {
             let party = Party { tenant: message.tenant, role: Role::Publisher, name: client_id };
             self.cx.clients.dropped(Drop::StoreRefused, &party, &Lost::message(message, message.qos));
-            if *is_undelivered && unstored::applies_to_will(&self.cx, message) {
-                unstored::route(self, message);
-            }
         }
     }
 
@@ -252,10 +249,20 @@ impl Shard {
             fallback.messages().first().and_then(|(message, _)| self.cx.tenants.state_mut(message.tenant));
         let successor = tenant.and_then(|tenant| tenant.clients.get(client_id).copied());
         // If the client has returned meanwhile, its new session may be using the same keys.
-        if !successor
+        let are_keys_in_use = successor
             .and_then(|id| self.cx.clients.session(id))
-            .is_some_and(|new| new.is_stored() || new.is_busy())
-        {
+            .is_some_and(|new| new.is_stored() || new.is_busy());
+        if self.cx.is_clustered() && fallback.client_id().is_some() {
+            // Unless this node deletes the record, the client's next session finds the will there and publishes it.
+            if !are_keys_in_use {
+                let writes = fallback.clone().into_writes();
+                let durability = self.cx.durability();
+                self.cx.commit(Op::EndWithoutMessages { fallback }, writes, durability);
+            }
+            return;
+        }
+        unstored::route_undelivered(self, &fallback);
+        if !are_keys_in_use {
             self.commit_end(fallback.into_writes());
         }
     }

@@ -73,7 +73,7 @@ impl Shard {
         // removes it. Otherwise a crash between the two would publish it again.
         let once = stored && (again || message.qos != QoS::AtLeastOnce);
         let append = self.append_of(&message, once);
-        if will.was_routed && message.qos == QoS::AtMostOnce {
+        if !will.may_be_published() {
             // Connected subscribers have it, and QoS 0 allows no second copy. Only the retained value is left to store.
             if append.as_ref().is_some_and(|append| append.log) {
                 let lost = Lost::message(&message, message.qos);
@@ -131,8 +131,8 @@ impl Shard {
         let mut writes = self.fire_will(id, again);
         let stored = !writes.is_empty();
         let live = match writes.first() {
-            Some(Write::Append(Append { message, .. }))
-                if !will.was_routed && unstored::applies_to_will(&self.cx, message) =>
+            Some(Write::Append(Append { message, spill: None, .. }))
+                if !will.was_routed && unstored::applies_to_will(message) =>
             {
                 Some(Arc::clone(message))
             }
@@ -165,6 +165,64 @@ impl Shard {
         let Some(session) = self.cx.clients.session(id).filter(|s| s.away().is_some()) else { return false };
         let Some(will) = session.will() else { return false };
         session.conn().is_none() && session.offline_millis_left(will.delay_secs, hold_secs, now) == 0
+    }
+
+    /// Gives connected subscribers a will that a full store has refused, and schedules the retry of its commit.
+    pub(super) fn route_refused_will(
+        &mut self,
+        id: SessionId,
+        mut will: Box<Will>,
+        message: Arc<Message>,
+        again: bool,
+    ) {
+        let is_clustered = self.cx.is_clustered();
+        let is_stored = self.cx.clients.session(id).map(|session| session.is_stored());
+        match is_stored {
+            // QoS 0 allows no second copy from the session's next owner. The session stays busy during this commit.
+            Some(true) if is_clustered && message.qos == QoS::AtMostOnce => {
+                let mut writes = Vec::from_iter(persistence::unsaved_cursor_write(&mut self.cx, id));
+                writes.push(persistence::session_write(&mut self.cx, id));
+                let durability = self.cx.durability();
+                self.cx.commit(Op::WillRemoval { session: id, will, message }, writes, durability);
+                return;
+            }
+            // Another node has taken over the session and its will.
+            None if is_clustered => {}
+            Some(_) | None => {
+                unstored::route(self, &message);
+                will.was_routed = true;
+            }
+        }
+        self.will_stored(message.tenant, id, will, again, &CommitResult::Refused(Refusal::Full));
+    }
+
+    /// Handles the result of [`Op::WillRemoval`].
+    pub(super) fn will_removed(
+        &mut self,
+        id: SessionId,
+        mut will: Box<Will>,
+        message: &Arc<Message>,
+        result: &CommitResult,
+    ) {
+        if !matches!(result, CommitResult::Done { .. }) {
+            self.will_stored(message.tenant, id, will, false, result);
+            return;
+        }
+        unstored::route(self, message);
+        will.was_routed = true;
+        // The retry stores the retained value.
+        let retry_at = self.cx.clients.now.mono.after_millis(RETRY_MS);
+        if let Some(session) = self.cx.clients.session(id)
+            && !session.has_waiting_connect()
+            && session.conn().is_none()
+        {
+            session.return_will(will);
+            self.deadlines.set(id, Due::Will, retry_at);
+        } else {
+            let party = Party { tenant: message.tenant, role: Role::Publisher, name: "" };
+            self.cx.clients.dropped(Drop::StoreRefused, &party, &Lost::message(message, message.qos));
+        }
+        self.offline_record_stored(id, result);
     }
 
     /// Handles the result of a will's commit. A refused commit is retried. One that timed out is retried only

@@ -97,6 +97,33 @@ fn one_tenant_filling_the_log_does_not_affect_another_tenants_data() {
 }
 
 #[test]
+fn connected_subscribers_get_states_and_wills_from_a_full_cluster() {
+    let broker = Broker::of_cluster("[cluster]\nmax_bytes = \"64MiB\"\n");
+    // Consecutive connections go to different edges.
+    let mut panels = ["left", "right"].map(|name| broker.client(name));
+    for panel in &mut panels {
+        assert_eq!(panel.subscribe("plug/state", 1), 1);
+    }
+    let mut plugs = [Connect::v5("clean"), Connect::v5("persistent").persistent()]
+        .map(|connect| connect.will("plug/state", "offline", 0, true).open(&broker));
+    // A trim cannot free the space of retained messages.
+    let payload = vec![b'x'; 256 << 10];
+    let refusals = (0..1000).filter(|n| plugs[0].retain(&format!("hoard/{n}"), &payload, 1) == 0x97);
+    assert_eq!(refusals.take(20).count(), 20);
+
+    for mut plug in plugs {
+        plug.retain("plug/state", "on", 0);
+        for panel in &mut panels {
+            assert_eq!(panel.message().text(), "on");
+        }
+        plug.reset();
+        for panel in &mut panels {
+            assert_eq!(panel.message().text(), "offline");
+        }
+    }
+}
+
+#[test]
 fn a_tenant_over_its_log_limit_loses_its_oldest_messages() {
     // The usage leaves out the messages that arrive while a trim starts, until the next trim.
     let broker = Broker::of_cluster(
