@@ -226,3 +226,33 @@ fn a_session_deleted_by_another_node_during_its_takeover_is_not_loaded() {
     let census = &node.census()[0];
     assert_eq!((census.sessions, census.subscriptions), (1, 0));
 }
+
+#[test]
+fn a_trim_without_this_node_disconnects_only_clean_subscribers_that_are_owed_messages() {
+    let mut node = Node::in_cluster(1, Settings::default(), Some(CLUSTER));
+    let mut subscriber = |version: Version, name: &str, expiry: u32, filter: &str, qos: u8| {
+        let client = node.connect(version, name, expiry);
+        node.subscribe(client, filter, qos);
+        client
+    };
+    let clean = subscriber(Version::V5, "clean", 0, "t", 1);
+    let clean_v3 = subscriber(Version::V311, "clean-v3", 0, "t", 2);
+    let unaffected = [
+        subscriber(Version::V5, "persistent", 1000, "t", 1),
+        subscriber(Version::V5, "qos0", 0, "t", 0),
+        subscriber(Version::V5, "member", 0, "$share/g/t", 1),
+    ];
+    node.report_gap();
+
+    assert_eq!((node.is_open(clean), node.is_open(clean_v3)), (false, false));
+    let disconnect = node.take(clean).remove(0);
+    assert_eq!((disconnect[0], disconnect[2]), (0xE0, 0x80));
+    assert!(String::from_utf8_lossy(&disconnect).contains("missed messages"));
+
+    let publisher = node.connect(Version::V5, "publisher", 0);
+    node.publish(publisher, "t", b"after the gap", 1);
+    for client in unaffected {
+        assert!(node.is_open(client));
+        assert_eq!(node.messages(client), ["after the gap"]);
+    }
+}

@@ -1,5 +1,7 @@
 //! Acts on the store's notices.
 
+use crate::codec::Reason;
+use crate::delivery::permissions;
 use crate::pending::ops::Op;
 use crate::persistence::write_barrier;
 use crate::shard::Shard;
@@ -14,10 +16,15 @@ pub(super) fn handle(shard: &mut Shard, notice: StoreNotice) {
             cx.commit(Op::LowWaterBarrier { request }, alloc::vec![write_barrier()], cx.durability());
         }
         StoreNotice::Gap { end } => {
-            trimming::skip_gap(cx, &shard.quotas, &mut shard.groups, &end);
+            let to_close = trimming::skip_gap(cx, &shard.quotas, &mut shard.groups, &end);
             shard.scans.cache().clear(cx);
             shard.scans.cache().load_limited(cx, &shard.quotas);
             shard.serve_retained();
+            for conn in to_close {
+                let why = "this node was cut off from the cluster, and the session may have missed messages";
+                let props = permissions::reason_string(&mut shard.cx.clients, conn, why);
+                shard.disconnect_with_props(conn, Reason::UNSPECIFIED_ERROR, props.as_props());
+            }
         }
         StoreNotice::Trimmed { tenant, end } => {
             if let Some(tenant) = cx.tenancy.registry.id(&tenant) {

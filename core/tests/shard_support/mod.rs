@@ -24,6 +24,7 @@ use mast_core::settings::Settings;
 use mast_core::shard::input::{Input, Outbox, Step};
 use mast_core::shard::{Census, Shard};
 use mast_core::store::key::{Key, Space};
+use mast_core::store::notice::StoreNotice;
 use mast_core::store::port::{Committed, CommittedEntry, Restored};
 use mast_core::store::position::{Partition, Position, Seq};
 use mast_core::store::read::Read;
@@ -457,6 +458,15 @@ impl Node {
     pub fn drain(&mut self) {
         for shard in 0..self.shards.len() as u16 {
             self.feed(shard, Input::Drain { reason: mast_core::codec::Reason::SERVER_SHUTTING_DOWN });
+        }
+    }
+
+    /// Tells all shards that the log was trimmed while the node was cut off.
+    pub fn report_gap(&mut self) {
+        self.head += 10;
+        for shard in 0..self.shards.len() as u16 {
+            let end = Position::at(PARTITION, Seq(self.head));
+            self.feed(shard, Input::Notices(vec![StoreNotice::Gap { end }]));
         }
     }
 

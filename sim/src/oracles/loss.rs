@@ -51,10 +51,7 @@ impl Oracle for Loss {
                 if removals.explain(publication, false, tracker) {
                     continue;
                 }
-                if trimmed > 0 {
-                    // For a session with expiry 0, the broker counts one drop however many messages were trimmed, so
-                    // that drop is never used up.
-                    trimmed -= u64::from(session.expiry > 0);
+                if use_up(&mut trimmed) {
                     continue;
                 }
                 if session.was_offline && use_up(&mut over_limit) {

@@ -6,7 +6,7 @@ use crate::context::Context;
 use crate::delivery::discards::Discards;
 use crate::delivery::pages;
 use crate::group::Groups;
-use crate::ids::TenantId;
+use crate::ids::{ConnId, TenantId};
 use crate::pending::ops::Op;
 use crate::quota::Quotas;
 use crate::session::Subscription;
@@ -48,7 +48,17 @@ pub(crate) fn report_low_water(cx: &mut Context, groups: &mut Groups, discards: 
 
 /// Moves the head to `end`. Persistent sessions read the skipped messages from their offline queues. How many a clean session
 /// has lost is unknown, so it counts as one.
-pub(crate) fn skip_gap(cx: &mut Context, quotas: &Quotas, groups: &mut Groups, end: &Position) {
+///
+/// Returns the connections to close, because only the end of its session tells a clean subscriber of the loss. A group's
+/// member is not among them: the group has the backlog, and may be led by another node.
+#[must_use]
+pub(crate) fn skip_gap(
+    cx: &mut Context,
+    quotas: &Quotas,
+    groups: &mut Groups,
+    end: &Position,
+) -> Vec<ConnId> {
+    let mut to_close = Vec::new();
     let head = cx.clients.head.clone();
     let readers = cx
         .clients
@@ -57,12 +67,21 @@ pub(crate) fn skip_gap(cx: &mut Context, quotas: &Quotas, groups: &mut Groups, e
         .filter(|(_, session)| session.subscriptions().values().any(Subscription::is_durable));
     for id in readers.map(|(id, _)| id).collect::<Vec<_>>() {
         let Some(session) = cx.clients.session(id) else { continue };
-        session.feed_mut().fall_behind(&head);
-        if !session.is_persistent() {
+        let is_clean = !session.is_persistent();
+        let has_missed = is_clean && session.durable_subscriptions().next().is_some();
+        let closing = session.conn().filter(|_| has_missed);
+        if closing.is_none() {
+            session.feed_mut().fall_behind(&head);
+        }
+        if is_clean {
             cx.clients.dropped_of(id, Role::Receiver, Drop::LogTrimmed, &Lost::unseen(1, None));
         }
-        pages::read_next(cx, quotas, id);
+        match closing {
+            Some(conn) => to_close.push(conn),
+            None => pages::read_next(cx, quotas, id),
+        }
     }
     groups.read_missed(cx);
     cx.clients.head.raise_to(end);
+    to_close
 }

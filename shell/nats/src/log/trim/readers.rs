@@ -310,7 +310,7 @@ async fn renew_once(log: &Log, revision: u64) -> Result<u64, ApiError> {
         return Ok(stored.seq);
     }
     mast_base::warn!(
-        "store: this edge was cut off while the log was trimmed; clean sessions may have lost messages"
+        "store: this edge was cut off while the log was trimmed; disconnecting clean sessions that may have lost messages"
     );
     let revision = log.insist("registration", || enter(log)).await;
     let partitions = log.catalog.layout.borrow().partitions();
