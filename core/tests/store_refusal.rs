@@ -180,3 +180,15 @@ fn a_qos_0_will_that_a_full_cluster_has_delivered_is_not_left_for_the_next_owner
         assert!(node.messages(watcher).is_empty(), "a second copy, with expiry {expiry}");
     }
 }
+
+#[test]
+fn a_full_cluster_sends_no_copy_of_a_will_that_a_connect_triggers() {
+    let (mut node, watcher, _) = full_cluster(0, 0);
+    node.will = Some(WillSpec { topic: "plug".into(), qos: 0, delay: 100 });
+    let device = node.connect(Version::V5, "delayed", 1000);
+    node.will = None;
+    node.drop_socket(device);
+    node.connect(Version::V5, "delayed", 0);
+    assert!(node.messages(watcher).is_empty());
+    assert_eq!(sessions_and_drops(&node).1, 1);
+}

@@ -343,7 +343,10 @@ impl Shard {
     fn connect_without_messages(&mut self, mut connecting: Connecting, needs_record: bool) {
         let fallback = core::mem::take(&mut connecting.fallback);
         self.drop_messages(&fallback, &connecting.admission.client_id);
-        super::unstored::route_undelivered(self, &fallback);
+        // In a cluster, the will stays in the record if the repeated commit fails, and the next owner publishes it.
+        if !self.cx.is_clustered() {
+            super::unstored::route_undelivered(self, &fallback);
+        }
         connecting.previous = None;
         let mut writes = fallback.into_writes();
         if needs_record {
