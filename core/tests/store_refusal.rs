@@ -192,3 +192,13 @@ fn a_full_cluster_sends_no_copy_of_a_will_that_a_connect_triggers() {
     assert!(node.messages(watcher).is_empty());
     assert_eq!(sessions_and_drops(&node).1, 1);
 }
+
+#[test]
+fn a_qos_1_will_that_a_full_cluster_has_delivered_stays_in_the_record() {
+    let (mut node, watcher, device) = full_cluster(1, 100);
+    node.drop_socket(device);
+    node.advance_ms(3000);
+    assert_eq!(node.messages(watcher), ["will"]);
+    let records = node.records(Space::Session);
+    assert!(records.iter().any(|(_, record)| record.windows(4).any(|part| part == b"plug")));
+}

@@ -133,8 +133,8 @@ pub(crate) enum Op {
         live: Option<Arc<Message>>,
         again: bool,
     },
-    /// Removes a QoS 0 will from its record in a full cluster. Connected subscribers get `message` if this succeeds.
-    WillRemoval { session: SessionId, will: Box<Will>, message: Arc<Message> },
+    /// Rewrites the record of a session whose will a full cluster has refused. Connected subscribers get `message` if this succeeds.
+    WillCheck { session: SessionId, will: Box<Will>, message: Arc<Message> },
     /// Appends a spilled message for a group.
     GroupSpill { idx: u32, generation: u32 },
     /// Reads a page of the log for a group.

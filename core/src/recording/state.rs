@@ -176,7 +176,7 @@ variants! {
         47 Receipt(receipt),
         48 DelayedPublish { conn, number, key, inbound, holder },
         49 EndWithoutMessages { fallback },
-        50 WillRemoval { session, will, message }
+        50 WillCheck { session, will, message }
     }
     Timer {
         0 Idle(conn), 3 OpTimeouts, 4 Flush, 5 Floor, 6 Sys, 7 Retry(session),

@@ -112,7 +112,7 @@ impl Shard {
                 Some(message) if is_full => self.route_refused_will(session, will, message, again),
                 Some(_) | None => self.will_stored(tenant, session, will, again, &result),
             },
-            Op::WillRemoval { session, will, message } => self.will_removed(session, will, &message, &result),
+            Op::WillCheck { session, will, message } => self.will_checked(session, will, &message, &result),
             Op::Offline { session, cursor: true } => self.offline_cursor_stored(session, &result),
             Op::Offline { session, cursor: false } => self.offline_record_stored(session, &result),
             Op::Presence { session, is_online, has_record } => {
@@ -306,7 +306,7 @@ impl Shard {
             | Op::GroupSpill { .. }
             | Op::GroupCursor { .. }
             | Op::Will { .. }
-            | Op::WillRemoval { .. }
+            | Op::WillCheck { .. }
             | Op::Offline { .. }
             | Op::End { .. }
             | Op::EndWithoutMessages { .. }
@@ -552,7 +552,7 @@ fn name(op: &Op) -> &'static str {
         Op::Presence { .. } => "presence",
         Op::Receipt(_) => "receipt",
         Op::RewriteFilters { .. } => "subscription rewrite",
-        Op::Will { .. } | Op::WillRemoval { .. } => "will",
+        Op::Will { .. } | Op::WillCheck { .. } => "will",
         Op::GroupCursor { .. } => "group cursor",
         Op::Owned { .. } | Op::Verify { .. } => "session lookup",
         Op::Retained { .. } | Op::Payloads(_) => "retained messages",

@@ -1,8 +1,8 @@
 //! Keeps live traffic flowing while the store is full. Connected subscribers get a QoS 0 copy of a message whose
 //! commit was refused, because any other QoS could need the store. The publisher is still told of the refusal.
 //!
-//! In a cluster, the next owner of a session publishes any will that it finds in the record. A copy that must not be repeated
-//! therefore waits until the will has left the record.
+//! In a cluster, the next owner of a session publishes any will that it finds in the record. The copy therefore waits for a
+//! conditional write of the record, which shows that the session has not moved and removes a will that must not be repeated.
 
 use crate::context::Context;
 use crate::ids::SessionId;

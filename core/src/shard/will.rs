@@ -178,12 +178,11 @@ impl Shard {
         let is_clustered = self.cx.is_clustered();
         let is_stored = self.cx.clients.session(id).map(|session| session.is_stored());
         match is_stored {
-            // QoS 0 allows no second copy from the session's next owner. The session stays busy during this commit.
-            Some(true) if is_clustered && message.qos == QoS::AtMostOnce => {
-                let mut writes = Vec::from_iter(persistence::unsaved_cursor_write(&mut self.cx, id));
-                writes.push(persistence::session_write(&mut self.cx, id));
+            // The refusal does not show that this node still owns the session. The session stays busy during this commit.
+            Some(true) if is_clustered => {
+                let writes = self.will_check_writes(id, &will);
                 let durability = self.cx.durability();
-                self.cx.commit(Op::WillRemoval { session: id, will, message }, writes, durability);
+                self.cx.commit(Op::WillCheck { session: id, will, message }, writes, durability);
                 return;
             }
             // Another node has taken over the session and its will.
@@ -196,8 +195,25 @@ impl Shard {
         self.will_stored(message.tenant, id, will, again, &CommitResult::Refused(Refusal::Full));
     }
 
-    /// Handles the result of [`Op::WillRemoval`].
-    pub(super) fn will_removed(
+    /// Rewrites a session's record, which conflicts if the session has moved. A QoS 1 will stays in the record for offline
+    /// subscribers. A QoS 0 will leaves it, because the next owner must not send a second copy.
+    fn will_check_writes(&mut self, id: SessionId, will: &Will) -> Vec<Write> {
+        if will.qos != QoS::AtMostOnce
+            && let Some(session) = self.cx.clients.session(id)
+        {
+            session.return_will(Box::new(will.clone()));
+        }
+        let mut writes = Vec::from_iter(persistence::unsaved_cursor_write(&mut self.cx, id));
+        writes.push(persistence::session_write(&mut self.cx, id));
+        // The operation holds the will until it completes.
+        if let Some(session) = self.cx.clients.session(id) {
+            session.take_will();
+        }
+        writes
+    }
+
+    /// Handles the result of [`Op::WillCheck`].
+    pub(super) fn will_checked(
         &mut self,
         id: SessionId,
         mut will: Box<Will>,
@@ -208,9 +224,12 @@ impl Shard {
             self.will_stored(message.tenant, id, will, false, result);
             return;
         }
-        unstored::route(self, message);
-        will.was_routed = true;
-        // The retry stores the retained value.
+        // The client may have moved to another node while the result was on its way.
+        if self.cx.clients.session(id).is_some() {
+            unstored::route(self, message);
+            will.was_routed = true;
+        }
+        // The retry stores a QoS 1 will, or the retained value of a QoS 0 will.
         let retry_at = self.cx.clients.now.mono.after_millis(RETRY_MS);
         if let Some(session) = self.cx.clients.session(id)
             && !session.has_waiting_connect()
