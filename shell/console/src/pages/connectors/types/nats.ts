@@ -15,7 +15,7 @@ export const nats: keys.Definition = {
       {
         name: "id_suffix",
         label: "Message ID suffix",
-        help: "Appended to Nats-Msg-Id, so that one stream keeps the copies from several connectors.",
+        help: "Appended to Nats-Msg-Id. With a new one, the stream stores the messages of a rewind again.",
       },
       { name: "event_topic", label: "Subject prefix of client events", fallback: "client-events" },
     ],
