@@ -1,7 +1,8 @@
 //! Replays the minimized scenarios in `sim/regressions/`, each of which once exposed a bug.
 
 use crate::parts::{Part, test_in_parts};
-use mast_sim::scenario::{JointKnobs, Scenario};
+use mast_sim::scenario::operated::Action;
+use mast_sim::scenario::{Fault, JointKnobs, Scenario};
 use mast_sim::world::run;
 use std::path::Path;
 
@@ -62,6 +63,8 @@ fn cluster_regressions_pass_on_the_real_store(part: Part) {
     let mut all = clusters_with_four_partitions();
     for (_, scenario) in &mut all {
         scenario.joint = Some(JointKnobs::default());
+        // A joint run lacks the job that blanks erased messages in the real store.
+        scenario.faults.retain(|timed| !matches!(timed.fault, Fault::Operator(Action::Erase { .. })));
         // A commit takes several requests, each of which waits this long.
         scenario.world.store_delay_us = scenario.world.store_delay_us.min(20_000);
     }
