@@ -68,8 +68,25 @@ impl Tenancy {
 #[derive(Debug, Default)]
 struct Reports {
     by_shard: BTreeMap<ShardIx, BTreeMap<TenantId, Footprint>>,
+    /// The bytes of each [`RestoreCharge`].
+    restores: BTreeMap<TenantId, u64>,
     /// The sum over all shards, until one reports again.
     sum: Option<Arc<BTreeMap<TenantId, Footprint>>>,
+}
+
+/// Attributes the memory of a running restore to its tenant, until it is dropped.
+#[derive(Debug)]
+pub struct RestoreCharge<'a> {
+    memory: &'a TenantMemory,
+    tenant: TenantId,
+}
+
+impl Drop for RestoreCharge<'_> {
+    fn drop(&mut self) {
+        let mut reports = lock(&self.memory.reports);
+        reports.restores.remove(&self.tenant);
+        reports.sum = None;
+    }
 }
 
 /// The tenants' memory, and the restrictions that follow from it.
@@ -89,6 +106,15 @@ impl TenantMemory {
         reports.sum = None;
     }
 
+    /// No shard reports the sessions that a restore is loading. Without a charge, their pressure would affect the other tenants.
+    #[must_use]
+    pub fn charge_restore(&self, tenant: TenantId, bytes: u64) -> RestoreCharge<'_> {
+        let mut reports = lock(&self.reports);
+        reports.restores.insert(tenant, bytes);
+        reports.sum = None;
+        RestoreCharge { memory: self, tenant }
+    }
+
     pub fn set_tenancy(&self, tenancy: Tenancy) {
         self.tenancy.store(Arc::new(tenancy));
         lock(&self.reports).sum = None;
@@ -96,11 +122,14 @@ impl TenantMemory {
 
     /// The estimates for the tenants that hold anything.
     pub fn footprints(&self) -> Arc<BTreeMap<TenantId, Footprint>> {
-        let Reports { by_shard, sum } = &mut *lock(&self.reports);
+        let Reports { by_shard, restores, sum } = &mut *lock(&self.reports);
         Arc::clone(sum.get_or_insert_with(|| {
             let mut sum: BTreeMap<TenantId, Footprint> = BTreeMap::new();
             for (tenant, footprint) in by_shard.values().flatten() {
                 sum.entry(*tenant).or_default().add(footprint);
+            }
+            for (tenant, bytes) in &*restores {
+                sum.entry(*tenant).or_default().clients += bytes;
             }
             for (tenant, bytes) in &self.tenancy.load().log_topics {
                 sum.entry(*tenant).or_default().output += bytes;
@@ -256,6 +285,15 @@ mod tests {
         let memory = holding(&[90, 1], Entitlement::default());
         assert_eq!(protected(&memory, 105), [false, true, true]);
         assert_eq!(protected(&memory, 125), [false, false, true]);
+    }
+
+    #[test]
+    fn the_pressure_of_a_restore_spares_the_only_tenant_with_clients() {
+        let memory = holding(&[1], Entitlement::default());
+        let charge = memory.charge_restore(TENANTS[1], 25 * MIB);
+        assert_eq!(protected(&memory, 91), [true, false, true]);
+        drop(charge);
+        assert_eq!(protected(&memory, 91), [false, true, true]);
     }
 
     #[test]

@@ -202,7 +202,15 @@ impl Job {
         let mut action = Restore::FIRST_ACTION;
         let mut records = LoadedRecords::default();
         let mut cause = String::new();
+        let tenant_memory = self.admin.control.memory().tenants();
+        let mut charge = None;
         let conclusion = loop {
+            if matches!(action, Action::Load { .. })
+                && charge.is_none()
+                && let Ok(tenant) = self.id()
+            {
+                charge = Some(tenant_memory.charge_restore(tenant, self.backup.demand.memory()));
+            }
             let outcome = match self.perform(action, &mut records).await {
                 Ok(Outcome::Pending) => {
                     cause = format!("timed out in the step {action:?}");
