@@ -3,7 +3,7 @@
 mod placement;
 mod store;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use mast_core::admin_request::{AdminRequest, AdminResponse};
@@ -99,6 +99,8 @@ pub struct Node {
     pub pending_auths: Vec<OpId>,
     /// The queued messages of each shard whose mailbox is paused.
     paused_mailboxes: BTreeMap<u16, Vec<MailboxMessage>>,
+    /// The shards whose effects are being executed, and their new messages. Handling one at once would reorder those effects.
+    executing: BTreeMap<u16, VecDeque<MailboxMessage>>,
     /// The cluster settings, if the node shares its store with other nodes.
     cluster: Option<ClusterConfig>,
     /// The store refuses commits that write a key in this space.
@@ -200,6 +202,7 @@ impl Node {
             auth_methods: Vec::new(),
             pending_auths: Vec::new(),
             paused_mailboxes: BTreeMap::new(),
+            executing: BTreeMap::new(),
             cluster,
             refused_space: None,
             message_refusal: None,
@@ -360,8 +363,16 @@ impl Node {
         for id in outbox.dirty {
             self.flush(shard, id);
         }
+        let is_outermost = !self.executing.contains_key(&shard);
+        self.executing.entry(shard).or_default();
         for effect in outbox.effects {
             self.execute(shard, effect);
+        }
+        if is_outermost {
+            while let Some(message) = self.executing.get_mut(&shard).and_then(VecDeque::pop_front) {
+                self.feed(shard, message.into());
+            }
+            self.executing.remove(&shard);
         }
     }
 
@@ -418,7 +429,10 @@ impl Node {
         match self.paused_mailboxes.get_mut(&shard) {
             Some(unread) => unread.push(message),
             None if self.single_steps => self.paused_mailboxes.entry(shard).or_default().push(message),
-            None => self.feed(shard, message.into()),
+            None => match self.executing.get_mut(&shard) {
+                Some(replies) => replies.push_back(message),
+                None => self.feed(shard, message.into()),
+            },
         }
     }
 
