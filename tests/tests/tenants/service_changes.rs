@@ -94,6 +94,22 @@ fn a_wider_or_narrower_filter_of_a_service_gets_the_backlog_first() {
 }
 
 #[test]
+fn a_former_filter_of_a_service_follows_the_backlog_of_the_filter_before_it() {
+    let broker = Broker::with(LISTENER);
+    let api = Api::bootstrap(&broker);
+    let secret = set_up(&api);
+    send(&broker, "tele/1", "first");
+    api.patch(SERVICE, &json!({ "topics": ["#"] })).ok();
+    send(&broker, "tele/1", "second");
+    api.patch(SERVICE, &json!({ "topics": ["logs/#"] })).ok();
+    send(&broker, "logs/1", "third");
+    let mut backend = replica(&broker, &secret, "+/logs/#");
+    assert_next(&mut backend, "acme/tele/1", "first");
+    assert_next(&mut backend, "acme/tele/1", "second");
+    assert_next(&mut backend, "acme/logs/1", "third");
+}
+
+#[test]
 fn a_removed_filter_of_a_service_can_be_subscribed_to_until_it_has_drained() {
     let broker = Broker::with(LISTENER);
     let api = Api::bootstrap(&broker);

@@ -38,11 +38,21 @@ impl Tenant {
         let of_group = |filter: &str| format!("$share/{}/{filter}", service_group(service, filter));
         // A filter that is not granted was accepted as a former one, perhaps of another tenant.
         if self.has_group(grants, inner) || !grants.may_subscribe(inner) {
-            let former = self.former_topics.iter().find(|former| topic::overlap(former, inner));
             let own = (self.is_selected && grants.is_durable(inner)).then_some(inner);
-            return former.map(String::as_str).or(own).map(of_group);
+            return self.first_backlog(inner).or(own).map(of_group);
         }
         self.is_selected.then(|| inner.into())
+    }
+
+    /// The oldest former filter that precedes `inner`: one that shares topics with it, or with a later one that precedes it.
+    fn first_backlog(&self, inner: &str) -> Option<&str> {
+        let mut preceding = Vec::<&str>::new();
+        for former in self.former_topics.iter().rev() {
+            if topic::overlap(former, inner) || preceding.iter().any(|later| topic::overlap(former, later)) {
+                preceding.push(former);
+            }
+        }
+        preceding.pop()
     }
 
     /// Whether a group has, or has had, exactly this filter.
