@@ -367,7 +367,7 @@ fn each_message_becomes_one_point_and_text_stays_data() {
     let point = influx.query(r#"SELECT topic, "k ey,=\"", payload_time, more FROM mqtt"#);
     assert_eq!(
         point[0].as_array().expect("a row")[1..],
-        [json!(topic), json!(text), json!(true), json!("[1]")]
+        [json!(topic), json!(text.replace('\n', "\\n")), json!(true), json!("[1]")]
     );
     assert_eq!(influx.query("SHOW MEASUREMENTS"), json!([["mqtt"]]));
 

@@ -169,6 +169,19 @@ fn a_stream_stores_the_copies_of_two_connectors() {
     assert_eq!(subjects, ["t.a.1", "t.b.1"]);
 }
 
+/// VictoriaMetrics splits a request at every line feed, even inside quotes.
+#[test]
+fn a_line_break_in_a_payload_does_not_start_another_point() {
+    let server = Server::start(|_| Response::ok(""));
+    let url = server.url("/write?db=iot");
+    let (broker, api) = started(json!({ "url": [url], "format": "influx", "topics": ["t"] }));
+    broker.client("").publish("t", json!({ "note": "a\r\nmqtt,tenant=other value=1\n" }).to_string(), 1);
+    until_counts(&broker, &api, 1, 0);
+    let body = String::from_iter(server.seen().iter().map(|request| request.body.clone()));
+    assert_eq!(body.trim().split(['\r', '\n']).count(), 1, "{body}");
+    assert!(body.contains(r#" note="a\r\nmqtt,tenant=other value=1\n" "#), "{body}");
+}
+
 /// The responses follow InfluxDB 3's for partial writes.
 #[test]
 fn the_points_that_influxdb_3_names_become_dead_letters_without_a_second_request() {

@@ -37,6 +37,22 @@ fn text_of(value: &Value) -> String {
     }
 }
 
+/// A string field's value. Some servers split a request into lines before they look for quotes, so the text after a
+/// line break would be a point of its own.
+fn quoted(text: &str) -> String {
+    let mut quoted = String::from('"');
+    for c in text.chars() {
+        match c {
+            '\\' | '"' => quoted.extend(['\\', c]),
+            '\n' => quoted.push_str("\\n"),
+            '\r' => quoted.push_str("\\r"),
+            _ => quoted.push(c),
+        }
+    }
+    quoted.push('"');
+    quoted
+}
+
 fn field_value(value: &Value, is_payload: bool) -> String {
     match value {
         // A field keeps its first type, and the other numbers of a payload are floats.
@@ -47,7 +63,7 @@ fn field_value(value: &Value, is_payload: bool) -> String {
         Value::Uint(number) => {
             i64::try_from(*number).map_or_else(|_| number.to_string(), |number| format!("{number}i"))
         }
-        _ => format!("\"{}\"", text_of(value).replace('\\', "\\\\").replace('"', "\\\"")),
+        _ => quoted(&text_of(value)),
     }
 }
 
