@@ -59,6 +59,16 @@ fn a_row_decides_the_password_the_tenant_and_the_permissions() {
 }
 
 #[test]
+fn a_url_without_sslmode_uses_the_tls_that_the_server_offers() {
+    let database = with_devices();
+    let only_with_tls = format!("{QUERY} AND (SELECT ssl FROM pg_stat_ssl WHERE pid = pg_backend_pid())");
+    for (parameters, reason) in [("", 0), ("?sslmode=allow", WRONG_PASSWORD)] {
+        let broker = Broker::with(&section(&(database.url() + parameters), &only_with_tls));
+        assert_eq!(device(&broker, 1), reason, "{parameters}");
+    }
+}
+
+#[test]
 fn another_tenants_stored_user_does_not_hide_a_row() {
     let database = with_devices();
     let broker = Broker::with(&format!("{}[tenant.acme]", section(&database.url(), QUERY)));

@@ -72,6 +72,7 @@ fn the_url_parameters_of_psql_work_with_a_server_that_requires_tls() {
     let other = mast_tests::certs::Authority::new("other").pem;
     for (query, ca, error) in [
         ("", None, None),
+        ("?sslmode=allow", None, None),
         ("?sslmode=prefer", None, None),
         ("?channel_binding=require", None, None),
         ("?sslmode=require&channel_binding=require", Some(database.ca()), None),

@@ -144,7 +144,7 @@ pub async fn connect(server: &impl Server) -> Result<(Client, JoinSet<()>), Logi
     if address.tls || mode == Some("disable") {
         return attempt(server, address.tls).await;
     }
-    let prefers_tls = mode == Some("prefer") || address.parameter("channel_binding") == Some("require");
+    let prefers_tls = mode != Some("allow") || address.parameter("channel_binding") == Some("require");
     let first = match attempt(server, prefers_tls).await {
         Err(LoginError::Encryption(cause)) => cause,
         outcome => return outcome,
