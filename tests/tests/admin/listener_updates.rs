@@ -70,7 +70,11 @@ fn every_tls_configuration_key_can_be_set_shown_and_cleared_on_a_stored_listener
     }
     let mut expected = defaults.clone();
     let changes = [
-        ("--client-ca $PWD/ca.pem", "client_ca", json!(broker.dir().join("ca.pem"))),
+        (
+            "--client-ca $PWD/ca.pem --require-client-cert=false",
+            "client_ca",
+            json!(broker.dir().join("ca.pem")),
+        ),
         ("--crl $PWD/crl.pem", "crl", json!(broker.dir().join("crl.pem"))),
         ("--require-client-cert", "require_client_cert", json!(true)),
         ("--username-from cn", "username_from", json!("cn")),
@@ -99,6 +103,7 @@ fn every_tls_configuration_key_can_be_set_shown_and_cleared_on_a_stored_listener
     for (_, key, _) in changes.iter().rev() {
         sh(&broker, &format!("mast listener update s --clear {key}"));
         expected[key] = defaults[key].clone();
+        expected["require_client_cert"] = json!(!expected["client_ca"].is_null());
         assert_eq!(api.get(LISTENER).ok()["tls"], expected, "{key}");
     }
     assert_eq!((&*accepted(&broker, EVERYONE), user_of_bob(&broker)), (EVERYONE, Value::Null));
@@ -133,10 +138,30 @@ fn an_invalid_listener_update_changes_nothing() {
 }
 
 #[test]
+fn a_client_ca_refuses_clients_without_a_certificate_by_default() {
+    let broker = start();
+    sh(&broker, &format!("{CREATE} {PAIR} --client-ca $PWD/ca.pem"));
+    assert_eq!(accepted(&broker, EVERYONE), "ann bob");
+    for (flags, clients) in [
+        ("--clear client_ca", EVERYONE),
+        ("--client-ca $PWD/ca.pem", "ann bob"),
+        ("--require-client-cert=false", EVERYONE),
+        ("--client-ca $PWD/ca.pem", EVERYONE),
+        ("--clear require_client_cert", "ann bob"),
+    ] {
+        sh(&broker, &format!("mast listener update s {flags}"));
+        assert_eq!(accepted(&broker, EVERYONE), clients, "{flags}");
+    }
+}
+
+#[test]
 fn a_client_ca_without_require_client_cert_causes_a_warning() {
     let broker = start();
     let warning = "warning: client_ca is set, but clients without a certificate can still connect";
-    assert_contains(&sh(&broker, &format!("{CREATE} {PAIR} --client-ca $PWD/ca.pem")), &[warning]);
+    assert_contains(
+        &sh(&broker, &format!("{CREATE} {PAIR} --client-ca $PWD/ca.pem --require-client-cert=false")),
+        &[warning],
+    );
     assert_contains(
         &sh(&broker, &format!("mast listener certificate s {PAIR} --client-ca $PWD/ca.pem")),
         &[warning],

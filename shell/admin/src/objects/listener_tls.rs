@@ -74,7 +74,7 @@ struct TlsRecord {
     client_ca: Option<String>,
     /// File with the revocation lists of those CAs.
     crl: Option<String>,
-    /// Refuse clients without a certificate. Unlike in the configuration file, the default is false.
+    /// Refuse clients without a certificate. Default: true if `client_ca` is set.
     require_client_cert: Option<bool>,
     /// The part of the client certificate that is the user name. Default: `none`.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -102,6 +102,7 @@ impl ToSchema for ListenerTls {}
 
 impl From<TlsRecord> for ListenerTls {
     fn from(record: TlsRecord) -> ListenerTls {
+        let require_client_cert = record.require_client_cert.unwrap_or(record.client_ca.is_some());
         ListenerTls {
             cert: record.cert,
             key: record.key,
@@ -109,7 +110,7 @@ impl From<TlsRecord> for ListenerTls {
             key_pem: record.key_pem.map(PrivateKey),
             client_ca: record.client_ca,
             crl: record.crl,
-            require_client_cert: record.require_client_cert.unwrap_or_default(),
+            require_client_cert,
             username_from: record.username_from.unwrap_or(NameSource::None),
             alpn: record.alpn.unwrap_or_default(),
             max_record_size: record.max_record_size.unwrap_or(MAX_RECORD_SIZE),
@@ -190,6 +191,10 @@ impl ListenerTls {
             return Err(Problem::invalid(message, hint).at("client_ca"));
         }
         let mut fields = serde_json::json!(self);
+        // Without a CA, false was not a choice, so a first CA gets the default.
+        if self.client_ca.is_none() && !self.require_client_cert {
+            fields["require_client_cert"] = Value::Null;
+        }
         for (new, replaced) in
             [("cert", "cert_pem"), ("cert_pem", "cert"), ("key", "key_pem"), ("key_pem", "key")]
         {

@@ -48,7 +48,7 @@ pub struct TlsFields {
     /// Revocation lists of those CAs, on the broker's machine.
     #[arg(long, value_name = "FILE")]
     crl: Option<String>,
-    /// Refuse clients without a certificate.
+    /// Refuse clients without a certificate. Default: true if there is a client CA.
     #[arg(long, value_name = "BOOL", num_args = 0..=1, default_missing_value = "true")]
     require_client_cert: Option<bool>,
     /// The part of the client certificate that is the user name.
