@@ -35,7 +35,7 @@ const COUNT_TIMEOUT: Duration = Duration::from_secs(5);
 const CLUSTER_PAUSE: Duration = Duration::from_secs(1);
 
 const NOT_REACHED: [&str; 5] = [
-    "backups, recordings, packet traces and log files",
+    "backups, recordings and log files",
     "messages that subscribers and connectors' targets have already received",
     "topic names in the store, until those messages would have been deleted anyway",
     "its client ID and topics in the audit log, this erasure, bans, drop statistics and refused logins",

@@ -72,6 +72,19 @@ impl Trace {
         self.until_ms.fetch_min(now_ms, Relaxed);
     }
 
+    /// Whether it has a packet from up to this time.
+    pub fn has_packets_until(&self, until_ms: u64) -> bool {
+        self.packets.lock().unwrap_or_else(PoisonError::into_inner).iter().any(|packet| packet.at <= until_ms)
+    }
+
+    /// Removes the payloads of the packets from up to this time.
+    pub fn erase_payloads(&self, until_ms: u64) {
+        let mut packets = self.packets.lock().unwrap_or_else(PoisonError::into_inner);
+        for packet in packets.iter_mut().filter(|packet| packet.at <= until_ms) {
+            packet.payload = None;
+        }
+    }
+
     /// `may_read` decides by a message's topic, if that is known, whether its payload is shown.
     pub fn packets(&self, may_read: impl Fn(Option<&str>) -> bool) -> Vec<TracedPacket> {
         let mut packets = Vec::from(self.packets.lock().unwrap_or_else(PoisonError::into_inner).clone());

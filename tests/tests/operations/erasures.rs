@@ -666,3 +666,26 @@ fn erased_data_leaves_the_files_of_three_core_nodes_that_are_full_of_sessions() 
     assert_eq!(taken_over.message().text(), "command");
     assert_eq!(Connect::v5("offline").persistent().open(&cluster.edges[1]).message().text(), "public");
 }
+
+#[test]
+fn an_erasure_removes_payloads_from_packet_traces() {
+    for broker in node_and_cluster("") {
+        let api = Api::bootstrap(&broker);
+        let trace_of = |client: &str| api.get(&format!("{BASE}/traces/{client}"));
+        let has_marker = |client: &str| trace_of(client).text.contains(MARKER);
+        for client in ["gone", "reader"] {
+            api.post(&format!("{BASE}/traces/{client}?seconds=3000"), &Value::Null).ok();
+        }
+        let (mut device, mut reader) = (broker.client("gone"), broker.client("reader"));
+        reader.subscribe("dev/#", 0);
+        device.publish("dev/gone/state", MARKER, 1);
+        reader.message();
+        broker.until("the traced payloads", || has_marker("gone") && has_marker("reader"));
+
+        erase(&api);
+        assert_eq!(trace_of("gone").ok()["items"], json!([]));
+        assert!(!has_marker("reader"));
+        broker.client("kept").publish("dev/kept/state", "public", 1);
+        broker.until("a later payload", || trace_of("reader").text.contains("public"));
+    }
+}

@@ -263,6 +263,9 @@ impl Resource for ErasureObject {
         admin.apply_tenant_policies().await?;
         for name in changed {
             let object = ErasureObject::table(&admin.state()).get(&name).map(|stored| stored.value.clone());
+            if let Some(object) = &object {
+                admin.traces.erase(object);
+            }
             if let Some(object @ ErasureObject { tenant, client, filter, finished: None, .. }) = &object
                 && let Some(id) = admin.control.tenant(tenant)
             {

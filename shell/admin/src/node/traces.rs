@@ -1,5 +1,6 @@
 //! This node's packet traces.
 
+use mast_base::model::erasure::ErasureObject;
 use mast_base::model::problem::Problem;
 use mast_base::sync::lock;
 use mast_recording::packet_trace::Trace;
@@ -36,6 +37,24 @@ impl Traces {
         }
         traces.insert(client.to_owned(), trace);
         Ok(())
+    }
+
+    /// Deletes the erased client's trace. The tenant's other traces lose all payloads, because a traced packet does not
+    /// name its publisher, and may not name its topic.
+    pub(crate) fn erase(&self, erasure: &ErasureObject) {
+        // An edge that was cut off may first see an erasure when it has finished. The others then keep their later packets.
+        let until_ms = if erasure.finished.is_some() { erasure.requested } else { u64::MAX };
+        let mut all = lock(&self.0);
+        let Some(traces) = all.get_mut(&erasure.tenant) else { return };
+        if let Some(client) = &erasure.client
+            && traces.get(client).is_some_and(|trace| trace.has_packets_until(until_ms))
+            && let Some(trace) = traces.remove(client)
+        {
+            trace.stop(0);
+            // A shard holds a stopped trace until it next looks at its traces.
+            trace.erase_payloads(u64::MAX);
+        }
+        traces.values().for_each(|trace| trace.erase_payloads(until_ms));
     }
 
     pub fn forget(&self, tenant: &str) {
