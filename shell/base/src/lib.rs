@@ -13,6 +13,7 @@ pub mod rate;
 pub mod shares;
 pub mod sync;
 pub mod task;
+pub mod terminal;
 pub mod ticks;
 pub mod timestamp;
 pub mod user_file;

@@ -60,11 +60,45 @@ fn history_as_csv_is_only_text() {
     let broker = Broker::with("");
     sh(&broker, "mast stream create s t");
     let mut writer = broker.client("@id");
-    for payload in ["=1+1", "\u{1b}[2J", "-1.5"] {
+    for payload in ["=1+1", "\u{1b}[2J", "-1.5", "x;=2+2", "y\t@a\n \"+3"] {
         writer.publish("t", payload, 1);
     }
     assert_contains(&sh(&broker, "mast history t --csv"), &[",'@id,", ",'=1+1,", ",\u{fffd}[2J,", ",-1.5,"]);
+    assert_contains(&sh(&broker, "mast history t --csv"), &[",x;'=2+2,", "y\t'@a\n' \"\"+3"]);
     assert_contains(&sh(&broker, "mast history t --csv --raw"), &[",@id,", ",=1+1,", ",\u{1b}[2J,"]);
+}
+
+#[test]
+fn a_payload_cannot_control_a_terminal_and_a_pipe_gets_its_exact_bytes() {
+    const PAYLOAD: &str = "a\u{1b}[2J\u{9b}b";
+    let broker = Broker::with("");
+    sh(&broker, "mast stream create s t");
+    let mut device = broker.client("device");
+    device.retain("t", PAYLOAD, 1);
+    device.subscribe("cmd", 1);
+    let in_terminal = |command: &str| format!("script -qec '{command}' /dev/null </dev/null");
+    let assert_inert = |output: String| {
+        assert!(output.contains("[2J\u{fffd}b") && !output.contains(['\u{1b}', '\u{9b}']), "{output:?}");
+    };
+    let sub = format!("mast sub -h {} -p {} -t t -C 1", broker.address().ip(), broker.address().port());
+    for command in ["mast retained get t".to_owned(), format!("{sub} -N"), format!("{sub} -N -F %p")] {
+        assert_eq!(sh(&broker, &command), PAYLOAD, "{command}");
+        assert_inert(sh(&broker, &in_terminal(&command)));
+    }
+    assert_inert(sh(&broker, &in_terminal(&format!("{sub} -v"))));
+    assert_inert(sh(&broker, &in_terminal("mast history t --json")));
+
+    let request = "mast request --uncorrelated --timeout 25 cmd go";
+    std::thread::scope(|scope| {
+        scope.spawn(move || {
+            for _ in 0..2 {
+                device.message();
+                device.publish("cmd/reply", PAYLOAD, 1);
+            }
+        });
+        assert_eq!(sh(&broker, request), PAYLOAD);
+        assert_inert(sh(&broker, &in_terminal(request)));
+    });
 }
 
 #[test]

@@ -22,10 +22,7 @@ fn concurrent_requests_each_get_their_own_reply_from_another_edge() {
     std::thread::scope(|scope| {
         for name in ["a", "b", "c"] {
             scope.spawn(move || {
-                assert_eq!(
-                    api.run(&["request", "-t", "default", "--timeout", "25", "cmd", name]),
-                    format!("{name}\n")
-                )
+                assert_eq!(api.run(&["request", "-t", "default", "--timeout", "25", "cmd", name]), name)
             });
         }
         for (qos, command) in (0..).zip(device.messages(3).iter().rev()) {
@@ -149,7 +146,7 @@ fn an_uncorrelated_reply_is_neither_a_retained_message_nor_the_command_itself() 
         });
         assert_eq!(device.message().text(), "toggle");
         device.publish("lamp", "on", 1);
-        assert_eq!(reply.join().unwrap(), "on\n");
+        assert_eq!(reply.join().unwrap(), "on");
     });
 }
 

@@ -2,11 +2,12 @@
 
 use std::io::{BufWriter, IsTerminal};
 
-use super::{Failure, print};
+use super::{Failure, print, prints_to_terminal};
 use mast_tools::bench::{BenchArgs, soak::SoakArgs};
 use mast_tools::client::{ClientError, PubArgs, SubArgs, publish, subscribe};
 
-pub fn sub(args: SubArgs) -> Result<(), Failure> {
+pub fn sub(mut args: SubArgs) -> Result<(), Failure> {
+    args.is_terminal = prints_to_terminal();
     let quiet = args.client.quiet;
     let mut out = BufWriter::with_capacity(64 << 10, std::io::stdout().lock());
     run(quiet, subscribe::run(args, &mut out, interrupted()))

@@ -460,10 +460,16 @@ fn man_page() -> std::io::Result<Vec<u8>> {
     Ok(lines.collect::<String>().into_bytes())
 }
 
-/// Writes to standard output. A closed pipe, as with `| head`, is not an error.
+fn prints_to_terminal() -> bool {
+    std::io::IsTerminal::is_terminal(&std::io::stdout())
+}
+
+/// Writes to standard output. A terminal gets no control characters, and a pipe gets the exact bytes. A closed pipe, as
+/// with `| head`, is not an error.
 fn print(bytes: &[u8]) -> Result<(), Failure> {
+    let shown = prints_to_terminal().then(|| mast_base::terminal::printable_lines(bytes));
     let mut out = std::io::stdout().lock();
-    match out.write_all(bytes).and_then(|()| out.flush()) {
+    match out.write_all(shown.as_ref().map_or(bytes, String::as_bytes)).and_then(|()| out.flush()) {
         Err(e) if e.kind() != std::io::ErrorKind::BrokenPipe => Err(Failure::new(e.to_string())),
         Ok(()) | Err(_) => Ok(()),
     }

@@ -1,7 +1,8 @@
 //! How `mast sub` prints a message: plain, with its topic, or by a format with mosquitto_sub's escapes.
 
+use mast_base::terminal::printable_lines;
 use mast_base::timestamp::iso;
-use std::{io::Write, time::Duration};
+use std::{borrow::Cow, io::Write, time::Duration};
 
 use mast_core::codec::Publish;
 
@@ -14,6 +15,8 @@ pub struct Output {
     pub verbose: bool,
     /// Print a line feed after each message. `-N` turns this off.
     pub line_feed: bool,
+    /// Replace the control characters of messages. Those of the format stay.
+    pub is_terminal: bool,
 }
 
 /// A part of a format.
@@ -148,6 +151,10 @@ fn field(letter: char) -> Option<Field> {
 }
 
 impl Output {
+    fn shown<'a>(&self, bytes: &'a [u8]) -> Cow<'a, [u8]> {
+        if self.is_terminal { Cow::Owned(printable_lines(bytes).into_bytes()) } else { Cow::Borrowed(bytes) }
+    }
+
     /// Writes one message. `now` is its arrival time, since the Unix epoch.
     pub fn write(&self, out: &mut impl Write, message: &Publish<'_>, now: Duration) -> std::io::Result<()> {
         if let Some(pieces) = &self.format {
@@ -156,19 +163,20 @@ impl Output {
                     Piece::Text(text) => out.write_all(text.as_bytes())?,
                     Piece::Date(letter) => out.write_all(date(*letter, now).as_bytes())?,
                     Piece::Field { field, width, left, zeros } => {
-                        pad(out, &value(*field, message, now), *width, *left, *zeros)?;
+                        pad(out, &self.shown(&value(*field, message, now)), *width, *left, *zeros)?;
                     }
                 }
             }
         } else if self.verbose {
-            out.write_all(message.topic.as_bytes())?;
+            out.write_all(&self.shown(message.topic.as_bytes()))?;
             out.write_all(b" ")?;
-            out.write_all(if message.payload.is_empty() { b"(null)" } else { message.payload })?;
+            let payload: &[u8] = if message.payload.is_empty() { b"(null)" } else { message.payload };
+            out.write_all(&self.shown(payload))?;
         } else if message.payload.is_empty() {
             // As mosquitto_sub: without a topic to print, an empty message prints nothing.
             return Ok(());
         } else {
-            out.write_all(message.payload)?;
+            out.write_all(&self.shown(message.payload))?;
         }
         if self.line_feed { out.write_all(b"\n") } else { Ok(()) }
     }

@@ -71,6 +71,9 @@ pub struct SubArgs {
     /// Print the topic before the message.
     #[arg(short, long)]
     verbose: bool,
+    /// The output is a terminal, which messages must not control.
+    #[arg(skip)]
+    pub is_terminal: bool,
 }
 
 /// How a connection ended without a fatal error.
@@ -107,7 +110,12 @@ pub async fn run(
     }
     let props = properties::parse(&args.client.properties)?;
     let format = args.format.as_deref().map(format::parse).transpose()?;
-    let output = Output { format, verbose: args.verbose, line_feed: !args.no_line_feed };
+    let output = Output {
+        format,
+        verbose: args.verbose,
+        line_feed: !args.no_line_feed,
+        is_terminal: args.is_terminal,
+    };
     let wait = args.wait.map(Duration::from_secs);
     let work = reconnecting(&args, &target, &props, &output, out, stop);
     match wait {

@@ -269,6 +269,7 @@ fn printed(text: &str, payload: &[u8]) -> String {
         format: Some(format::parse(text).unwrap_or_else(|e| panic!("{e}"))),
         verbose: false,
         line_feed: false,
+        is_terminal: false,
     };
     let mut props = PropsBuf::new();
     for property in [Property::ContentType("text"), Property::UserProperty("k", "v")] {

@@ -3,16 +3,18 @@
 use super::args::{Access, TenantArg};
 use super::http::escape;
 use super::show;
-use crate::cli::Failure;
+use crate::cli::{Failure, prints_to_terminal};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use clap::Args;
 use mast_api::history::{HistoryView, StoredMessage};
+use mast_base::terminal::printable_lines;
 use mast_base::timestamp::{rfc3339, rfc3339_millis};
 use serde_json::{Value, json};
 use std::io::{self, Write};
 
 const CSV_COLUMNS: [&str; 7] = ["time", "topic", "client_id", "username", "qos", "payload", "payload_base64"];
+const FORMULA_STARTS: [char; 8] = ['=', '+', '-', '@', '＝', '＋', '－', '＠'];
 
 #[derive(Debug, Args)]
 pub struct HistoryArgs {
@@ -58,14 +60,19 @@ fn flatten(item: StoredMessage) -> Value {
     flat
 }
 
-/// A CSV cell that neither a spreadsheet nor a terminal executes.
+/// A CSV cell that neither a spreadsheet nor a terminal executes. A spreadsheet that expects another delimiter starts a
+/// new cell after each semicolon, tab and line break, so those parts are guarded too.
 fn inert(text: &str) -> String {
-    let is_formula =
-        text.trim_start().starts_with(['=', '+', '-', '@']) && !text.trim().parse().is_ok_and(f64::is_finite);
-    let mut cell = String::from(if is_formula { "'" } else { "" });
-    for part in text.split_inclusive(['\n', '\t']) {
-        let visible = part.strip_suffix("\r\n").unwrap_or_else(|| part.trim_end_matches(['\n', '\t']));
-        cell.extend([&show::printable(visible), &part[visible.len()..]]);
+    let text = printable_lines(text.as_bytes());
+    if text.trim_start_matches(' ').trim_end().parse().is_ok_and(f64::is_finite) {
+        return text;
+    }
+    let mut cell = String::with_capacity(text.len());
+    for part in text.split_inclusive([';', '\t', '\n']) {
+        if part.trim_start_matches(|c: char| c.is_whitespace() || c == '"').starts_with(FORMULA_STARTS) {
+            cell.push('\'');
+        }
+        cell.push_str(part);
     }
     cell
 }
@@ -86,9 +93,11 @@ fn write_page(args: &HistoryArgs, messages: impl Iterator<Item = Value>, is_firs
         out.write_all(&text.into_inner().map_err(io::Error::other)?)?;
         return out.flush();
     }
+    let is_terminal = prints_to_terminal();
     for message in messages {
         if args.access.json {
-            writeln!(out, "{message}")?;
+            let line = message.to_string();
+            writeln!(out, "{}", if is_terminal { show::printable(&line) } else { line })?;
             continue;
         }
         let [time, client, topic, text, encoded] =

@@ -1,7 +1,7 @@
 //! `mast trace`, `mast publish` and `mast request`: a tenant's traffic, through the admin API.
 
 use super::{Access, TenantArg, escape, parse, print, show};
-use crate::cli::Failure;
+use crate::cli::{Failure, prints_to_terminal};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use clap::Args;
@@ -125,6 +125,8 @@ pub fn request(args: RequestArgs) -> Result<(), Failure> {
     let payload = STANDARD.decode(parse::<StoredMessage>(&reply)?.payload);
     let mut payload =
         payload.map_err(|error| Failure::new(format!("invalid payload in the response: {error}")))?;
-    payload.push(b'\n');
+    if prints_to_terminal() {
+        payload.push(b'\n');
+    }
     print(&payload)
 }

@@ -1,5 +1,6 @@
 //! Formats API responses as plain-text tables and field lists.
 
+pub use mast_base::terminal::printable;
 use mast_base::timestamp::rfc3339;
 use serde::Serialize;
 use serde_json::{Value, json};
@@ -72,23 +73,6 @@ fn lines(value: &Value, prefix: &str, out: &mut String) {
             }
         }
     }
-}
-
-/// Replaces control characters, and escapes invisible ones that could reorder or break the line.
-pub fn printable(text: &str) -> String {
-    let mut out = String::with_capacity(text.len());
-    for c in text.chars() {
-        match c {
-            '\u{61C}'
-            | '\u{200B}'..='\u{200F}'
-            | '\u{2028}'..='\u{202E}'
-            | '\u{2060}'..='\u{206F}'
-            | '\u{FEFF}' => out.extend(c.escape_unicode()),
-            c if c.is_control() => out.push('\u{FFFD}'),
-            c => out.push(c),
-        }
-    }
-    out
 }
 
 fn find<'a>(item: &'a Value, path: &str) -> &'a Value {
