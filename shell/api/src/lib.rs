@@ -86,6 +86,7 @@ mod usage;
 mod usage_range;
 pub mod user_batch;
 mod user_csv;
+mod user_csv_cells;
 pub mod user_import;
 pub mod users;
 pub mod wire;

@@ -1,5 +1,6 @@
 //! Parses a table of users as spreadsheets save it and as people type it.
 
+use super::user_csv_cells;
 use super::users::{NewUser, check_profile};
 use mast_base::model::client_type::ClientType;
 use mast_base::model::problem::Problem;
@@ -303,6 +304,10 @@ fn user_of(header: &[String], row: &csv::StringRecord, digests: &mut Digests) ->
         if !matches!(column, "password" | "hash") && !text.is_ascii() {
             invisible::check(text).map_err(|problem| rejected(format!("column {}: {problem}", at + 1)))?;
         }
+        let in_cell = |problem: String| rejected(format!("column {}: {problem}", at + 1));
+        if !column.is_empty() {
+            user_csv_cells::check(column, text).map_err(in_cell)?;
+        }
         match column {
             "" => return Err(rejected(format!("column {} has no header", at + 1))),
             "password" if text != cell || cell.contains(char::is_control) => {
@@ -311,9 +316,6 @@ fn user_of(header: &[String], row: &csv::StringRecord, digests: &mut Digests) ->
                 ));
             }
             "password" => user.password = Some(text.into()),
-            "name" if text.contains("E+") && text.replace(',', ".").parse::<f64>().is_ok() => {
-                return Err(rejected("a spreadsheet has rounded this name; format the column as text"));
-            }
             "name" => user.name = text.into(),
             "hash" => user.hash = Some(digests.complete(text, salt)?),
             SALT if text.contains(char::is_control) => {
@@ -330,10 +332,7 @@ fn user_of(header: &[String], row: &csv::StringRecord, digests: &mut Digests) ->
                     _ => return Err(rejected("client_type must be device or application")),
                 });
             }
-            "groups" => {
-                let groups = text.split([';', ',']).map(str::trim).filter(|group| !group.is_empty());
-                user.groups = groups.map(str::to_owned).collect();
-            }
+            "groups" => user.groups = user_csv_cells::groups(text).map_err(in_cell)?,
             attribute => {
                 user.attributes
                     .insert(attribute.strip_prefix(ATTRIBUTE).unwrap_or(attribute).into(), text.into());

@@ -55,6 +55,38 @@ fn an_ambiguous_user_csv_is_rejected_with_its_line_number() {
 }
 
 #[test]
+fn a_cell_that_a_database_or_spreadsheet_has_filled_in_is_refused() {
+    let broker = Broker::start();
+    let passwords = ["NULL", "\\N", "NaN", "#N/A", "#DIV/0!", "#####", "1.23457E+11", "1,23457E+11"];
+    let rows = passwords.map(|password| (format!("\"{password}\",,"), 2));
+    let others = [("pw,NULL,", 3), ("pw,{a,b}", 3), ("pw,\"{a,NULL}\",", 3), ("pw,a|b,", 3), ("pw,,\\N", 4)];
+    for (cells, column) in rows.into_iter().chain(others.map(|(cells, column)| (cells.to_owned(), column))) {
+        broker.write("users.csv", &format!("name,password,groups,attribute.site\nann,{cells}\n"));
+        let output = sh(&broker, "! mast user import users.csv");
+        assert!(output.contains(&format!("row 2: column {column}: ")), "{cells}: {output}");
+    }
+}
+
+#[test]
+fn the_groups_of_a_user_csv_can_be_an_array() {
+    let broker = Broker::start();
+    let api = Api::bootstrap(&broker);
+    let both = json!(["guests", "front desk"]);
+    let cells = [
+        (r#"{guests,"front desk"}"#, &both),
+        (r#"["guests", "front desk"]"#, &both),
+        ("['guests', 'front desk']", &both),
+        ("{}", &json!([])),
+    ];
+    for (number, (cell, groups)) in cells.into_iter().enumerate() {
+        let cell = cell.replace('"', "\"\"");
+        broker.write("users.csv", &format!("name,hash,groups\nu{number},{HASH},\"{cell}\"\n"));
+        sh(&broker, "mast user import users.csv");
+        assert_eq!(&api.get(&format!("/api/v1/tenants/default/users/u{number}")).ok()["groups"], groups);
+    }
+}
+
+#[test]
 fn a_large_user_csv_is_imported_in_one_command_and_can_be_resumed() {
     let count = rounds("MAST_IMPORT_ROWS", 9000);
     let rows = |count| (0..count).map(|n| format!("device-{n},{HASH}\n")).collect::<String>();

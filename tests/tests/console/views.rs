@@ -144,7 +144,7 @@ fn a_user_csv_is_imported_completely_or_not_at_all() {
             "row 4: a user requires",
             "row 5: the name is also in row 2",
             "row 6: client_type",
-            "row 7: a spreadsheet",
+            "row 7: column 1: a spreadsheet",
         ],
     );
     broker.write("wide.csv", &",".repeat(500_000));
