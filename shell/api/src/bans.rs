@@ -1,6 +1,7 @@
 //! Routes that list, create and remove client bans.
 
 use super::Routes;
+use super::session_requests::SessionRequests;
 use super::wire::TenantPart;
 use super::wire::{
     Body, Caller, Names, Page, Params, check_description, check_label, json_response, json_with_etag, page_of,
@@ -11,8 +12,10 @@ use mast_admin::access::tokens;
 use mast_admin::node::eviction::evict;
 use mast_admin::objects::bans::BanObject;
 use mast_base::model::problem::Problem;
+use mast_base::model::records::UserObject;
 use mast_base::task;
 use mast_config::bans::{Ban, Banned};
+use mast_config::mistyped;
 use mast_core::time::Wall;
 use mast_net::auth::{BanSource, Bans};
 use serde::{Deserialize, Serialize};
@@ -166,6 +169,28 @@ fn expiry_of(new: &NewBan, now: u64) -> Result<Option<u64>, Problem> {
     }
 }
 
+/// Whether the ban's tenant has a session or a stored user of exactly the banned name.
+async fn target_exists(caller: &Caller, ban: &BanObject) -> bool {
+    let Some(tenant) = ban.tenant.as_deref() else { return false };
+    let Ok(tenant_id) = caller.tenant(tenant) else { return false };
+    if let Some(client) = &ban.client_id {
+        let sessions = SessionRequests { caller, tenant, tenant_id };
+        return sessions.find_after_move(client).await.is_ok_and(|session| session.is_some());
+    }
+    ban.user.as_deref().is_some_and(|user| caller.admin.state().get::<UserObject>(&[tenant, user]).is_some())
+}
+
+/// Refuses a new ban of a name that looks mistyped. A client cannot escape a ban by choosing such a name.
+pub(super) async fn check_target(caller: &Caller, ban: &BanObject) -> Result<(), Problem> {
+    let (field, name) = if ban.user.is_some() { ("user", &ban.user) } else { ("client_id", &ban.client_id) };
+    let Some(problem) = name.as_deref().and_then(mistyped::in_name) else { return Ok(()) };
+    if target_exists(caller, ban).await {
+        return Ok(());
+    }
+    let hint = "if a client really has this name, name its tenant, or use `mast revoke`";
+    Err(Problem::invalid(format!("{field}: {problem}"), hint).at(field))
+}
+
 /// Creates a ban. Once the request returns, matching clients are refused, and those that were connected are
 /// disconnected (0x98).
 #[utoipa::path(post, path = "/api/v1/bans", tag = "bans", request_body = NewBan,
@@ -188,6 +213,7 @@ pub async fn create(caller: Caller, Body(new): Body<NewBan>) -> Result<Response,
         reason: new.reason,
     };
     let ban = object.ban()?;
+    check_target(&caller, &object).await?;
     let (wanted, admin) = (ban.clone(), Arc::clone(&caller.admin));
     let created = caller
         .requester()

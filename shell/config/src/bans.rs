@@ -107,6 +107,11 @@ fn ban(name: &str, keys: &BanKeys) -> Result<Ban, (&'static str, String)> {
         return Err(("tenant", what));
     }
     let who = Banned::named(keys.client_id.as_deref(), keys.user.as_deref(), keys.address.as_deref())?;
+    for (key, name) in [("client_id", &keys.client_id), ("user", &keys.user)] {
+        if let Some(problem) = name.as_deref().and_then(crate::mistyped::in_name) {
+            return Err((key, problem));
+        }
+    }
     let until = match &keys.until {
         None => None,
         Some(text) => Some(wall(text).ok_or_else(|| {

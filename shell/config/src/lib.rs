@@ -28,6 +28,7 @@ mod listener_clients;
 pub mod listeners;
 pub mod mapping;
 pub(crate) mod messages;
+pub mod mistyped;
 pub mod nearest;
 pub(crate) mod operations;
 pub mod place;

@@ -179,7 +179,7 @@ fn rule(layers: &Layers, rule_path: &[&str], keys: &RuleKeys) -> Result<OrderedR
         crate::identity::check_reference(tenant).map_err(|what| ("tenants", what))?;
     }
     let origin = layers.origin(&[rule_path, &["effect"]].concat());
-    Ok(OrderedRule {
+    let rule = OrderedRule {
         name: name.into(),
         origin: format!("{origin}, {}", rule_path.join(".")).into(),
         effect: match keys.effect {
@@ -191,7 +191,12 @@ fn rule(layers: &Layers, rule_path: &[&str], keys: &RuleKeys) -> Result<OrderedR
         conditions: conditions(keys)?,
         qos: qos(&keys.qos),
         retain,
-    })
+    };
+    // A mistyped allow rule only grants less, which is no reason to refuse a start.
+    match crate::mistyped::in_rule(&rule).into_iter().next() {
+        Some(problem) if keys.effect == RuleEffect::Deny => Err(problem),
+        Some(_) | None => Ok(rule),
+    }
 }
 
 fn topic(text: &str) -> Result<Template, String> {

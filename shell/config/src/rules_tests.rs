@@ -82,3 +82,20 @@ fn rules_come_from_the_environment_too() {
         "env MAST__TENANT__ACME__RULE__2__EFFECT, tenant.acme.rule.2"
     );
 }
+
+#[test]
+fn a_deny_rule_or_ban_that_would_block_nobody_is_an_error() {
+    for (section, key, value, cause) in [
+        ("[[rule]]\neffect = 'deny'", "users", "['eve ']", "space"),
+        ("[[rule]]\neffect = 'deny'", "groups", "'a, b'", "one name"),
+        ("[[tenant.a.rule]]\neffect = 'deny'", "topics", "['a, b']", "one topic"),
+        ("[[rule]]\neffect = 'deny'", "attributes", "['site = berlin']", "space"),
+        ("[[ban]]", "user", "'a,b'", "one name"),
+        ("[[ban]]", "client_id", "\"a\\u200B\"", "U+200B"),
+    ] {
+        let found = errors(&format!("{section}\n{key} = {value}"));
+        assert!(found.contains(key) && found.contains(cause), "{value}: {found}");
+    }
+    assert_eq!(errors("[[rule]]\neffect = 'deny'\nusers = ['CN=a, O=b', 'a b', '']\ntopics = ['a,b']"), "");
+    assert_eq!(errors("[[rule]]\neffect = 'allow'\nusers = ['Doe, Jo']"), "");
+}

@@ -77,6 +77,9 @@ pub(super) fn warnings(rules: &RuleLists, http: &HttpAuth) -> Vec<String> {
                     rule.name
                 ));
             }
+            for (key, problem) in crate::mistyped::in_rule(rule) {
+                warnings.push(format!("rule \"{}\" of {owner}: {key}: {problem}", rule.name));
+            }
         }
     }
     warnings

@@ -1,7 +1,8 @@
 //! A command does what it was meant to, or names the cause. All resources share one grammar.
 
 use crate::support::*;
-use mast_tests::{Broker, Connect, Property};
+use mast_tests::{Api, Broker, Connect, Property};
+use serde_json::json;
 
 const TENANTS: &str = "[tenant.a]\n[tenant.b]\n[tenant.default]\n";
 
@@ -136,4 +137,32 @@ fn resources_share_their_verbs_and_commands_their_time_forms() {
     );
     assert_contains(&output, &["until: 2999-01-01T00:00:00Z", "expires: 2999-01-01", "id: a:o"]);
     assert_eq!(output.matches("t  x").count(), 3, "{output}");
+}
+
+#[test]
+fn a_rule_or_ban_that_would_block_nobody_is_refused() {
+    let mut broker = Broker::with("");
+    let api = Api::bootstrap(&broker);
+    for (text, cause) in
+        [("eve ", "space"), (" eve", "space"), ("a, b", "separately"), ("eve\u{a0}", "U+00A0")]
+    {
+        for key in ["users", "client_ids", "groups", "topics"] {
+            let rules = json!({ "rules": [{ "name": "r", "effect": "deny", key: [text] }] });
+            let response = api.put("/api/v1/tenants/default/rules", &rules);
+            response.is(422, "invalid");
+            assert_contains(&response.text, &[key, cause]);
+        }
+        for key in ["user", "client_id"] {
+            let response = api.post("/api/v1/bans", &json!({ "tenant": "default", key: text }));
+            response.is(422, "invalid");
+            assert_contains(&response.text, &[key, cause]);
+        }
+    }
+
+    // A client that really has such a name can be banned, and the stored ban loads.
+    let mut client = broker.client("eve ");
+    api.post("/api/v1/bans", &json!({ "tenant": "default", "client_id": "eve " })).ok();
+    client.expect_end(0x98);
+    broker.crash();
+    assert_eq!(Connect::v5("eve ").attempt(&broker).1.reason(), 0x8A);
 }

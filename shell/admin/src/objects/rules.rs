@@ -312,6 +312,13 @@ mod tests {
     }
 
     #[test]
+    fn a_stored_list_with_a_mistyped_name_still_compiles() {
+        let rule = json!([{ "name": "r", "effect": "deny", "users": ["eve ", "a, b"] }]);
+        let specs: Vec<RuleSpec> = serde_json::from_value(rule).expect("a valid rule");
+        assert!(compile("acme", &specs).is_ok());
+    }
+
+    #[test]
     fn valid_rules_compile_and_invalid_or_unreachable_rules_are_rejected() {
         let good = list(json!([
             { "name": "own", "effect": "allow", "action": "all", "topics": ["d/%c/#"], "qos": [0, 1] },

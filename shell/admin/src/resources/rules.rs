@@ -5,7 +5,8 @@ use crate::changes::reconcile::{Cause, Resource};
 use crate::objects::rules::{RuleSpec, RulesObject, build, compile, invalid_rule};
 use mast_base::model::problem::Problem;
 use mast_base::task;
-use mast_config::unfilled;
+use mast_config::{mistyped, unfilled};
+use mast_core::authz::OrderedRule;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
@@ -46,18 +47,24 @@ pub(super) async fn stage(admin: &Arc<Admin>, cause: Cause<'_>) -> Result<(), Pr
     result
 }
 
-/// Validates a list that is to replace the stored one. It may keep an unsupported placeholder, but not introduce one.
+/// The parts of a rule that cannot mean what was typed.
+fn mistakes_in(rule: &OrderedRule) -> Vec<String> {
+    let mistyped = mistyped::in_rule(rule).into_iter().map(|(key, problem)| format!("{key}: {problem}"));
+    unfilled::in_rule(rule).into_iter().chain(mistyped).collect()
+}
+
+/// Validates a list that is to replace the stored one. It may keep an unsupported placeholder or a mistyped name, but not
+/// introduce one.
 pub fn check_replacement(admin: &Admin, of: &str, specs: &[RuleSpec]) -> Result<(), Problem> {
     let list = build(of, specs)?;
-    if list.rules().iter().all(|rule| unfilled::in_rule(rule).is_empty()) {
+    if list.rules().iter().all(|rule| mistakes_in(rule).is_empty()) {
         return Ok(());
     }
     let stored = admin.state().get::<RulesObject>(&[of]).map(|stored| stored.value.rules.clone());
     let former = compile(of, &stored.unwrap_or_default())?;
-    let existing: BTreeSet<String> = former.rules().iter().flat_map(unfilled::in_rule).collect();
+    let existing: BTreeSet<String> = former.rules().iter().flat_map(mistakes_in).collect();
     for rule in list.rules() {
-        if let Some(message) = unfilled::in_rule(rule).into_iter().find(|message| !existing.contains(message))
-        {
+        if let Some(message) = mistakes_in(rule).into_iter().find(|message| !existing.contains(message)) {
             return Err(invalid_rule(&rule.name, message));
         }
     }

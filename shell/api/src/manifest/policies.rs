@@ -314,6 +314,9 @@ impl Declarable for BanObject {
         if mistakes.check("", ban.ban()).is_some() && ban_name(&wanted.spec) != wanted.resource.name {
             mistakes.add("", format!("the name of this ban is {}", ban_name(&wanted.spec)));
         }
+        if former.is_none() {
+            mistakes.check("", bans::check_target(wanted.caller, &ban).await);
+        }
         // A lockout already covers the file's ban, which must neither shorten nor replace it.
         mistakes.or(former.filter(|former| former.is_lockout()).cloned().unwrap_or(ban))
     }
