@@ -39,6 +39,14 @@ pub struct JointKnobs {
     pub core_janitor: bool,
 }
 
+impl JointKnobs {
+    /// Whether a tenant's own limit can delete queued messages. A full store never does.
+    pub(crate) fn limits_queues(&self) -> bool {
+        let unlimited = JointKnobs::default();
+        self.tenant_bytes < unlimited.tenant_bytes || self.max_age_ms < unlimited.max_age_ms
+    }
+}
+
 impl Default for JointKnobs {
     fn default() -> JointKnobs {
         JointKnobs {

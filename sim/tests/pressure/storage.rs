@@ -17,7 +17,7 @@ fn trimming_does_not_depend_on_the_link_of_an_idle_edge() {
     const COUNT: u64 = 400;
     const BYTES: u64 = 200_000;
     let mut script = Script::new(slow_link(4), 4);
-    script.store.max_bytes = SMALL_STORE_BYTES;
+    (script.store.max_bytes, script.store.tenant_bytes) = (SMALL_STORE_BYTES, 24 << 20);
     script.offline_session(&[FAST], &["data"]);
     let (publisher, subscriber) =
         (script.client(A, &[FAST], false), script.subscriber(A, OTHER_FAST, "data"));

@@ -143,7 +143,7 @@ pub fn scenarios() -> Vec<Scenario> {
         let run = move |bed: &Testbed, size| link::black_hole(bed, size, busy);
         all.push(Scenario::on_link(format!("black-hole-{label}"), false, run));
     }
-    all.push(Scenario::on_store("trimming", Store::Small, storage::trimming));
+    all.push(Scenario::on_store("trimming", Store::SmallWithLogLimit, storage::trimming));
     all.push(Scenario::on_store("overlapping-writes", Store::SmallWithLogLimit, storage::overlapping_writes));
     all.push(Scenario::on_store("retained-hoard", Store::Small, |bed, _| storage::retained_hoard(bed)));
     for filters in [Filters::Overlapping, Filters::Disjoint] {

@@ -30,8 +30,8 @@ fn overlapping_filters(flow: &mut Flow, count: usize) -> Vec<String> {
     filters
 }
 
-/// 96 MB for offline subscribers pass through a small store. No publish is refused, and trimming does not move the
-/// messages over the idle edge's link.
+/// 96 MB for offline subscribers pass through a small store, within their tenant's `log_bytes`. No publish is refused, and
+/// trimming does not move the messages over the idle edge's link.
 pub fn trimming(bed: &Testbed, size: f64) -> Figures {
     let flow = Flow::new(bed, scaled(1920, size), 50_000).paced(PUBLISH_RATE);
     for _ in 0..3 {

@@ -97,6 +97,48 @@ fn one_tenant_filling_the_log_does_not_affect_another_tenants_data() {
 }
 
 #[test]
+fn a_full_cluster_refuses_new_messages_and_keeps_the_acknowledged_ones() {
+    const PORTS: [u16; 3] = [1883, 1884, 1885];
+    let broker = Broker::of_cluster(
+        "[cluster]\nmax_bytes = \"64MiB\"\n\
+         [listener.quiet]\nbind = [\"{ip}\"]\nport = 1883\ntenant = \"quiet\"\n\
+         [listener.large]\nbind = [\"{ip}\"]\nport = 1884\ntenant = \"large\"\n\
+         [listener.late]\nbind = [\"{ip}\"]\nport = 1885\ntenant = \"late\"\n\
+         [tenant.quiet.limits]\nreserved_storage = \"28MiB\"\n[tenant.large]\n[tenant.late]\n",
+    );
+    let reader = |port| Connect::v5("reader").persistent().open_on(ws::tcp(broker.at(port)));
+    let [mut quiet, mut large, mut late] = PORTS.map(|port| {
+        let mut session = reader(port);
+        session.subscribe("data", 1);
+        session.disconnect();
+        Connect::v5("writer").open_on(ws::tcp(broker.at(port)))
+    });
+    let padding = "x".repeat(200_000);
+    let payload = |n: usize| format!("{n} {padding}");
+    for n in 0..110 {
+        assert_eq!(quiet.publish("data", payload(n), 1), 0);
+    }
+    let [of_large, of_late] = [&mut large, &mut late]
+        .map(|writer| (0..300).find(|n| writer.publish("data", payload(*n), 1) == 0x97).expect("a refusal"));
+    assert_eq!(large.publish("data", payload(of_large), 1), 0x97);
+    for n in 110..120 {
+        assert_eq!(quiet.publish("data", payload(n), 1), 0, "the reservation is not used up");
+    }
+
+    let drain = |port: u16, count: usize| {
+        let mut session = reader(port);
+        for n in 0..count {
+            assert_eq!(session.message().text().split(' ').next(), Some(n.to_string().as_str()));
+        }
+        session.disconnect();
+    };
+    drain(PORTS[1], of_large);
+    broker.until("room", || large.publish("data", payload(of_large), 1) == 0);
+    drain(PORTS[0], 120);
+    drain(PORTS[2], of_late);
+}
+
+#[test]
 fn connected_subscribers_get_states_and_wills_from_a_full_cluster() {
     let broker = Broker::of_cluster("[cluster]\nmax_bytes = \"64MiB\"\n");
     // Consecutive connections go to different edges.

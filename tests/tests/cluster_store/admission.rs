@@ -74,7 +74,8 @@ fn messages_that_are_not_stored_yet_count_against_their_tenant() {
         let refused = edge.take_results();
         assert!(refused.iter().all(|result| *result == CommitResult::Refused(Refusal::Full)));
         let percent = ((1000 - refused.len()) * PAYLOAD.len()) as u64 * 100 / LIMIT;
-        assert!((75..=82).contains(&percent), "{percent}");
+        // A third of the share, because a trim can store each message three times.
+        assert!((24..=29).contains(&percent), "{percent}");
         assert_eq!(edge.submit(logged(message(ZETA, "t", &PAYLOAD))), Ok(()));
         sleep(40 * SECOND).await;
         assert_eq!(edge.take_results(), []);

@@ -36,8 +36,8 @@ fn a_core_trims_and_copies_retained_messages_while_an_idle_slow_edge_delays_no_p
         assert!(fast.stores(retained(message(ACME, "state", b"on"))).await);
         sleep(SECOND).await;
         assert_eq!(cluster.take_writers("$KV.mast_retained.acme."), [core_link].into());
-        // A sixth of the store per second, until the offline queues have overflowed.
-        assert_eq!(fast.refused_of(ACME, 400, Duration::from_millis(24)).await, 0);
+        // A sixth of the store per second, until the offline queues take half of it.
+        assert_eq!(fast.refused_of(ACME, 128, Duration::from_millis(24)).await, 0);
         // The core copies partitions over its other link.
         assert_eq!(cluster.take_writers(QUEUES), [core_link - 1, core_link].into());
     });

@@ -7,11 +7,13 @@ mod fanouts;
 mod pool;
 mod refusals;
 mod resumptions;
+mod storage;
 mod turns;
 
 pub use pool::{Charge, Pool};
 pub use refusals::RecentRefusals;
 pub(crate) use resumptions::Resumptions;
+pub use storage::{STORED_PER_FREE, StorageRoom, storage_share};
 pub use turns::{Turn, Turns};
 
 use arc_swap::ArcSwap;

@@ -238,7 +238,10 @@ impl World {
                 self.marks.hit("several cursors shared a write");
                 self.trigger_pending_crash(self.scenario.world.store_delay_us);
             }
-            Write::Eviction => self.tracker.log_was_cut = true,
+            Write::Eviction => {
+                let has_limit = self.joint().knobs.limits_queues();
+                self.tracker.log_was_cut |= has_limit;
+            }
             Write::ReaderRemoved => {
                 self.marks.hit("the log was trimmed without an edge");
                 self.tracker.log_was_cut = true;

@@ -226,7 +226,7 @@ pub(in crate::log) struct Hints {
     pub retained: u64,
     /// The log has become large, so the janitor should measure it.
     pub large: u64,
-    /// Publishers wait for a trim.
+    /// Publishers wait for a trim, or are refused.
     pub waiting: u64,
 }
 

@@ -115,7 +115,6 @@ async fn execute(writes: &Streams, reads: &Streams, request: &[u8]) -> Result<St
             range,
             chunk_bytes,
             // The janitor applies the limits, because they span the partitions.
-            budget: u64::MAX,
             limit: u64::MAX,
             max_age: Duration::MAX,
         };

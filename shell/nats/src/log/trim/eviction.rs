@@ -107,11 +107,12 @@ impl TenantQueues {
         self.remove_if(|_, chunk| chunk.first_key().time < time)
     }
 
-    /// Removes chunks until the sum of their `size` is within `budget`.
+    /// Removes chunks until their charged bytes are within `budget`.
     ///
     /// A shared chunk counts for the queue that is least at risk: one that fits into its share of the budget, or else the
     /// smallest one of the client type that needs less. So a large queue does not take the messages of a small one with it.
-    pub fn shrink(&mut self, budget: u64, size: fn(&LiveChunk) -> u64) -> Vec<LiveChunk> {
+    pub fn shrink(&mut self, budget: u64) -> Vec<LiveChunk> {
+        let size = LiveChunk::charged_bytes;
         let mut of_type = [0_u64; 2];
         let mut of_queue: [BTreeMap<&str, u64>; 2] = [BTreeMap::new(), BTreeMap::new()];
         for chunk in &self.chunks {
@@ -242,7 +243,7 @@ mod tests {
         for _ in 0..100 {
             tenant.push(LiveChunk { keys: vec![key("flood", false), key("all", true)], unwritten: None });
         }
-        let evicted = tenant.shrink(100_000, LiveChunk::charged_bytes);
+        let evicted = tenant.shrink(100_000);
         assert!(evicted.iter().all(|chunk| chunk.first_key().queue == "flood"));
         assert!(tenant.amount().bytes <= 100_000);
     }
@@ -258,7 +259,7 @@ mod tests {
             keys.extend((n >= 96).then(|| key("application".to_owned(), true)));
             tenant.push(LiveChunk { keys, unwritten: None });
         }
-        let evicted = tenant.shrink(100_000, LiveChunk::charged_bytes);
+        let evicted = tenant.shrink(100_000);
         assert!(evicted.iter().all(|chunk| chunk.keys.len() == 1));
         assert_eq!(tenant.amount().bytes, 4 * (10_000 + INDEX_KEY_BYTES) + 5 * 10_000);
     }

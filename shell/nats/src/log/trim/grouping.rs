@@ -11,6 +11,7 @@
 use crate::log::format::pack;
 use crate::log::format::records::Amount;
 use crate::log::read::chunk::{INDEX_KEY_BYTES, IndexEntry};
+use crate::log::write::admission::MAX_COPIES;
 use mast_core::store::port::CommittedEntry;
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -19,7 +20,6 @@ use std::ops::Range;
 const WINDOW_BYTES: usize = 16 << 20;
 /// A filter in more of a window's groups than this is wide. It bounds how many of a queue's chunks overlap.
 const MAX_GROUPS: usize = 8;
-const MAX_COPIES: usize = 3;
 /// A message of this size gets a chunk of its own instead of further copies.
 const LARGE_MESSAGE_BYTES: u64 = 64 << 10;
 /// A class that needs less than one in this many messages is kept out of mixed chunks if possible.

@@ -48,7 +48,7 @@ const MIN_PAUSE: Duration = Duration::from_millis(10);
 const SWEEP_INTERVAL: Duration = Duration::from_secs(5);
 /// How long a trim waits for an unreachable edge, unless space runs out.
 const READER_TIMEOUT: Duration = Duration::from_secs(600);
-/// The shortest time between trims that a tenant's limit can cause.
+/// The shortest time between trims that a tenant's limit or a refused message can cause.
 const LIMIT_INTERVAL: Duration = Duration::from_secs(2);
 /// How often the partitions' leaders are spread over the core nodes.
 const BALANCE_INTERVAL: Duration = Duration::from_secs(300);
@@ -59,7 +59,7 @@ const UNDIVIDED_TIME: Duration = Duration::from_secs(60);
 #[derive(Default)]
 pub(in crate::log) struct Triggers {
     measured: Notify,
-    /// Publishers wait for a trim.
+    /// Publishers wait for a trim, or are refused.
     requested: AtomicBool,
 }
 
@@ -295,7 +295,6 @@ async fn trim(
                     filters,
                     range,
                     chunk_bytes,
-                    budget: sizes.queue_budget,
                     limit: log.limit_of(token),
                     max_age,
                 });
@@ -305,15 +304,14 @@ async fn trim(
         next = slice.next();
     }
     ranges.iter().for_each(|(_, upto)| trimmed.raise(upto.partition(), *upto));
-    for token in queues.apply_limits(max_age, |token| log.limit_of(token), sizes.queue_budget).await? {
+    for token in queues.apply_limits(max_age, |token| log.limit_of(token)).await? {
         *trim.enforced.entry(token).or_default() += 1;
     }
     trim.enforced.retain(|token, _| lock(&log.catalog.tenants).is_current(token));
 
-    let (mut queued, (mut bucket, queue_bytes)) = (queues.amounts(), queues.finish());
+    let (mut queued, (mut bucket, _)) = (queues.amounts(), queues.finish());
     if trim.has_history || !log.catalog.streams.all().is_empty() {
-        let budget = sizes.queue_budget.saturating_sub(queue_bytes);
-        trim.has_history = archive::run(log, &mut bucket, &ranges, &mut queued, budget).await?;
+        trim.has_history = archive::run(log, &mut bucket, &ranges, &mut queued).await?;
     }
 
     // The commit point. Once every edge has acknowledged it, all of them read the trimmed range from the queues, and only
@@ -338,6 +336,10 @@ async fn trim(
     Ok(sessions::forget_departed(log).await?)
 }
 
+fn has_queued_messages(log: &Log) -> bool {
+    log.catalog.trim.borrow().queued.values().any(|amount| amount.count > 0)
+}
+
 async fn trim_when_due(log: &Log) {
     let mut ended = Instant::now();
     let mut worked = Duration::ZERO;
@@ -358,15 +360,19 @@ async fn trim_when_due(log: &Log) {
         table.keep_current(log).await;
         was_janitor = is_janitor;
         // Unless space runs out, trimming takes a bounded share of the time: the pause lasts 4 times as long as the
-        // previous trim worked (up to 4 minutes), or 9 times for a trim that only a tenant's limit calls for.
+        // previous trim worked (up to 4 minutes), or 9 times for a trim that only a tenant's limit or a refusal calls for.
         let interval =
             log.settings.load().trim_interval.min(log.max_age() / 8).max(4 * worked.min(READER_TIMEOUT / 10));
         let sizes = log.quotas.space.sizes();
+        let is_requested = log.upkeep.triggers.requested.load(Ordering::Relaxed);
+        // Only a trim finds that a queue has been drained, or that its session has ended.
+        let may_free_queues = is_requested && has_queued_messages(log);
         if !is_janitor
             || !(sizes.large
-                || sizes.worth_trimming && log.upkeep.triggers.requested.load(Ordering::Relaxed)
+                || sizes.worth_trimming && is_requested
                 || ended.elapsed() > interval.max(TICK)
-                || ended.elapsed() > LIMIT_INTERVAL.max(9 * worked) && log.over_limit().next().is_some())
+                || ended.elapsed() > LIMIT_INTERVAL.max(9 * worked)
+                    && (may_free_queues || log.over_limit().next().is_some()))
         {
             continue;
         }

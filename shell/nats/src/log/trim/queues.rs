@@ -3,13 +3,13 @@
 //! [share](super::grouping).
 //!
 //! During a trim, the janitor opens each [slice](crate::log::format::slice) of the tenants in [`Queues`], which deletes the chunks that no
-//! subscriber needs any more, and copies their undelivered (owed) messages into new chunks. It then applies the age and
-//! size limits.
+//! subscriber needs any more, and copies their undelivered (owed) messages into new chunks. It then applies each tenant's
+//! own age and size limits. A lack of space deletes nothing: [admission](crate::log::write::admission) refuses new messages instead.
 //!
 //! A chunk's index keys are written before its data key, and changed or deleted after it. So wherever a janitor stops, no
 //! data is left without an index key through which the next one finds it.
 
-use super::eviction::{LiveChunk, Summary, TenantQueues, fair_cap};
+use super::eviction::{LiveChunk, Summary, TenantQueues};
 use super::grouping::{FilterNumber, Planned, Window};
 use super::subscribers::Subscribers;
 use crate::api::{Api, ApiError};
@@ -32,8 +32,6 @@ use std::time::Duration;
 
 /// Above this number, the deleted chunks of one queue and partition are merged into one.
 const MAX_DELETED: usize = 64;
-/// The budget is applied whenever this many bytes, or an eighth of it, have been copied.
-const BUDGET_CHECK_BYTES: u64 = 32 << 20;
 
 /// The index of a filter in a list, as an entry of a topic index.
 #[derive(Clone, Copy, Debug)]
@@ -53,10 +51,8 @@ pub(in crate::log) struct Transfer<'a> {
     pub range: (Seq, Seq),
     /// The size at which a chunk is finished.
     pub chunk_bytes: usize,
-    /// The bytes that all tenants' queues may use together. The queues can outgrow the log, so the limits are applied
-    /// during the copy too, and a chunk that they would delete is not written.
-    pub budget: u64,
-    /// The tenant's `log_bytes`.
+    /// The tenant's `log_bytes`. The queues can outgrow the log, so it is applied during the copy too, and a chunk that it
+    /// would delete is not written.
     pub limit: u64,
     /// The age at which chunks are deleted.
     pub max_age: Duration,
@@ -111,8 +107,6 @@ pub(in crate::log) struct Queues {
     tenants: BTreeMap<String, TenantQueues>,
     /// The tenants of earlier slices, by token.
     finished: BTreeMap<String, Summary>,
-    /// Bytes copied since the budget was last applied.
-    bytes_since_check: u64,
     /// The tenants that lost messages to a size limit.
     limited_tenants: BTreeSet<String>,
     /// A copy fails instead of adding more bytes than this.
@@ -128,7 +122,6 @@ impl Queues {
             now,
             tenants: BTreeMap::new(),
             finished: BTreeMap::new(),
-            bytes_since_check: 0,
             limited_tenants: BTreeSet::new(),
             room: u64::MAX,
         }
@@ -347,16 +340,11 @@ impl Queues {
             let room = self.room.checked_sub(chunk.stored_bytes());
             self.room =
                 room.ok_or_else(|| ApiError::local("the offline queues have no room for the copy"))?;
-            self.bytes_since_check += chunk.stored_bytes();
             self.tenants.entry(token.to_owned()).or_default().push(chunk);
         }
         let Some(tenant) = self.tenants.get(token) else { return Ok(()) };
         if tenant.amount().bytes > copy.limit {
             self.limit_tenant(token, copy.max_age, copy.limit).await?;
-        }
-        if self.bytes_since_check > BUDGET_CHECK_BYTES.min(copy.budget / 8) {
-            self.bytes_since_check = 0;
-            self.share(copy.budget).await?;
         }
         for chunk in self.tenants.get_mut(token).map(TenantQueues::unwritten).unwrap_or_default() {
             for (entry, _) in &chunk.keys {
@@ -455,7 +443,7 @@ impl Queues {
             is_over = tenant.amount().bytes > limit;
             if is_over {
                 // Shrink to 95% of the limit, so that the next few messages do not exceed it again.
-                evicted.extend(tenant.shrink(limit - limit / 20, LiveChunk::charged_bytes));
+                evicted.extend(tenant.shrink(limit - limit / 20));
             }
             evicted
         })
@@ -471,34 +459,16 @@ impl Queues {
         self.finished.iter().map(|(token, tenant)| (token, tenant.amount, tenant.stored_bytes)).chain(current)
     }
 
-    /// Applies the age limit, each tenant's limit and then `budget`, which the largest tenants share equally. Returns the tenants
-    /// that lost messages to a size limit.
+    /// Applies each tenant's age limit and `log_bytes`. Returns the tenants that lost messages to the latter.
     pub async fn apply_limits(
         &mut self,
         max_age: Duration,
         limit_of: impl Fn(&str) -> u64,
-        budget: u64,
     ) -> Result<BTreeSet<String>, ApiError> {
         for token in self.amounts().into_keys() {
             self.limit_tenant(&token, max_age, limit_of(&token)).await?;
         }
-        self.share(budget).await?;
         Ok(std::mem::take(&mut self.limited_tenants))
-    }
-
-    /// Cuts the largest tenants to an equal share of `budget`.
-    async fn share(&mut self, budget: u64) -> Result<(), ApiError> {
-        let share = fair_cap(self.sizes().map(|(.., bytes)| bytes), budget);
-        let largest = self.sizes().filter(|(.., bytes)| *bytes > share);
-        for token in Vec::from_iter(largest.map(|(token, ..)| token.clone())) {
-            self.evict_from(&token, |tenant| tenant.shrink(share, LiveChunk::stored_bytes)).await?;
-            mast_base::warn!(
-                tenant = tenant_name(&token),
-                "store: the offline queues are full: removing the oldest messages of the largest; raise cluster.max_bytes, or limit log_bytes"
-            );
-            self.limited_tenants.insert(token);
-        }
-        Ok(())
     }
 
     /// The queued messages by token.

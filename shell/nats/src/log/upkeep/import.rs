@@ -177,7 +177,6 @@ impl Unopened {
                     filters,
                     range: (Seq(0), Seq(end)),
                     chunk_bytes: pack::max_bytes(&streams.queues),
-                    budget: u64::MAX,
                     limit: u64::MAX,
                     max_age: Duration::MAX,
                 };

@@ -1,19 +1,19 @@
 //! Charges each message to its tenant before it is stored, and decides whether there is room for it.
 //!
 //! A tenant's *usage* is the sum of its messages in the log, its offline queues, its retained messages, and its admitted
-//! messages that are not stored yet. Its *share* is [`SHARE`] times its weight times the free space, which excludes the
-//! reserve for keys and other tenants' reservations. A
-//! message is admitted while the usage is below the share. One tenant can therefore fill 8/9 of the space, the largest
-//! tenants are refused first, and each leaves room for the next.
+//! messages that are not stored yet. [`StorageRoom`] decides by that usage, as on a single node.
 //!
-//! Other edges' writes are known only after a delay, so the free space can still run out. Very small tenants and deletions of
-//! retained messages may then use a part of the reserve.
+//! Nothing is deleted to make room, so the store must be able to hold whatever it admits. A trim can store a message
+//! [`MAX_COPIES`] times, so the log counts that often until it is trimmed. Publishers wait for that trim.
+//!
+//! Other edges' writes are known only after a delay, so the free space can still run out. Very small tenants, those within
+//! their reservation, and deletions of retained messages may then use a part of the reserve.
 
 use crate::lane::MESSAGE_OVERHEAD;
 use crate::log::Log;
 use crate::log::format::names::tenant_name;
 use crate::log::format::pack;
-use mast_base::shares::{Entitlement, RecentRefusals};
+use mast_base::shares::{Entitlement, RecentRefusals, STORED_PER_FREE, StorageRoom, storage_share};
 use mast_base::sync::lock;
 use mast_core::ids::TenantId;
 use mast_core::store::port::Append;
@@ -24,8 +24,8 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// A tenant may use this many times the free space.
-const SHARE: u64 = 8;
+/// The most copies of one message in the offline queues.
+pub(in crate::log) const MAX_COPIES: usize = 3;
 /// A tenant is very small while it uses at most the reserve divided by this.
 const SMALL_TENANT: u64 = 16;
 /// A deletion with more bytes of properties than this counts as an ordinary message.
@@ -78,8 +78,6 @@ pub(in crate::log) struct Room {
     pub partition_left: u64,
     /// The size of the log.
     pub logged: u64,
-    /// The amount by which the offline queues exceed their budget, until the current or next trim ends.
-    pub evictable: u64,
     /// A smaller log is not trimmed early.
     pub min_trim: u64,
     /// The streams are measured again once this edge has admitted this much.
@@ -115,21 +113,38 @@ impl Room {
         }
     }
 
-    /// The usage up to which a tenant is served.
-    fn share(self, entitlement: Entitlement) -> u64 {
-        let free = self.left.saturating_sub(self.reserve);
-        let by_weight = match free.saturating_sub(self.reserved) {
-            0 => 0,
-            free => free.saturating_add(self.evictable).saturating_mul(SHARE * u64::from(entitlement.weight)),
-        };
-        if free == 0 { 0 } else { by_weight.max(entitlement.reserved_storage) }
+    /// The most that a trim adds when it copies `logged` bytes of the log. The reserve covers a log that is too small to trim.
+    fn growth(self, logged: u64) -> u64 {
+        logged.min(self.logged.saturating_sub(self.min_trim)) * (MAX_COPIES as u64 - 1)
     }
 
-    /// Whether a tenant with this usage may store `cost` more bytes.
-    fn admits(self, usage: u64, cost: u64, entitlement: Entitlement) -> bool {
-        let is_small = usage + cost <= self.reserve / SMALL_TENANT;
-        self.partition_left > 0
-            && (usage < self.share(entitlement) || is_small && self.left > self.reserve / 2)
+    /// The free bytes that tenants compete for.
+    fn contested(self) -> u64 {
+        self.left.saturating_sub(self.reserve + self.reserved + self.growth(self.logged))
+    }
+
+    /// Whether a tenant with this usage may store `cost` more bytes. Its last message may exceed its share.
+    fn admits(self, usage: Usage, cost: u64, entitlement: Entitlement) -> bool {
+        let room = if self.partition_left == 0 || self.left <= self.reserve / 2 {
+            StorageRoom::Exhausted
+        } else if self.left <= self.reserve {
+            StorageRoom::Reserve
+        } else {
+            StorageRoom::Free { contested: self.contested() }
+        };
+        let small = (self.reserve / SMALL_TENANT).saturating_sub(cost);
+        room.admits(usage.total() + self.growth(usage.logged) + 1, entitlement, small)
+    }
+
+    /// Whether a tenant would be served after a trim that frees the whole log.
+    fn admits_after_trim(self, usage: Usage, entitlement: Entitlement) -> bool {
+        let contested = (self.left + self.logged).saturating_sub(self.reserve + self.reserved);
+        StorageRoom::Free { contested }.admits(usage.queued + usage.retained + 1, entitlement, 0)
+    }
+
+    /// The usage of a tenant that has all data, which no tenant exceeds.
+    const fn total_usage(self) -> Usage {
+        Usage { logged: self.logged, queued: self.used.saturating_sub(self.logged), retained: 0 }
     }
 
     /// Whether a deletion may be stored. One that offline sessions need takes space that it does not free by itself.
@@ -167,7 +182,7 @@ struct Charges {
     /// The numbers of the latest measurement that has started, and of the one that `room` comes from.
     measurements: (u64, u64),
     waiting: Option<Waiting>,
-    /// A publisher has needed a trim since the last [`Admissions::take_demand`].
+    /// A publisher has waited for a trim or was refused since the last [`Admissions::take_demand`].
     needs_trim: bool,
     /// The value of `admitted` at that call.
     reported: u64,
@@ -176,14 +191,13 @@ struct Charges {
 }
 
 impl Charges {
-    /// Notes that a publisher needs a trim. Returns false if none has been completed for too long.
+    /// Notes that a publisher waits for a trim. Returns false if none has been completed for too long.
     fn wait_for_trim(&mut self, trim: u64) -> bool {
         let now = Instant::now();
         let ongoing =
             self.waiting.filter(|waiting| waiting.trim == trim && now - waiting.latest < TRIM_TIMEOUT);
         let since = ongoing.map_or(now, |waiting| waiting.since);
         self.waiting = Some(Waiting { trim, since, latest: now });
-        self.needs_trim = true;
         now - since < TRIM_TIMEOUT
     }
 }
@@ -264,18 +278,17 @@ impl Log {
             && append.spill.is_none()
             && message.payload().is_empty()
             && message.props().len() <= MAX_DELETION_PROPS;
-        // No tenant uses more than all do, so its usage matters only near the limit.
-        if !(room.admits(room.used, cost, Entitlement::default())
+        // A tenant's own usage matters only near the limit.
+        if !(room.admits(room.total_usage(), cost, Entitlement::default())
             || is_deletion && room.admits_deletion(append))
         {
             let usage = self.usage_of(token, charges.held_by_tenant.get(token).copied().unwrap_or(0), room);
             let entitlement = charges.entitlements.get(tenant_name(token)).copied().unwrap_or_default();
-            if !room.admits(usage.total(), cost, entitlement) {
-                let free_after_trim = (charges.room.left + charges.room.logged + room.evictable)
-                    .saturating_sub(room.reserve + room.reserved);
+            if !room.admits(usage, cost, entitlement) {
                 let trim_helps = (room.logged > room.min_trim || room.partition_left == 0)
-                    && usage.queued + usage.retained
-                        < free_after_trim.saturating_mul(SHARE * u64::from(entitlement.weight));
+                    && charges.room.admits_after_trim(usage, entitlement);
+                // A trim also frees the queues that have been drained.
+                charges.needs_trim = true;
                 let trim = self.catalog.trim.borrow().completed.0;
                 let waits = trim_helps && charges.wait_for_trim(trim);
                 drop(charges);
@@ -285,7 +298,8 @@ impl Log {
                 if waits {
                     return Admission::Wait;
                 }
-                self.report_refusal(token, usage, room.share(entitlement), trim_helps);
+                let share = storage_share(room.contested(), entitlement.weight);
+                self.report_refusal(token, usage, share.max(entitlement.reserved_storage), trim_helps);
                 return Admission::Refused;
             }
         }
@@ -310,9 +324,7 @@ impl Log {
         let queued = logged.with_overhead(pack::OVERHEAD as u64);
         let needed = queued + keyed.with_overhead(MESSAGE_OVERHEAD as u64);
         let free = (room.left + freed).saturating_sub(room.reserve + room.reserved);
-        let retained = usages.iter().map(|usage| usage.retained).sum::<u64>();
-        let evicted = queued.saturating_sub(self.quotas.space.sizes().queue_budget + retained);
-        (needed + needed / SHARE).saturating_sub(free).max(evicted)
+        (needed + needed / STORED_PER_FREE).saturating_sub(free)
     }
 
     /// The usage of a tenant whose unstored messages are charged with `held` bytes.
@@ -354,18 +366,37 @@ impl Log {
 mod tests {
     use super::*;
 
+    fn queued(queued: u64) -> Usage {
+        Usage { queued, ..Usage::default() }
+    }
+
+    fn empty_store() -> Room {
+        Room { left: 100_000, reserve: 10_000, partition_left: u64::MAX, ..Room::default() }
+    }
+
     #[test]
     fn each_tenant_that_fills_its_share_leaves_room_for_the_next() {
-        let mut room = Room { left: 100_000, reserve: 10_000, partition_left: u64::MAX, ..Room::default() };
+        let mut room = empty_store();
         let reached = [(); 4].map(|()| {
             let mut usage = 0;
-            while room.admits(usage, 1, Entitlement::default()) {
-                (usage, room) = (usage + 1, room.after(1));
+            while room.admits(queued(usage), 1, Entitlement::default()) {
+                usage += 1;
+                room.left -= 1;
             }
             usage
         });
         // The last one is small enough for the reserve.
-        assert_eq!(reached, [80_000, 8_889, 988, 625]);
+        assert_eq!(reached, [81_000, 8_100, 810, 624]);
+    }
+
+    #[test]
+    fn an_untrimmed_log_leaves_room_for_its_copies() {
+        let mut room = empty_store();
+        while room.admits(room.total_usage(), 1, Entitlement::default()) {
+            room = room.after(1);
+        }
+        assert_eq!(room.logged * MAX_COPIES as u64, 81_000);
+        assert!(room.admits_after_trim(room.total_usage(), Entitlement::default()));
     }
 
     #[test]
@@ -377,7 +408,11 @@ mod tests {
             partition_left: u64::MAX,
             ..Room::default()
         };
-        assert!(!room.admits(5_000, 1, Entitlement { weight: 9, ..Entitlement::default() }));
-        assert!(room.admits(5_000, 1, Entitlement { reserved_storage: 25_000, ..Entitlement::default() }));
+        assert!(!room.admits(queued(5_000), 1, Entitlement { weight: 9, ..Entitlement::default() }));
+        assert!(room.admits(
+            queued(5_000),
+            1,
+            Entitlement { reserved_storage: 25_000, ..Entitlement::default() }
+        ));
     }
 }

@@ -33,8 +33,6 @@ const TRIM_AT: u64 = 8;
 const TRIM_STEP: u64 = 10;
 /// Each trim waits for all edges twice, so it may also remove up to this many bytes, if they fit into half the free space.
 const TRIM_STEP_BYTES: u64 = 64 << 20;
-/// The percentage of the size limit that the buckets may use.
-const BUCKETS: u64 = 70;
 
 /// What the latest measurement means for trimming.
 #[derive(Clone, Copy, Debug, Default)]
@@ -47,9 +45,7 @@ pub(in crate::log) struct Sizes {
     pub tight: bool,
     /// The share of the log that one trim may remove, from 0 to 1.
     pub step: f64,
-    /// The bytes that offline queues may use.
-    pub queue_budget: u64,
-    /// The part of that which is unused.
+    /// The bytes that the offline queues can still take.
     pub queue_room: u64,
     /// The size of the log, in bytes.
     pub logged: u64,
@@ -286,11 +282,8 @@ pub(in crate::log) async fn measure(log: &Log) -> Result<Sizes, ApiError> {
         (bytes(retained), Contents::Retained),
         (bytes(state), Contents::Sessions),
     ];
-    // Sessions and retained messages cannot displace all queues; publishers are refused instead.
-    let queue_budget = (percent * BUCKETS)
-        .saturating_sub(bytes(state) + bytes(retained))
-        .max(limit / 4)
-        .min(own_limit(queues) / 3 * 2);
+    // Messages are also refused before the queues reach a limit of their own, counting the log that may move there.
+    let queue_capacity = own_limit(queues) / 4 * 3;
     let values = |info: &Value| info["state"]["messages"].as_u64().unwrap_or(0);
     let sizes = Sizes {
         buckets: Amount {
@@ -303,26 +296,23 @@ pub(in crate::log) async fn measure(log: &Log) -> Result<Sizes, ApiError> {
         largest: contents.into_iter().max().unwrap_or_default().1,
         step: ((percent * TRIM_STEP).max(TRIM_STEP_BYTES.min(free / 2)) as f64 / logged.max(1) as f64)
             .min(1.0),
-        queue_budget,
-        queue_room: queue_budget.saturating_sub(bytes(queues)),
+        queue_room: free.min(queue_capacity.saturating_sub(bytes(queues))),
         logged,
     };
     *lock(&log.quotas.space.sizes) = sizes;
-    let evictable = bytes(queues).saturating_sub(sizes.queue_budget);
     // Other edges may write as fast, and the janitor has to learn in time that the log is large.
     let remeasure_after = (free.min(partition_left) / 8).min(percent).max(reserve / 64);
     let room = Room {
         used,
-        left,
+        left: left.min(queue_capacity.saturating_add(reserve).saturating_sub(bytes(queues) + logged)),
         reserve,
         partition_left,
         logged,
-        evictable,
         min_trim,
         remeasure_after,
         reserved: 0,
     };
-    let reserved = log.unused_reservations(room).min(limit / 2);
+    let reserved = log.unused_reservations(room).min(limit.min(queue_capacity) / 2);
     log.quotas.admissions.measured(mark, Room { reserved, ..room });
     if sizes.worth_trimming || sizes.large {
         log.upkeep.triggers.wake();
