@@ -10,15 +10,13 @@ use super::index::{DISK_OVERHEAD, Index};
 use super::journal::Journal;
 use super::shared::Shared;
 use arc_swap::ArcSwap;
-use mast_base::shares::{Entitlement, RecentRefusals, is_within_share};
+use mast_base::shares::{Entitlement, RecentRefusals, StorageRoom, storage_share};
 use mast_core::ids::TenantId;
 use mast_core::store::port::Append;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
-/// Multiplies a tenant's weight, so that one tenant can fill nine tenths of the space.
-const WEIGHT_FACTOR: u32 = 3;
 /// A tenant is served until the store is full while it uses at most the used space divided by this, or half a segment.
 const MINOR_TENANT: u64 = 12;
 /// A tenant is small while it uses at most a segment divided by this.
@@ -130,7 +128,7 @@ impl RecentWrites {
         let space = &shared.space;
         let is_full = shared.low_space.load(Ordering::Relaxed);
         let contested = space.contested(journal);
-        if !is_full && is_within_share(space.used.load(Ordering::Relaxed), contested, WEIGHT_FACTOR) {
+        if !is_full && space.used.load(Ordering::Relaxed) <= storage_share(contested, 1) {
             return true;
         }
         if shared.registry.load().ids().nth(1).is_none() {
@@ -142,20 +140,15 @@ impl RecentWrites {
             [&self.since_checkpoint, &self.before_checkpoint].map(|writes| writes.get(&tenant).unwrap_or(&0));
         let usage = space.stored_by(&shared.index(), tenant).max(recent[0] + recent[1]) + size;
         let entitlement = space.claims.load().entitlements.get(&tenant).copied().unwrap_or_default();
-        let is_protected = usage <= entitlement.reserved_storage.max(segment / SMALL_TENANT);
+        let fits = |room: StorageRoom| room.admits(usage, entitlement, segment / SMALL_TENANT);
         let is_deletion =
             !append.log && append.spill_readers().is_none() && append.message.payload().is_empty();
         let admitted = if is_full {
-            is_protected && journal.has_room((size + segment / 2) as usize)
+            fits(StorageRoom::Reserve) && journal.has_room((size + segment / 2) as usize)
         } else {
-            let weight = entitlement.weight.saturating_mul(WEIGHT_FACTOR);
             let is_minor = usage <= (space.used.load(Ordering::Relaxed) / MINOR_TENANT).max(segment / 2);
             let is_restored = shared.index().tenants.is_loading(tenant);
-            is_protected
-                || is_deletion
-                || is_minor
-                || is_restored
-                || is_within_share(usage, contested, weight)
+            is_deletion || is_minor || is_restored || fits(StorageRoom::Free { contested })
         };
         if admitted {
             *self.since_checkpoint.entry(tenant).or_default() += size;

@@ -39,8 +39,8 @@ impl StoreClient {
         if needed <= segment / 2 {
             return segment.saturating_sub(free);
         }
-        // A tenant may use nine times the space that it leaves.
-        (needed + needed / 9 + RESERVED_SEGMENTS * segment).saturating_sub(free)
+        (needed + needed / mast_base::shares::STORED_PER_FREE + RESERVED_SEGMENTS * segment)
+            .saturating_sub(free)
     }
 
     /// Whether the store is full once it starts another segment.
