@@ -20,15 +20,15 @@ pub struct Outage {
 }
 
 impl Outage {
-    /// The end of a suspension that has not ended.
-    const ONGOING: Wall = Wall(u64::MAX);
+    /// The end of an outage or suspension that has not ended.
+    pub const ONGOING: Wall = Wall(u64::MAX);
 
     const fn millis(self) -> u64 {
         self.until.millis_since(self.from)
     }
 }
 
-/// The outages of a node, and the suspensions of its tenants. Each list is oldest first, and has no overlaps.
+/// The outages of a node or cluster, and the suspensions of its tenants. Each list is oldest first, and has no overlaps.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Downtime {
     outages: Vec<Outage>,

@@ -13,7 +13,7 @@ use mast_core::timeline::Timeline;
 use mast_core::topic::Shapes;
 use mast_nats::NatsClient;
 use mast_store::{LogUse, StoreClient, StoreHealth, StoreStats};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 /// A handle to either store. No call blocks on the disk or the network.
@@ -26,11 +26,27 @@ pub enum StoreHandle {
 }
 
 impl StoreHandle {
-    /// The steps of this node's clock. A cluster has none.
+    /// The store's downtime, and the steps of a single node's clock.
     pub fn timeline(&self) -> Arc<Timeline> {
         match self {
             StoreHandle::Own(store) => store.timeline(),
-            StoreHandle::Shared(_) => Arc::default(),
+            StoreHandle::Shared(store) => store.log().timeline(),
+        }
+    }
+
+    /// Records that exactly these tenants are suspended, which pauses their retention.
+    pub fn set_suspended(&self, tenants: &BTreeSet<String>) {
+        match self {
+            StoreHandle::Own(store) => store.set_suspended(tenants),
+            StoreHandle::Shared(store) => store.log().set_suspended(tenants),
+        }
+    }
+
+    /// Forgets when a deleted tenant was suspended.
+    pub fn forget_suspensions(&self, tenant: &str) {
+        match self {
+            StoreHandle::Own(store) => store.forget_suspensions(tenant),
+            StoreHandle::Shared(store) => store.log().forget_suspensions(tenant),
         }
     }
 

@@ -2,9 +2,11 @@
 
 use crate::support::{set_clock, sh, use_fake_clock};
 use mast_core::codec::Property;
+use mast_tests::nats::Servers;
 use mast_tests::{Api, Broker, Connect};
 
 const DAY: i64 = 86_400;
+const CLUSTER: &str = "[node]\nshards = 8\n[cluster]\ntrim_interval = '1s'\n";
 
 fn start_at(offset: i64, config: &str) -> Broker {
     let mut broker = Broker::prepared();
@@ -83,6 +85,18 @@ fn a_node_that_was_off_for_eight_days_keeps_its_queues() {
 }
 
 #[test]
+fn a_cluster_that_was_off_for_eight_days_keeps_its_queues() {
+    let mut broker = Broker::of_cluster(CLUSTER);
+    fill(&broker);
+    await_trim(&broker);
+    use_fake_clock(&mut broker);
+    restart_at(&mut broker, 8 * DAY);
+    // The next start must still know of the outage.
+    broker.crash();
+    assert_only_own_expiry_applied(&broker);
+}
+
+#[test]
 fn retention_continues_after_an_outage() {
     let mut broker = start_at(0, "[mqtt]\nsession_expiry_max = '3s'");
     let mut client = Connect::v311("old").resume().open(&broker);
@@ -105,8 +119,34 @@ fn a_backup_that_is_eight_days_old_restores_its_queues() {
 }
 
 #[test]
+fn a_backup_that_is_eight_days_old_restores_its_queues_into_a_cluster() {
+    let source = start_at(-8 * DAY, "");
+    fill(&source);
+    sh(&source, "mast backup backup");
+    let servers = Servers::start(1);
+    let target = Broker::prepared();
+    target.configure(&format!(
+        "{CLUSTER}role = 'edge'\nnats_sync_always = true\nnats = '{}'\nreplicas = 1\n",
+        servers.urls()[0]
+    ));
+    assert_only_own_expiry_applied(&crate::operations::backups::restore(&source, target));
+}
+
+#[test]
 fn a_suspended_tenant_keeps_its_queues_beyond_their_retention() {
-    let mut broker = start_at(0, "[mqtt]\nsession_expiry_max = '5s'\n[offline]\nmax_age = '4s'");
+    assert_suspension_keeps_queues(start_at(
+        0,
+        "[mqtt]\nsession_expiry_max = '5s'\n[offline]\nmax_age = '4s'",
+    ));
+}
+
+#[test]
+fn a_suspended_tenant_of_a_cluster_keeps_its_queues_beyond_their_retention() {
+    let config = format!("{CLUSTER}[mqtt]\nsession_expiry_max = '12s'\n[offline]\nmax_age = '8s'");
+    assert_suspension_keeps_queues(Broker::of_cluster(&config));
+}
+
+fn assert_suspension_keeps_queues(mut broker: Broker) {
     fill(&broker);
     sh(&broker, "mast tenant suspend default");
     let api = Api::bootstrap(&broker);
@@ -114,6 +154,8 @@ fn a_suspended_tenant_keeps_its_queues_beyond_their_retention() {
     broker.until("an expiry", || api.get("/api/v1/tenants/default/sessions/timed").status == 404);
     broker.crash();
     sh(&broker, "mast tenant resume default");
+    // Consecutive connections go to different edges of a cluster.
+    broker.until("the resumption", || (0..2).all(|_| Connect::v5("").attempt(&broker).1.reason() == 0));
     for connect in without_own_expiry() {
         assert_queue_kept(&broker, &connect);
     }

@@ -10,7 +10,6 @@ use mast_base::ticks::until_tick;
 use mast_config::bans::Ban;
 use mast_core::time::Wall;
 use mast_net::auth::{BanSource, Bans};
-use mast_runtime::store_handle::StoreHandle;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
@@ -54,9 +53,9 @@ impl Resource for BanObject {
     }
 }
 
-/// Gives a single node's store the suspended tenants, if those may have changed.
+/// Gives the store the suspended tenants, if those may have changed.
 fn pause_retention(admin: &Admin, cause: Cause<'_>) {
-    let StoreHandle::Own(store) = admin.control.store() else { return };
+    let store = admin.control.store();
     let may_have_changed = match cause {
         Cause::Startup => true,
         Cause::TenantDeleted(tenant) => {

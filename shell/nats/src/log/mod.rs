@@ -3,7 +3,7 @@
 //! sessions, go to the state bucket through the parent module's ordered commit queues instead.
 //!
 //! The folders are layers, and each imports only those before it: [`mod@format`], [`streams`], [`mod@write`], [`retained`],
-//! [`read`], [`trim`] and [`upkeep`]. The code calls undelivered messages *owed*.
+//! [`read`], [`downtime`], [`trim`] and [`upkeep`]. The code calls undelivered messages *owed*.
 //!
 //! Terms used throughout, in addition to [the crate's](crate):
 //!
@@ -47,6 +47,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+mod downtime;
 mod format;
 mod read;
 mod retained;
@@ -145,6 +146,8 @@ struct Catalog {
     tenants: Mutex<tenants::Tenants>,
     /// The tenants' streams.
     streams: history::Streams,
+    /// The times in which no client could connect.
+    downtime: downtime::DowntimeRecords,
     /// The cluster's format level, which determines the stored formats that this edge may write.
     level: std::sync::atomic::AtomicU64,
     /// The [ID](crate::cluster_id) of the cluster that this node has joined.
@@ -258,6 +261,8 @@ impl Log {
         task::spawn(quorum::watch(Arc::clone(&log)));
         // Renews this edge's registration as a reader, like a lease.
         task::spawn(readers::renew(Arc::clone(&log), revision));
+        // Records when tenants are suspended and resumed.
+        task::spawn(downtime::follow_suspensions(Arc::clone(&log)));
         // Responds to each step of a trim with what this edge still needs.
         task::spawn(readers::acknowledge(Arc::clone(&log)));
         // Copies partitions for a janitor on an edge.
@@ -355,8 +360,8 @@ impl Log {
         latest(&self.reads.state, subjects, &self.names().state.fence(self.node()), min_revision).await
     }
 
-    /// Applies a changed record of the state bucket: the layout, the trim position, a reader's report, or a tenant's
-    /// token or retained totals.
+    /// Applies a changed record of the state bucket: the layout, the trim position, a reader's report, downtime, or a
+    /// tenant's token or retained totals.
     pub(super) fn record_seen(&self, stored: &Stored) {
         let key = stored.subject.splitn(3, '.').nth(2).unwrap_or_default();
         match key.strip_prefix("cluster._sys.") {
@@ -377,6 +382,8 @@ impl Log {
             Some(name) => {
                 if let Some(node) = name.strip_prefix("reader.") {
                     self.report_seen(node, stored);
+                } else if let Some(suffix) = name.strip_prefix(downtime::RECORD) {
+                    self.catalog.downtime.record_seen(suffix, stored);
                 }
             }
             None if key.starts_with("meta._sys.generation.") => {

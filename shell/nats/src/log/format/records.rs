@@ -244,6 +244,9 @@ pub(in crate::log) struct Report {
     /// How far the edge's feed had read the state bucket. Older edges omit it.
     #[serde(default)]
     pub announced: u64,
+    /// A time at which the cluster was up, in milliseconds since 1970. Older edges omit it.
+    #[serde(default)]
+    pub time: u64,
     /// The low-water marks of lagging readers, by tenant token. For a shared group, a space and its filter follow the
     /// token.
     pub floors: BTreeMap<String, Vec<u64>>,

@@ -17,6 +17,7 @@ use super::subscribers::{self, Subscribers};
 use super::{archive, readers};
 use crate::api::ApiError;
 use crate::log::Log;
+use crate::log::format::names::tenant_name;
 use crate::log::format::pack;
 use crate::log::format::records::{Trim, largest, numbers, position};
 use crate::log::format::slice::Slice;
@@ -270,12 +271,17 @@ async fn trim(
     copier::copy(log).await?;
     // The copies are charged to their tenants before the log entries stop being charged.
     retained_usage::count_new(log).await?;
-    let mut queues = Queues::new(&log.reads, bucket, log.now());
+    let now = log.now();
+    let mut queues = Queues::new(&log.reads, bucket, now);
     let mut next = Some(Slice::default());
     if ClusterBug::PurgeBeforeCopy.is_injected() {
         purge(log, &ranges.iter().map(|(_, upto)| *upto).collect(), waited).await?;
     }
-    let max_age = log.max_age();
+    let timeline = log.timeline();
+    let uptime_ms = u64::try_from(log.max_age().as_millis()).unwrap_or(u64::MAX);
+    let max_age_of = |token: &str| {
+        Duration::from_millis(timeline.downtime().of_tenant(tenant_name(token)).age_after(uptime_ms, now))
+    };
     let mut division = if may_divide {
         Division::plan(log, trim.revision, &ranges, sizes).await?
     } else {
@@ -296,7 +302,7 @@ async fn trim(
                     range,
                     chunk_bytes,
                     limit: log.limit_of(token),
-                    max_age,
+                    max_age: max_age_of(token),
                 });
             }
         }
@@ -304,7 +310,7 @@ async fn trim(
         next = slice.next();
     }
     ranges.iter().for_each(|(_, upto)| trimmed.raise(upto.partition(), *upto));
-    for token in queues.apply_limits(max_age, |token| log.limit_of(token)).await? {
+    for token in queues.apply_limits(max_age_of, |token| log.limit_of(token)).await? {
         *trim.enforced.entry(token).or_default() += 1;
     }
     trim.enforced.retain(|token, _| lock(&log.catalog.tenants).is_current(token));

@@ -54,7 +54,7 @@ pub(in crate::log) struct Transfer<'a> {
     /// The tenant's `log_bytes`. The queues can outgrow the log, so it is applied during the copy too, and a chunk that it
     /// would delete is not written.
     pub limit: u64,
-    /// The age at which chunks are deleted.
+    /// The age at which chunks are deleted, including the tenant's downtime.
     pub max_age: Duration,
 }
 
@@ -462,11 +462,11 @@ impl Queues {
     /// Applies each tenant's age limit and `log_bytes`. Returns the tenants that lost messages to the latter.
     pub async fn apply_limits(
         &mut self,
-        max_age: Duration,
+        max_age_of: impl Fn(&str) -> Duration,
         limit_of: impl Fn(&str) -> u64,
     ) -> Result<BTreeSet<String>, ApiError> {
         for token in self.amounts().into_keys() {
-            self.limit_tenant(&token, max_age, limit_of(&token)).await?;
+            self.limit_tenant(&token, max_age_of(&token), limit_of(&token)).await?;
         }
         Ok(std::mem::take(&mut self.limited_tenants))
     }

@@ -12,6 +12,7 @@ mod departed;
 use crate::api::ApiError;
 use crate::lane::MESSAGE_OVERHEAD;
 use crate::log::Log;
+use crate::log::downtime;
 use crate::log::format::pack;
 use crate::log::format::records::{Amount, Hints, Report, largest, numbers, parse, position};
 use crate::log::streams::batch::{Put, is_conflict};
@@ -24,6 +25,7 @@ use mast_core::ids::ShardIx;
 use mast_core::store::notice::StoreNotice;
 use mast_core::store::position::Position;
 use mast_core::store::read::Floors;
+use mast_core::time::Wall;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -126,6 +128,11 @@ impl Readers {
 
     pub fn all(&self) -> BTreeMap<String, Seen> {
         lock(&self.all).clone()
+    }
+
+    /// The latest time at which a report shows the cluster to have been up; `Wall(0)` if none does.
+    pub fn newest_time(&self) -> Wall {
+        Wall(lock(&self.all).values().map(|seen| seen.report.time).max().unwrap_or(0))
     }
 
     /// Whether every edge that has not stopped offers a format level.
@@ -232,6 +239,7 @@ impl Log {
     fn own_report(&self) -> Put {
         let mut report = lock(&self.readers.own).clone();
         report.announced = self.state.announced();
+        report.time = self.catalog.downtime.checked().0;
         report.link_class = Some(self.link_class());
         report.written = largest(&report.written, &self.writes.state);
         Put::json(self.names().reader(self.node()), &report)
@@ -289,6 +297,7 @@ pub(in crate::log) async fn register(log: &Log) -> Result<u64, ApiError> {
         level: log.settings.load().supported_level(),
         ..Report::default()
     };
+    downtime::end_outage(log).await?;
     log.readers.valid_until.send_replace(Some(Instant::now() + VALIDITY));
     enter(log).await
 }
@@ -341,6 +350,7 @@ pub(in crate::log) async fn renew(log: Arc<Log>, mut revision: u64) {
             tokio::time::sleep(EXPIRY + 4 * RENEW_INTERVAL).await;
             last_current = Instant::now();
         }
+        log.insist("registration", || downtime::end_outage(&log)).await;
         let reported = lock(&log.readers.own).clone();
         let started = Instant::now();
         revision = log.insist("registration", || renew_once(&log, revision)).await;
