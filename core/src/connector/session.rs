@@ -5,6 +5,7 @@ mod delivery;
 mod erasures;
 mod flow;
 mod previews;
+mod rejected;
 mod routes;
 mod side_queue;
 mod subscriptions;
@@ -112,8 +113,8 @@ enum Awaited {
     Inbound(u32),
     /// An inbound message that was dropped without being sent. It keeps its place among the outcomes.
     Dropped(u32),
-    /// With the packet ID of the rejected delivery.
-    DeadLetter(u16),
+    /// With the number of the rejection.
+    DeadLetter(u64),
     /// With the packet ID of the delivery that goes to the side queue.
     SetAside(u16),
     Nothing,
@@ -181,6 +182,7 @@ pub struct Session {
     dispatcher: Dispatcher,
     retained: Retained,
     dead_letters: dead_letters::DeadLetters,
+    rejected: rejected::Rejected,
     side: side_queue::SideQueue,
     previews: previews::Previews,
     erasures: erasures::Erasures,
@@ -214,6 +216,7 @@ impl Session {
             dispatcher: Dispatcher::default(),
             retained: Retained::Sent,
             dead_letters: dead_letters::DeadLetters::default(),
+            rejected: rejected::Rejected::default(),
             side: side_queue::SideQueue::default(),
             previews: previews::Previews::default(),
             erasures: erasures::Erasures::default(),
@@ -320,7 +323,7 @@ impl Session {
                     self.counts.received += 1;
                 }
             }
-            Awaited::DeadLetter(packet_id) => self.dead_letter_acknowledged(packet_id, reason)?,
+            Awaited::DeadLetter(number) => self.dead_letter_acknowledged(number, reason)?,
             Awaited::SetAside(packet_id) => self.aside_acknowledged(packet_id, reason)?,
             Awaited::Dropped(_) | Awaited::Nothing => {}
         }
@@ -409,12 +412,13 @@ impl Session {
 
     /// Finishes the oldest pending messages for which the dispatcher has an outcome.
     pub fn settle(&mut self) {
+        self.retry_dead_letters();
         self.finish_oldest();
         self.follow_search();
     }
 
     fn finish_oldest(&mut self) {
-        while self.received_len() > 0 {
+        while self.received_len() > 0 && self.rejected.blocked_since().is_none() {
             if self.set_front_aside() {
                 continue;
             }
@@ -423,10 +427,10 @@ impl Session {
                 Outcome::Delivered => self.confirm(),
                 Outcome::Rejected(why) => {
                     let why = why.clone();
-                    if !self.can_reject() {
+                    if self.rejected.is_full() || !self.can_reject() {
                         return;
                     }
-                    self.reject(&why);
+                    self.reject(why);
                 }
                 Outcome::Expired => self.expire(),
                 Outcome::Skipped if self.pending.front().is_some_and(Delivery::is_erased) => {
@@ -441,10 +445,10 @@ impl Session {
         }
     }
 
-    /// When the oldest pending message arrived.
+    /// When the oldest message arrived that is pending, or whose dead letter was refused.
     #[must_use]
     pub fn oldest(&self) -> Option<Mono> {
-        self.pending.front().map(Delivery::received)
+        self.rejected.blocked_since().or_else(|| self.pending.front().map(Delivery::received))
     }
 
     fn pop(&mut self) -> Option<Delivery> {

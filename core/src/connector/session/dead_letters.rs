@@ -3,25 +3,24 @@
 //! They are published to the connector's dead-letter topic, and to a reserved topic on which an offline session collects
 //! them. To send one again, that session publishes it to a second reserved topic, to which the connector subscribes.
 //!
-//! While that session is full, a rejected message stays at the front of the backlog.
+//! While that session is full or refused, a rejected message stays at the front of the backlog.
 
-use super::{Awaited, Delivery, Session, SessionError, forwarded, subscription_options};
+use super::rejected::RETRY_INTERVAL_MS;
+use super::{Awaited, Delivery, Session, forwarded, subscription_options};
 use crate::codec::{Packet, Place, Property, Props, PropsBuf, Publish, Reason, Version};
 use crate::conn::message_id;
 use crate::dead_letter::{ERASURE_NUMBER, FIELDS, erasure_number_of, fields_of};
 use crate::identity::{RESERVED_PREFIX, SIDE_QUEUE_SUFFIX};
-use crate::message::{Message, QoS};
+use crate::message::Message;
 use crate::origin::Origin;
 use crate::time::{Mono, Now, Wall};
-use crate::topic::escape::{escape, is_disallowed};
+use crate::topic::escape::is_disallowed;
 use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 
 /// The collecting session is checked again after this long, because it can expire or be deleted.
 const CHECK_INTERVAL_MS: u64 = 3_600_000;
-/// The same after it was refused.
-const REFUSED_INTERVAL_MS: u64 = 60_000;
 
 /// About what the properties of a dead letter add to its message, besides the reason.
 const FIELD_BYTES: usize = 256;
@@ -98,6 +97,13 @@ impl<'a> DeadLetter<'a> {
         props
     }
 
+    /// The properties of this dead letter, given those of its message. It does not expire with the message.
+    pub(in crate::connector) fn props_after(&self, original: Props<'_>) -> PropsBuf {
+        let mut props = forwarded(original, None);
+        self.append_to(&mut props);
+        props
+    }
+
     fn decode_cause(&self, reserved_topic: &str) -> Cause {
         if reserved_topic.ends_with(SIDE_QUEUE_SUFFIX)
             && let Some((ticket, qos)) = self.reason.split_once(' ')
@@ -169,9 +175,12 @@ enum Collector {
     Subscribing,
     /// A message waits until the caller has created the session, and found room in it.
     Wanted,
+    /// A message waits, because the subscription to the retry topic was refused.
+    Refused {
+        until: Mono,
+    },
     Checked {
-        /// `None` if the session was refused.
-        room: Option<Room>,
+        room: Room,
         until: Mono,
     },
 }
@@ -188,7 +197,8 @@ pub(super) struct DeadLetters {
 impl DeadLetters {
     pub fn tick(&mut self, now: Mono) {
         self.clock.1 = now;
-        if matches!(self.collector, Collector::Checked { until, .. } if now >= until) {
+        if matches!(self.collector, Collector::Checked { until, .. } | Collector::Refused { until } if now >= until)
+        {
             self.collector = Collector::Unchecked;
         }
     }
@@ -197,8 +207,7 @@ impl DeadLetters {
     pub fn subscribed(&mut self, filter: &str, code: Reason) -> bool {
         let is_retry_topic = filter == self.retry_topic;
         if is_retry_topic && self.collector == Collector::Subscribing {
-            let refused =
-                Collector::Checked { room: None, until: self.clock.1.after_millis(REFUSED_INTERVAL_MS) };
+            let refused = Collector::Refused { until: self.clock.1.after_millis(RETRY_INTERVAL_MS) };
             self.collector = if code.is_error() { refused } else { Collector::Wanted };
         }
         is_retry_topic && !filter.ends_with(SIDE_QUEUE_SUFFIX)
@@ -211,6 +220,31 @@ impl DeadLetters {
 
     pub const fn now(&self) -> Mono {
         self.clock.1
+    }
+
+    pub const fn wall(&self) -> Wall {
+        let (start, now) = self.clock;
+        Wall(start.wall.0 + now.micros_since(start.mono) / 1000)
+    }
+
+    pub fn are_collected(&self) -> bool {
+        self.collector != Collector::Off
+    }
+
+    /// Counts a dead letter whose message and reason have this size. Returns the collecting session's topic.
+    pub fn take_room(&mut self, bytes: usize) -> String {
+        if let Collector::Checked { room, .. } = &mut self.collector {
+            room.messages = room.messages.saturating_sub(1);
+            room.bytes = room.bytes.saturating_sub((bytes + FIELD_BYTES) as u64);
+        }
+        DeadLetter::queue_topic(&self.connector)
+    }
+
+    /// The collecting session has expired or was deleted, and must be created again.
+    pub const fn collector_lost(&mut self) {
+        if matches!(self.collector, Collector::Checked { .. }) {
+            self.collector = Collector::Unchecked;
+        }
     }
 
     pub fn is_retry_topic(&self, topic: &str) -> bool {
@@ -270,11 +304,10 @@ impl Session {
             && !self.awaited.iter().any(|awaited| matches!(awaited, Awaited::DeadLetter(_)))
     }
 
-    /// Reports the room in that session, or `None` if it was refused.
-    pub fn collector_checked(&mut self, room: Option<Room>) {
-        let interval = if room.is_some() { CHECK_INTERVAL_MS } else { REFUSED_INTERVAL_MS };
-        self.dead_letters.collector =
-            Collector::Checked { room, until: self.dead_letters.clock.1.after_millis(interval) };
+    /// Reports the room in that session.
+    pub fn collector_checked(&mut self, room: Room) {
+        let until = self.dead_letters.now().after_millis(CHECK_INTERVAL_MS);
+        self.dead_letters.collector = Collector::Checked { room, until };
         self.settle();
     }
 
@@ -289,70 +322,13 @@ impl Session {
             self.dead_letters.collector = Collector::Subscribing;
             self.subscribe_to_returns();
         }
-        if matches!(self.dead_letters.collector, Collector::Checked { room: Some(room), .. } if room.is_used_up())
-        {
+        if matches!(self.dead_letters.collector, Collector::Checked { room, .. } if room.is_used_up()) {
             self.dead_letters.collector = Collector::Wanted;
             self.has_news = true;
         }
+        if matches!(self.dead_letters.collector, Collector::Refused { .. }) {
+            self.warn("this broker refused a dead letter's subscription, so the backlog waits".into());
+        }
         matches!(self.dead_letters.collector, Collector::Off | Collector::Checked { .. })
-    }
-
-    /// The target will never accept the oldest pending message. It is acknowledged once its dead letter is stored.
-    pub fn reject(&mut self, why: &str) {
-        let Some(delivery) = self.pop() else { return };
-        let (original, (start, now)) = (delivery.publish(), self.dead_letters.clock);
-        let (topic, retain, time) =
-            (original.topic, original.retain, Wall(start.wall.0 + now.micros_since(start.mono) / 1000));
-        let (id, origin) = (delivery.id(), delivery.origin());
-        let mut is_collected = false;
-        if let Collector::Checked { room: Some(room), .. } = &mut self.dead_letters.collector {
-            room.messages = room.messages.saturating_sub(1);
-            room.bytes = room.bytes.saturating_sub((delivery.size() + why.len() + FIELD_BYTES) as u64);
-            is_collected = true;
-        }
-        let queue = is_collected.then(|| DeadLetter::queue_topic(&self.dead_letters.connector));
-        let topics = Vec::from_iter(queue.into_iter().chain(self.options.dead_letter_topic.clone()));
-        let mut is_sent = false;
-        for (index, topic) in topics.iter().enumerate() {
-            // The broker acknowledges in order, so the last copy stands for both.
-            let is_last = index + 1 == topics.len();
-            let awaited = if is_last { Awaited::DeadLetter(delivery.packet_id()) } else { Awaited::Nothing };
-            // Ordinary subscribers may not be allowed to see user names, and may refuse a client ID.
-            let client_id = escape(origin.map_or("", |origin| origin.client_id), &[]);
-            let origin = if is_collected && index == 0 {
-                origin
-            } else {
-                origin.map(|origin| Origin { client_id: &client_id, username: None, ..origin })
-            };
-            let mut props = forwarded(original.props, None);
-            DeadLetter { topic: original.topic, reason: why, id, time, retain, origin }.append_to(&mut props);
-            let letter = Publish { topic, retain: false, props: props.as_props(), ..original };
-            is_sent = self.send(letter, QoS::AtLeastOnce, awaited).is_ok();
-        }
-        let warning = format!("a message on {topic} was rejected: {why}");
-        if is_sent {
-            self.warning = Some(warning);
-        } else {
-            self.count_drop(warning);
-            self.acknowledge(delivery.packet_id());
-        }
-    }
-
-    /// Handles the PUBACK of a dead letter. One that does not fit is dropped, because waiting would keep the backlog
-    /// that fills the store.
-    pub(super) fn dead_letter_acknowledged(
-        &mut self,
-        packet_id: u16,
-        reason: Reason,
-    ) -> Result<(), SessionError> {
-        if !reason.is_error() {
-            self.counts.dead_lettered += 1;
-        } else if super::is_permanent(reason) || reason == Reason::QUOTA_EXCEEDED {
-            self.count_drop(format!("this broker refused a dead letter: {reason}"));
-        } else {
-            return Err(SessionError::DeadLetter(reason));
-        }
-        self.acknowledge(packet_id);
-        Ok(())
     }
 }

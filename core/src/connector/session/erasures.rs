@@ -47,6 +47,7 @@ impl Session {
         self.erasures.pings_until_applied = self.erasures.unanswered_pings;
         self.warning = None;
         self.has_news = true;
+        self.rejected.erase(erasures);
         let had_preview =
             self.pending.range(self.received_len()..).any(|preview| preview.is_covered(erasures));
         self.discard_previews();
@@ -90,14 +91,19 @@ impl Session {
         Packet::PingReq.encode(Version::V5, &mut self.output).unwrap_or_default();
     }
 
-    /// Finishes the oldest pending message, which is a placeholder. The reason code makes the broker count it as dropped.
+    /// Finishes the oldest pending message, which is a placeholder.
     pub(super) fn skip_erased(&mut self) {
-        match self.pop().map(|placeholder| placeholder.packet_id()) {
-            Some(0) => self.erasures.dropped_qos0 += 1,
-            Some(id) => {
-                codec::put_ack(AckKind::PubAck, id, Reason::NOT_AUTHORIZED, Version::V5, &mut self.output)
-            }
-            None => {}
+        if let Some(placeholder) = self.pop() {
+            self.acknowledge_erased(placeholder.packet_id());
+        }
+    }
+
+    /// The reason code makes the broker count the message as dropped.
+    pub(super) fn acknowledge_erased(&mut self, packet_id: u16) {
+        if packet_id == 0 {
+            self.erasures.dropped_qos0 += 1;
+        } else {
+            codec::put_ack(AckKind::PubAck, packet_id, Reason::NOT_AUTHORIZED, Version::V5, &mut self.output);
         }
     }
 }

@@ -1,11 +1,12 @@
 //! Flow control, with which a connector leaves its backlog in the log while it cannot deliver or has no memory for it.
 
-use super::{Awaited, Delivery, Session, SessionError, SessionOptions};
+use super::{Delivery, Session, SessionError, SessionOptions};
 use crate::codec::{self, PacketType, Property, PropsBuf};
 use crate::conn::flow_control::{METHOD, WindowUpdate};
 use crate::connector::{EVENT_TOPIC, Routes};
 use crate::time::Mono;
 use crate::topic;
+use alloc::collections::VecDeque;
 use alloc::vec::Vec;
 use bytes::{Buf, Bytes, BytesMut};
 
@@ -25,6 +26,8 @@ pub(super) struct Flow {
     grown_window: u16,
     unwritten: usize,
     finished: u64,
+    /// The packet IDs of the messages that wait for their dead letter or their copy in the side queue, oldest first.
+    copied: VecDeque<u16>,
     /// See [`Session::limit_qos0_to`].
     qos0_routes: Option<Routes>,
 }
@@ -50,6 +53,16 @@ impl Flow {
 
     pub const fn unwritten(&self) -> usize {
         self.unwritten
+    }
+
+    pub fn copy_started(&mut self, packet_id: u16) {
+        self.copied.push_back(packet_id);
+    }
+
+    pub fn copy_finished(&mut self, packet_id: u16) {
+        if let Some(index) = self.copied.iter().position(|id| *id == packet_id) {
+            self.copied.remove(index);
+        }
     }
 
     pub const fn count_finished(&mut self) {
@@ -147,12 +160,8 @@ impl Session {
         }
         self.pending.shrink_to_fit();
         self.dispatcher.truncate(self.pending.len());
-        let dead_letters = self.awaited.iter().filter_map(|awaited| match awaited {
-            Awaited::DeadLetter(packet_id) | Awaited::SetAside(packet_id) => Some(*packet_id),
-            Awaited::Inbound(_) | Awaited::Dropped(_) | Awaited::Nothing => None,
-        });
-        let last_kept =
-            dead_letters.chain(self.received().map(Delivery::packet_id)).rfind(|id| *id != 0).unwrap_or(0);
+        let kept = self.flow.copied.iter().copied().chain(self.received().map(Delivery::packet_id));
+        let last_kept = kept.rev().find(|id| *id != 0).unwrap_or(0);
         WindowUpdate::Close { last_kept }.encode(&mut self.output);
         self.flow.is_paused = true;
         self.flow.unconfirmed_pauses += 1;
@@ -170,6 +179,7 @@ impl Session {
         if self.pending.is_empty() {
             self.pending.shrink_to_fit();
             self.awaited.shrink_to_fit();
+            self.flow.copied.shrink_to_fit();
             self.dispatcher.shrink();
         }
     }
@@ -225,9 +235,8 @@ impl Session {
     /// The number of received QoS 0 messages that may be lost if the connection ends now.
     #[must_use]
     pub fn unfinished_qos0(&self) -> u64 {
-        let is_copy = |awaited: &&Awaited| matches!(awaited, Awaited::DeadLetter(0) | Awaited::SetAside(0));
         let mut count = self.pending.iter().filter(|delivery| delivery.packet_id() == 0).count();
-        count += self.awaited.iter().filter(is_copy).count();
+        count += self.flow.copied.iter().filter(|id| **id == 0).count();
         count as u64
     }
 

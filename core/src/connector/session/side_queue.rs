@@ -169,12 +169,12 @@ impl Session {
                 Some(Release::CatchingUp { until: now.after_millis(CATCH_UP_MS) })
             }
             Some(Release::CatchingUp { until })
-                if now < until && (can_catch_up && lag > 0 || !side.awaited.is_empty()) =>
+                if now < until && (can_catch_up && lag > 0 || !side.rejected.is_empty()) =>
             {
                 self.side.release
             }
             // A message whose dead letter is on its way has not been acknowledged.
-            Some(Release::CatchingUp { .. }) if !side.awaited.is_empty() => None,
+            Some(Release::CatchingUp { .. }) if !side.rejected.is_empty() => None,
             Some(Release::CatchingUp { .. }) => {
                 // The broker stores the side queue's cursor with this subscription.
                 side.subscribe_to_returns();
@@ -270,6 +270,7 @@ impl Session {
         let topic = &self.side.topic.clone();
         let copy = Publish { topic, retain: false, props: props.as_props(), ..original };
         self.send(copy, QoS::AtLeastOnce, Awaited::SetAside(delivery.packet_id()))?;
+        self.flow.copy_started(delivery.packet_id());
         self.side.last_ticket += 1;
         Ok(())
     }
@@ -280,6 +281,7 @@ impl Session {
             self.side.was_refused = true;
             return Err(SessionError::Closed(reason));
         }
+        self.flow.copy_finished(packet_id);
         self.acknowledge(packet_id);
         Ok(())
     }

@@ -154,13 +154,10 @@ pub(super) async fn provide_collector(admin: &Admin, tenant: TenantId, target: &
     loop {
         link.watch(Session::wants_collector).await;
         match wait_for_room(admin, tenant, target, link).boxed().await {
-            Ok(room) => link.update(|session| session.collector_checked(Some(room))),
-            Err(error @ ClientError::Refused(Reason::QUOTA_EXCEEDED | Reason::NOT_AUTHORIZED)) => {
-                mast_base::warn!(connector = target.connector.name, %error, "dead letters are not kept");
-                link.update(|session| session.collector_checked(None));
-            }
+            Ok(room) => link.update(|session| session.collector_checked(room)),
             Err(error) => {
-                link.update(|session| session.warn(error.to_string()));
+                let warning = format!("a dead letter cannot be stored, so the backlog waits: {error}");
+                link.update(|session| session.warn(warning));
                 tokio::time::sleep(RETRY_PAUSE).await;
             }
         }
