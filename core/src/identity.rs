@@ -14,6 +14,8 @@ pub const CONNECTOR_PREFIX: &str = "$connector/";
 pub const SHARED_MARK: char = '@';
 /// Begins the client IDs of a service's links. It starts like those of shared connectors, and no connector's name has a `$`.
 pub const SERVICE_CLIENT_PREFIX: &str = "$connector/@$service/";
+/// Followed by a service's name, this takes the place of a connector's name for the service's dead letters.
+pub const SERVICE_CONNECTOR_PREFIX: &str = "@$service:";
 /// Followed by a service's name, this is its user in rules and origins.
 pub const SERVICE_USER_PREFIX: &str = "service:";
 /// Begins the client IDs of the anchors of a service's groups.

@@ -300,6 +300,10 @@ pub(crate) fn window_of(clients: &mut Clients, id: SessionId) -> u16 {
     if crate::declared::is_anchor(session.client_id()) {
         return 0;
     }
+    // A relay chooses the windows of its links.
+    if crate::identity::is_service_session(session.client_id()) {
+        return session.window().size();
+    }
     let widened = !session.is_persistent() && session.window().size() <= max_inflight_clean;
     session.window().size().min(if widened { max_inflight_out } else { u16::MAX })
 }

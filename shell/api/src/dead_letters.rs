@@ -1,4 +1,4 @@
-//! Routes that list, resend and delete a connector's dead letters.
+//! Routes that list, resend and delete a connector's dead letters. Those of a service are under the name `@$service:NAME`.
 
 use super::origin::OriginView;
 use super::wire::{Caller, Names, Page, Params, escape, json_response};
@@ -10,10 +10,12 @@ use axum::response::Response;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use mast_admin::resources::connectors::dead_letters::{self, Fate, collector_id};
+use mast_admin::resources::services;
 use mast_base::model::problem::Problem;
 use mast_core::admin_request::inspect::{Inspected, Inspection};
 use mast_core::admin_request::{AdminRequest, AdminResponse};
 use mast_core::connector::DeadLetter;
+use mast_core::identity::SERVICE_CONNECTOR_PREFIX;
 use mast_core::ids::TenantId;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
@@ -63,6 +65,10 @@ pub(super) fn routes() -> Routes {
 fn tenant_of(caller: &Caller, tenant: &str, name: &str) -> Result<TenantId, Problem> {
     let id = caller.tenant(tenant)?;
     super::ownership::check_connector(caller, tenant, name)?;
+    if let Some(service) = name.strip_prefix(SERVICE_CONNECTOR_PREFIX) {
+        let exists = caller.admin.state().service(service).is_some();
+        return if exists { Ok(id) } else { Err(Problem::missing("service")) };
+    }
     let found = caller.admin.connectors.list(|connector| connector.is(tenant, name));
     if found.is_empty() { Err(Problem::missing("connector")) } else { Ok(id) }
 }
@@ -151,18 +157,55 @@ async fn take(
     }
     let action = if fate == Fate::Resend { "resend" } else { "purge" };
     sessions::note(&caller, action, &tenant, &collector_id(&name)).await?;
-    let (count, remaining) = dead_letters::take(
-        &caller.admin,
-        (id, &name),
-        wanted,
-        oldest.id.as_deref(),
-        fate,
-    )
-    .await
-    .map_err(|error| {
-        Problem::new(503, "interrupted", error.to_string(), "the other dead letters are kept; try again")
-    })?;
+    if fate == Fate::Resend
+        && let Some(service) = name.strip_prefix(SERVICE_CONNECTOR_PREFIX)
+    {
+        return resend_anywhere(&caller, (id, service), (&tenant, &name), wanted, oldest.id.as_deref()).await;
+    }
+    let taken = dead_letters::take(&caller.admin, (id, &name), wanted, oldest.id.as_deref(), fate).await;
+    let (count, remaining) = taken.map_err(interrupted)?;
     Ok(json_response(200, &DeadLettersTaken { count, remaining }))
+}
+
+fn interrupted(error: impl std::fmt::Display) -> Problem {
+    Problem::new(503, "interrupted", error.to_string(), "the other dead letters are kept; try again")
+}
+
+/// Resends a service's dead letters. `None` if no backend on this node takes them.
+async fn resend_here(
+    caller: &Caller,
+    owner: (TenantId, &str),
+    count: u64,
+    letter: Option<&str>,
+) -> Result<Option<Response>, Problem> {
+    let taken =
+        services::dead_letters::resend(&caller.admin, owner, count, letter).await.map_err(interrupted)?;
+    Ok(taken.map(|(count, remaining)| json_response(200, &DeadLettersTaken { count, remaining })))
+}
+
+/// Like [`resend_here`], on any edge.
+async fn resend_anywhere(
+    caller: &Caller,
+    owner: (TenantId, &str),
+    (tenant, name): (&str, &str),
+    count: u64,
+    letter: Option<&str>,
+) -> Result<Response, Problem> {
+    if let Some(response) = resend_here(caller, owner, count, letter).await? {
+        return Ok(response);
+    }
+    let chosen = letter.map(|id| format!("&id={}", escape(id))).unwrap_or_default();
+    let path = format!("/api/v1/tenants/{}/connectors/{}/dead-letters/resend", escape(tenant), escape(name));
+    let reply = nodes::request_in_turn(caller, Method::POST, format!("{path}?count={count}{chosen}")).await;
+    reply.as_ref().map(nodes::respond).ok_or_else(|| {
+        let message = "no backend of the service is subscribed to the dead letter's tenant and topic";
+        Problem::new(
+            409,
+            "no_backend",
+            message,
+            "connect the backend, and check the service's tenants and topics",
+        )
+    })
 }
 
 /// Returns a connector's dead letters to the end of its backlog, oldest first.
@@ -173,7 +216,16 @@ async fn resend_dead_letters(
     caller: Caller,
     Names(names): Names<(String, String)>,
     Params(oldest): Params<Oldest>,
+    forwarded: Option<Extension<nodes::Forwarded>>,
 ) -> Result<Response, Problem> {
+    if forwarded.is_some()
+        && let Some(service) = names.1.strip_prefix(SERVICE_CONNECTOR_PREFIX)
+    {
+        // The first edge has counted them, and written the audit record.
+        let owner = (tenant_of(&caller, &names.0, &names.1)?, service);
+        let response = resend_here(&caller, owner, oldest.count.unwrap_or(0), oldest.id.as_deref()).await?;
+        return response.ok_or_else(|| Problem::missing("backend"));
+    }
     take(caller, names, oldest, Fate::Resend).await
 }
 

@@ -199,6 +199,22 @@ pub(super) async fn request_owner(caller: &Caller, method: Method, uri: String) 
     Some(reply_of(&Problem::new(503, "node_silent", message, "check `mast cluster status`, and try again")))
 }
 
+/// Sends a change to one edge after the other, until a response is not 404.
+pub(super) async fn request_in_turn(caller: &Caller, method: Method, uri: String) -> Option<Reply> {
+    let edge = caller.admin.edge.get()?;
+    let request = forwarded_request(caller, &method, uri);
+    for node in edge.members.edges() {
+        let responses = edge.members.ask(Recipients::Edge(&node), &request, WRITE_TIMEOUT).await;
+        if !responses.silent.is_empty() {
+            return Some(reply_of(&Problem::slow()));
+        }
+        if let Some(reply) = responses.replies.into_values().find(|reply| reply.status != 404) {
+            return Some(reply);
+        }
+    }
+    None
+}
+
 /// The successful responses of the other edges, if there are any.
 pub(super) async fn request_others<T: DeserializeOwned>(
     caller: &Caller,

@@ -1,5 +1,6 @@
 //! Runs the relay of a service against real shards.
 
+mod dead_letters;
 mod oracle;
 mod scenario;
 mod world;

@@ -4,7 +4,7 @@ use crate::shard_support::{Client, Node};
 use bytes::Bytes;
 use mast_core::codec::{self, Connect, Packet, Property, PropsBuf, Version};
 use mast_core::conn::handshake::Admission;
-use mast_core::connector::relay::{Action, Grants, LinkId, Relay, RelayOptions};
+use mast_core::connector::relay::{Action, Failures, Grants, LinkId, Relay, RelayOptions};
 use mast_core::declared::{GroupPolicy, OrderKey, anchor_id, service_group};
 use mast_core::identity::Identity;
 use mast_core::ids::TenantId;
@@ -48,6 +48,8 @@ pub struct World {
     /// One client in each tenant, by the tenant's number. It receives all of that tenant's messages.
     pub devices: Vec<Client>,
     pub relays: BTreeMap<u64, Relay>,
+    /// Set to let the relays share their failures. Only then can a message overtake one that has failed.
+    pub failures: Option<Failures>,
     pipes: BTreeMap<(u64, LinkId), Pipe>,
     last_relay: u64,
 }
@@ -76,7 +78,14 @@ impl World {
             node.subscribe(device, "#", 0);
             devices.push(device);
         }
-        World { node, devices, relays: BTreeMap::new(), pipes: BTreeMap::new(), last_relay: 0 }
+        World {
+            node,
+            devices,
+            relays: BTreeMap::new(),
+            failures: None,
+            pipes: BTreeMap::new(),
+            last_relay: 0,
+        }
     }
 
     /// Starts a relay without tenants, and returns its number.
@@ -120,11 +129,17 @@ impl World {
     /// Passes bytes from a relay's backend, polls it, and returns its bytes for the backend.
     pub fn exchange(&mut self, number: u64, input: &[u8]) -> Vec<u8> {
         let now = self.node.now.mono;
-        let relay = self.relay(number);
+        let relay = self.relays.get_mut(&number).expect("a running relay");
         if !input.is_empty() {
             relay.receive(now, input);
         }
+        if let Some(failures) = &mut self.failures {
+            relay.share_failures(now, failures);
+        }
         relay.poll(now);
+        if let Some(failures) = &mut self.failures {
+            relay.share_failures(now, failures);
+        }
         let output = relay.take_output(now);
         for action in relay.take_actions() {
             self.collect();

@@ -14,6 +14,7 @@ mod ownership;
 mod references;
 mod removal;
 mod service_changes;
+mod service_dead_letters;
 mod services;
 mod shard_time;
 mod side_effects;

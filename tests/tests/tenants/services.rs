@@ -45,7 +45,7 @@ fn subscribed(mut client: Client) -> Client {
     client
 }
 
-fn replica(broker: &Broker, secret: &str) -> Client {
+pub fn replica(broker: &Broker, secret: &str) -> Client {
     subscribed(Connect::v5("").login(USER, secret).open(broker))
 }
 

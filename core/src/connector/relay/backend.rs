@@ -1,5 +1,6 @@
 //! The server's side of a backend's connection: its terms, output, delivery window and deadlines.
 
+use super::failures::MessageKey;
 use super::publishes::MAX_UNACKNOWLEDGED;
 use super::window::{Source, Window};
 use crate::codec::{
@@ -145,13 +146,16 @@ impl Backend {
         true
     }
 
-    /// Handles a PUBACK. `None` if no message in flight has this ID.
-    pub fn acknowledged(&mut self, now: Mono, packet_id: u16) -> Option<Source> {
+    /// Handles a PUBACK. `None` if no message has this ID. A message that has timed out has only a key, and no source.
+    pub fn acknowledged(
+        &mut self,
+        now: Mono,
+        packet_id: u16,
+    ) -> Option<(Option<MessageKey>, Option<Source>)> {
         let source = self.window.acknowledged(packet_id);
-        if source.is_some() || self.window.release_abandoned(packet_id) {
-            self.progress_at = now;
-        }
-        source
+        let key = source.map(|source| source.key).or_else(|| self.window.release_abandoned(packet_id))?;
+        self.progress_at = now;
+        Some((key, source))
     }
 
     pub fn take_output(&mut self, now: Mono) -> Vec<u8> {
@@ -192,6 +196,10 @@ impl Backend {
         if self.is_idle() {
             self.progress_at = now;
         }
-        now > self.progress_at.after_millis(ack_timeout_ms)
+        self.is_silent(now, ack_timeout_ms)
+    }
+
+    pub fn is_silent(&self, now: Mono, millis: u64) -> bool {
+        now > self.progress_at.after_millis(millis)
     }
 }

@@ -208,13 +208,13 @@ impl Members {
 
     /// Opens the links of as many queued tenants as may connect at once. Returns those that no subscription applies to any more.
     ///
-    /// `window` is the most unacknowledged messages of one tenant.
+    /// `window` gives the most unacknowledged messages of one tenant.
     pub fn open_queued(
         &mut self,
         now: Mono,
         links: &mut Links,
         wanted: &Wanted<'_>,
-        window: u16,
+        window: impl Fn(TenantId) -> u16,
         with_origins: bool,
     ) -> Vec<TenantId> {
         let mut unused = Vec::new();
@@ -231,7 +231,7 @@ impl Members {
                 unused.push(id);
                 continue;
             }
-            let mut properties = vec![Property::ReceiveMaximum(window)];
+            let mut properties = vec![Property::ReceiveMaximum(window(id))];
             properties.extend(with_origins.then_some(Property::UserProperty(super::ORIGIN_PROPERTY, "true")));
             let mut connection = Connection {
                 link: links.open(id, Role::Receiver, &properties),

@@ -8,6 +8,9 @@
 
 mod backend;
 mod crossing;
+mod dead_letters;
+mod deliveries;
+mod failures;
 mod grants;
 mod inbox;
 mod links;
@@ -17,28 +20,29 @@ mod requests;
 mod subscriptions;
 mod tenant;
 mod timeouts;
+mod trials;
 mod window;
 
+pub use dead_letters::{Rejection, ResendId};
+pub use failures::{Failures, MessageKey};
 pub use grants::Grants;
 pub use links::{Action, LinkId};
 pub use tenant::Tenant;
 
 use self::backend::Backend;
 use self::crossing::Outbound;
+use self::dead_letters::DeadLetters;
 use self::inbox::{Inbox, Received};
 use self::links::{Links, Role};
 use self::members::{Members, Wanted};
 use self::publishes::Publishes;
 use self::subscriptions::Subscriptions;
-use self::window::Source;
-use crate::codec::{self, AckKind, Connect, Packet, Publish, PublishHead, Reason, Version, Violation};
+use self::trials::Trials;
+use crate::codec::{self, Connect, Packet, Reason, Violation};
 use crate::conn::alias::AliasesIn;
-use crate::conn::message_id;
 use crate::conn::origin::PROPERTY as ORIGIN_PROPERTY;
 use crate::identity::SERVICE_CLIENT_PREFIX;
 use crate::ids::TenantId;
-use crate::message::QoS;
-use crate::origin::{self, Origin};
 use crate::settings::Settings;
 use crate::time::Mono;
 use alloc::boxed::Box;
@@ -138,6 +142,8 @@ pub struct Relay {
     inbox: Inbox,
     publishes: Publishes,
     outbound: Outbound,
+    trials: Trials,
+    dead_letters: DeadLetters,
     counts: Counts,
     /// For [`Relay::take_timed_out_tenants`].
     timed_out: BTreeSet<Box<str>>,
@@ -168,6 +174,8 @@ impl Relay {
             inbox: Inbox::default(),
             publishes: Publishes::default(),
             outbound: Outbound::default(),
+            trials: Trials::default(),
+            dead_letters: DeadLetters::default(),
             counts: Counts::default(),
             timed_out: BTreeSet::new(),
             check_at: now.after_millis(CHECK_INTERVAL_MS),
@@ -326,6 +334,8 @@ impl Relay {
     }
 
     fn discard_received(&mut self, link: LinkId) {
+        self.trials.link_closed(link);
+        self.dead_letters.link_closed(link);
         let is_qos_0 = |received: &&Received| received.packet.first().is_some_and(|first| first & 6 == 0);
         self.counts.dropped +=
             self.inbox.discard(&mut self.links, link).iter().filter(is_qos_0).count() as u64;
@@ -398,6 +408,11 @@ impl Relay {
                 }
             }
         } else if let Err(cause) = self.step(now, is_check_due) {
+            // Otherwise this node ends the connection for a reason of its own.
+            if cause.reason != Reason::SERVER_BUSY {
+                let messages = self.backend.window.abandon(|_| true);
+                self.trials.failed(&messages, false);
+            }
             self.close(now, cause);
         }
     }
@@ -415,12 +430,18 @@ impl Relay {
         if is_check_due {
             self.backend.check_keep_alive(now)?;
             self.check_acknowledgements(now)?;
+            self.release_withheld(now);
+            self.check_dead_letters(now);
         }
-        while self.is_delivering
-            && self.backend.has_room()
-            && let Some((link, received)) = self.inbox.pop(&mut self.links)
-        {
-            self.forward(now, link, &received);
+        while self.is_delivering && self.backend.has_room() {
+            if !self.trials.is_isolating() && self.send_resend(now) {
+                continue;
+            }
+            let Some((link, received)) = self.next_message(now) else { break };
+            if !self.forward(now, link, &received) {
+                self.postpone(link, received);
+                break;
+            }
         }
         Ok(())
     }
@@ -434,7 +455,9 @@ impl Relay {
     fn handle_input(&mut self, now: Mono, input: &mut BytesMut) -> Result<(), Violation> {
         loop {
             let wanted = Wanted::of(&self.options, &self.subscriptions);
-            let window = self.options.settings.max_inflight_out;
+            let (usual, failures) = (self.options.settings.max_inflight_out, &self.trials.failures);
+            // Failing messages can fill a tenant's window, and only a later one shows that the backend works.
+            let window = |tenant| if failures.concern(tenant) { usual.saturating_mul(2) } else { usual };
             for tenant in self.members.open_queued(now, &mut self.links, &wanted, window, self.wants_origins)
             {
                 self.settled(tenant);
@@ -479,66 +502,5 @@ impl Relay {
             ));
         }
         Ok(())
-    }
-
-    fn forward(&mut self, now: Mono, link: LinkId, received: &Received) {
-        let Some(Packet::Publish(publish)) = links::decode(&received.packet) else {
-            return self.link_closed(now, link);
-        };
-        let source = Source { link, packet_id: publish.packet_id };
-        let Some(reason) = self.deliver(now, source, &publish, received.at) else { return };
-        self.counts.dropped += u64::from(reason.is_error());
-        if publish.qos != QoS::AtMostOnce {
-            // The tenant counts an error as a drop.
-            self.links.write(link, |out| {
-                codec::put_ack(AckKind::PubAck, publish.packet_id, reason, Version::V5, out)
-            });
-        }
-    }
-
-    /// Sends a message to the backend. Returns the reason code for its tenant, unless that has to wait for the backend's PUBACK.
-    fn deliver(
-        &mut self,
-        now: Mono,
-        source: Source,
-        publish: &Publish<'_>,
-        received_at: Mono,
-    ) -> Option<Reason> {
-        let (id, _) = self.links.owner(source.link)?;
-        let member = self.members.tenant(id)?;
-        let tenant = &*member.name;
-        // The link has subscribed only within the grants, so this is a second line of defence.
-        if !member.may_receive(&self.options.grants, publish.topic) {
-            return Some(Reason::NOT_AUTHORIZED);
-        }
-        let (_, has_origin) = message_id::decode(publish.props.subscription_ids());
-        let (sender, payload) =
-            if has_origin { origin::split(publish.payload) } else { (&[][..], publish.payload) };
-        let is_own = || Origin::decode(sender).is_some_and(|origin| self.links.is_own(origin.client_id));
-        let Some(matched) = self.subscriptions.matching(tenant, publish.topic, is_own) else {
-            return Some(Reason::SUCCESS);
-        };
-        if !self.outbound.set(tenant, publish.topic, publish.props) {
-            return Some(Reason::QUOTA_EXCEEDED);
-        }
-        let waited_secs = u32::try_from(now.micros_since(received_at) / 1_000_000).unwrap_or(u32::MAX);
-        let head = PublishHead {
-            dup: false,
-            qos: matched.qos.min(publish.qos),
-            retain: publish.retain,
-            topic: &self.outbound.topic,
-            packet_id: 0,
-            alias: None,
-            // [MQTT-3.3.2-6]
-            expiry: publish.props.message_expiry().map(|left| left.saturating_sub(waited_secs).max(1)),
-            sub_ids: &matched.ids,
-            props: &self.outbound.props,
-            payload_len: payload.len(),
-        };
-        if !self.backend.deliver(now, head, payload, source) {
-            return Some(Reason::QUOTA_EXCEEDED);
-        }
-        self.counts.delivered += 1;
-        (head.qos == QoS::AtMostOnce).then_some(Reason::SUCCESS)
     }
 }

@@ -5,8 +5,7 @@ use super::members::Wanted;
 use super::subscriptions::{ALL_TENANTS, Filter, Subscription};
 use super::{PendingSubAck, Relay};
 use crate::codec::{
-    self, Ack, AckKind, Packet, Props, Publish, Reason, SubAck, SubOptions, Subscribe, Unsubscribe, Version,
-    Violation,
+    self, Ack, Packet, Props, Publish, Reason, SubAck, SubOptions, Subscribe, Unsubscribe, Violation,
 };
 use crate::conn::alias::AliasError;
 use crate::message::QoS;
@@ -25,10 +24,13 @@ impl Relay {
         codec::check_from_client(packet)?;
         match packet {
             Packet::PubAck(ack) => {
-                if let Some(source) = self.backend.acknowledged(now, ack.packet_id) {
-                    self.links.write(source.link, |out| {
-                        codec::put_ack(AckKind::PubAck, source.packet_id, Reason::SUCCESS, Version::V5, out);
-                    });
+                let Some((key, source)) = self.backend.acknowledged(now, ack.packet_id) else {
+                    return Ok(());
+                };
+                self.trials.acknowledged(now, key);
+                self.release_withheld(now);
+                if let Some(source) = source {
+                    self.finish(source, Reason::SUCCESS);
                 }
                 Ok(())
             }

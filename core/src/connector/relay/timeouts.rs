@@ -17,14 +17,20 @@ impl Relay {
     pub(super) fn check_acknowledgements(&mut self, now: Mono) -> Result<(), Violation> {
         let timeout_ms = self.options.ack_timeout_ms;
         if self.backend.has_timed_out(now, timeout_ms) {
-            for link in self.backend.window.links() {
-                self.report_timeout(link);
+            let messages = self.backend.window.abandon(|_| true);
+            self.trials.failed(&messages, true);
+            for message in messages {
+                self.report_timeout(message.link);
             }
             let why = "no message was acknowledged within the service's ack_timeout";
             return Err(Violation::new(Reason::ADMINISTRATIVE_ACTION, why, ""));
         }
         let is_reading = !self.awaits_tenants();
-        for link in self.backend.window.expire(now, timeout_ms, is_reading) {
+        let mut messages = self.backend.window.expire(now, timeout_ms, is_reading);
+        // The backend has had too little time for the others.
+        messages.retain(|message| message.skipped.is_some());
+        self.trials.failed(&messages, true);
+        for link in BTreeSet::from_iter(messages.iter().map(|message| message.link)) {
             self.report_timeout(link);
             self.drop_link(now, link);
         }
@@ -35,7 +41,7 @@ impl Relay {
         Ok(())
     }
 
-    fn report_timeout(&mut self, link: LinkId) {
+    pub(super) fn report_timeout(&mut self, link: LinkId) {
         if let Some((id, _)) = self.links.owner(link)
             && let Some(tenant) = self.members.tenant(id)
         {

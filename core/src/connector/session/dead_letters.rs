@@ -18,6 +18,7 @@ use crate::topic::escape::is_disallowed;
 use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
+use bytes::Bytes;
 
 /// The collecting session is checked again after this long, because it can expire or be deleted.
 const CHECK_INTERVAL_MS: u64 = 3_600_000;
@@ -102,6 +103,12 @@ impl<'a> DeadLetter<'a> {
         let mut props = forwarded(original, None);
         self.append_to(&mut props);
         props
+    }
+
+    /// The PUBLISH of a dead letter's message, given that of the dead letter. `None` if it is malformed.
+    pub(in crate::connector) fn original_packet(letter: Bytes, now: Mono) -> Option<Bytes> {
+        let Packet::Publish(publish) = super::decode(&letter)? else { return None };
+        unwrapped(&Delivery::new(letter.clone(), &publish, now)).map(Delivery::into_packet)
     }
 
     fn decode_cause(&self, reserved_topic: &str) -> Cause {

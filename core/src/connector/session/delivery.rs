@@ -131,6 +131,10 @@ impl Delivery {
         self.packet = Bytes::copy_from_slice(&self.packet);
     }
 
+    pub(super) fn into_packet(self) -> Bytes {
+        self.packet
+    }
+
     pub(super) const fn ticket(&self) -> Option<u64> {
         self.ticket
     }

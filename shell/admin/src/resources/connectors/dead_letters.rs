@@ -7,10 +7,11 @@ use crate::node::internal_client::{ClientError, InternalClient};
 use futures_util::FutureExt;
 use mast_connector::{Link, Target};
 use mast_core::admin_request::{AdminRequest, AdminResponse, SessionInfo};
-use mast_core::codec::{Packet, Publish, Reason};
+use mast_core::codec::{Packet, PropsBuf, Publish, Reason};
 use mast_core::connector::{DeadLetter, Room, Session};
 use mast_core::identity::ClientType;
 use mast_core::ids::TenantId;
+use mast_core::message::QoS;
 use mast_core::tenant::limits::Row;
 use mast_runtime::accept::local;
 use std::collections::BTreeMap;
@@ -24,7 +25,7 @@ pub(super) const WINDOW: u16 = 16;
 const LISTED: u16 = 100;
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
 /// One request sends for at most this long.
-const MAX_RESEND_TIME: Duration = Duration::from_secs(5);
+pub(crate) const MAX_RESEND_TIME: Duration = Duration::from_secs(5);
 
 /// The client ID of the collecting session.
 pub fn collector_id(connector: &str) -> String {
@@ -164,6 +165,43 @@ pub(super) async fn provide_collector(admin: &Admin, tenant: TenantId, target: &
     }
 }
 
+/// Stores one dead letter for a service, which has no session of its own to publish it. Fails if there is no room.
+pub(crate) async fn store(
+    admin: &Admin,
+    (tenant, tenant_name): (TenantId, &str),
+    name: &str,
+    props: &PropsBuf,
+    payload: &[u8],
+) -> Result<(), ClientError> {
+    let topic = DeadLetter::queue_topic(name);
+    let _turn = admin.connectors.collector_turn(tenant).await;
+    let mut client = open(admin, tenant, name, 1)?;
+    client.subscribe(&topic).await?;
+    let usage = Collector::new(admin, tenant, name).count_here().await?;
+    if usage.is_none_or(|usage| room_after(admin, tenant_name, usage).is_used_up()) {
+        return Err(io::Error::other("its dead letters are full, or in use on another edge").into());
+    }
+    let (qos, props) = (QoS::AtLeastOnce, props.as_props());
+    let letter = Publish { dup: false, qos, retain: false, topic: &topic, packet_id: 1, props, payload };
+    client.send(Packet::Publish(letter)).await?;
+    loop {
+        let packet = client.receive().await?;
+        if let Some(Packet::PubAck(ack)) = local::decode(&packet) {
+            return if ack.reason == Reason::SUCCESS {
+                Ok(())
+            } else {
+                Err(ClientError::Refused(ack.reason))
+            };
+        }
+    }
+}
+
+/// Ends the collecting session, and with it the dead letters.
+pub(crate) async fn discard(admin: &Admin, tenant: TenantId, name: &str) -> Result<(), ClientError> {
+    let _turn = admin.connectors.collector_turn(tenant).await;
+    InternalClient::discard(admin, tenant, &collector_id(name)).await
+}
+
 /// What happens to a dead letter that is taken from the collecting session.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Fate {
@@ -172,9 +210,19 @@ pub enum Fate {
     Delete,
 }
 
-/// The message's own properties come first, and may have the same name.
-fn id_of<'a>(letter: &Publish<'a>) -> Option<&'a str> {
-    letter.props.user_properties().filter(|(name, _)| *name == "mast-id").map(|(_, id)| id).last()
+/// Whether a dead letter has this `id`, if one is given. The message's own properties come first, and may have the same name.
+pub(crate) fn is_chosen(letter: &Publish<'_>, id: Option<&str>) -> bool {
+    let own = letter.props.user_properties().filter(|(name, _)| *name == "mast-id").map(|(_, id)| id);
+    id.is_none() || own.last() == id
+}
+
+/// Connects with a window that reaches the dead letter with this `id`.
+pub(crate) fn open_to_take(
+    admin: &Admin,
+    (tenant, name): (TenantId, &str),
+    id: Option<&str>,
+) -> io::Result<InternalClient> {
+    open(admin, tenant, name, if id.is_some() { LISTED } else { WINDOW })
 }
 
 /// Takes the oldest `count` dead letters, or only those with this `id`. Returns how many it has taken,
@@ -187,7 +235,7 @@ pub async fn take(
     fate: Fate,
 ) -> Result<(u64, u64), ClientError> {
     let _turn = admin.connectors.collector_turn(tenant).await;
-    let collector = open(admin, tenant, name, if id.is_some() { LISTED } else { WINDOW })?;
+    let collector = open_to_take(admin, (tenant, name), id)?;
     take_from(collector, name, count, id, fate).await
 }
 
@@ -218,7 +266,7 @@ pub(super) async fn take_from(
         };
         match local::decode(&packet) {
             // Without an acknowledgement, it keeps its place.
-            Some(Packet::Publish(letter)) if id.is_some() && id_of(&letter) != id => {}
+            Some(Packet::Publish(letter)) if !is_chosen(&letter, id) => {}
             Some(Packet::Publish(letter)) if wants_more(sent) && fate == Fate::Delete => {
                 collector.acknowledge(letter.packet_id).await?;
                 sent += 1;

@@ -32,7 +32,7 @@ use mast_config::given::{self};
 use mast_config::{Config, ConfigErrors};
 use mast_connector::{Reach, Target};
 use mast_core::authz::Principal;
-use mast_core::identity::{ClientType, ConnectorOwner, Identity};
+use mast_core::identity::{ClientType, ConnectorOwner, Identity, SERVICE_CONNECTOR_PREFIX};
 use mast_core::ids::TenantId;
 use mast_runtime::backup::file::ConnectorNaming;
 use std::collections::BTreeMap;
@@ -158,6 +158,9 @@ impl Resource for ConnectorObject {
 
 /// The identity of a session of the connector with this name.
 fn session_identity(admin: &Admin, tenant: TenantId, name: &str, client_type: ClientType) -> Identity {
+    if name.starts_with(SERVICE_CONNECTOR_PREFIX) {
+        return connector_identity(tenant, client_type, ConnectorOwner::Operator);
+    }
     let registry = admin.control.registry();
     let tenant_name = registry.name(tenant).unwrap_or_default();
     let found = admin.connectors.target(&ConnectorName::new(tenant_name, name));

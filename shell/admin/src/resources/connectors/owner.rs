@@ -150,7 +150,7 @@ impl Connectors {
     }
 
     /// Waits until no other task of this node uses a session for the tenant's dead letters, which it would take over.
-    pub(super) async fn collector_turn(&self, tenant: TenantId) -> tokio::sync::OwnedMutexGuard<()> {
+    pub(crate) async fn collector_turn(&self, tenant: TenantId) -> tokio::sync::OwnedMutexGuard<()> {
         let turn = {
             let mut turns = lock(&self.collector_turns);
             turns.retain(|_, turn| turn.strong_count() > 0);

@@ -5,7 +5,8 @@ use crate::node::internal_client::InternalClient;
 use crate::objects::drop_count::EarlierDrops;
 use crate::objects::services::ServiceGroupObject;
 use crate::objects::shared_connectors::{MemberObject, SharedConnectorObject};
-use crate::resources::connectors::discard_session;
+use crate::resources::connectors::{dead_letters, discard_session};
+use crate::resources::services::dead_letters::connector_name;
 use crate::state::Kind;
 use crate::statistics::drops;
 use crate::{Admin, Batch, SELF};
@@ -57,7 +58,11 @@ async fn delete_sessions(admin: &Admin, tenant: TenantId, member: &Member) -> Re
         }
         Reader::Service { name, filter } => {
             let group = service_group(name, filter);
-            let outcome = InternalClient::discard(admin, tenant, &anchor_id(&group)).await;
+            let is_deleted = admin.state().service(name).is_none();
+            let mut outcome = InternalClient::discard(admin, tenant, &anchor_id(&group)).await;
+            if is_deleted && outcome.is_ok() {
+                outcome = dead_letters::discard(admin, tenant, &connector_name(name)).await;
+            }
             (group, outcome)
         }
     };

@@ -1,5 +1,6 @@
 //! Drives the relay of one connection, and keeps it within its service's current definition.
 
+use super::dead_letters::DeadLetters;
 use super::links::Links;
 use super::socket::BackendSocket;
 use super::statistics::Registration;
@@ -121,6 +122,7 @@ struct Driver {
     relay: Relay,
     socket: BackendSocket,
     links: Links,
+    dead_letters: DeadLetters,
     registration: Registration,
     buffer: Vec<u8>,
 }
@@ -157,7 +159,9 @@ impl Driver {
                 self.relay.close(now, cause);
             }
         }
+        self.dead_letters.before_poll(cx, &mut self.relay, now);
         self.relay.poll(now);
+        self.dead_letters.after_poll(&self.admin, &mut self.relay, now);
         if is_check_due {
             let tenants = self.relay.take_timed_out_tenants();
             self.registration.add_timeouts(tenants, now, self.basis.ack_timeout_ms);
@@ -234,6 +238,7 @@ fn start(
         relay,
         socket: BackendSocket::new(socket.register()?, transport),
         links,
+        dead_letters: DeadLetters::new(&service.name, &registration),
         registration,
         buffer: vec![0; READ_BYTES],
     };

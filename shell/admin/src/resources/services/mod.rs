@@ -2,6 +2,7 @@
 //! of each login.
 
 mod connection;
+pub mod dead_letters;
 mod links;
 mod logins;
 mod socket;

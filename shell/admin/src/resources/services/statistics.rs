@@ -1,5 +1,6 @@
 //! A node's state for services: their connections, and the metrics of those.
 
+use super::dead_letters::Shared;
 use super::timeouts::Timeouts;
 use mast_base::sync::lock;
 use mast_core::connector::relay::Counts;
@@ -28,6 +29,7 @@ struct Counters {
     link_failures: AtomicU64,
     missing_tenants: AtomicU64,
     timeouts: Mutex<Timeouts>,
+    dead_letters: Arc<Shared>,
     /// When a login from each address was last audited.
     audited: Mutex<BTreeMap<Option<IpAddr>, u64>>,
 }
@@ -65,6 +67,11 @@ impl Services {
             "service {service} did not acknowledge messages within its ack_timeout, so they are delivered again; \
              check the backend's log for {tenants}"
         ))
+    }
+
+    /// `None` if the service has not connected to this node.
+    pub(super) fn dead_letters(&self, service: &str) -> Option<Arc<Shared>> {
+        lock(&self.counters).get(service).map(|counters| Arc::clone(&counters.dead_letters))
     }
 
     /// `None` if the service has too many connections.
@@ -141,6 +148,10 @@ impl Registration {
                 counter.fetch_add(count, Ordering::Relaxed);
             }
         }
+    }
+
+    pub fn dead_letters(&self) -> Arc<Shared> {
+        Arc::clone(&self.counters.dead_letters)
     }
 
     pub fn add_timeouts(&self, tenants: BTreeSet<Box<str>>, now: Mono, ack_timeout_ms: u64) {

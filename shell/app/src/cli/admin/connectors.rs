@@ -1,15 +1,14 @@
 //! `mast connector`: bridges and integrations.
 
 use super::args::{Access, TenantArg, duration};
-use super::http::{escape, parse};
+use super::dead_letters::{self, Selection};
+use super::http::escape;
 use super::progress::Steps;
 use super::report::{counted, its};
 use crate::cli::Failure;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use clap::{Args, Subcommand};
-use mast_api::dead_letters::DeadLettersTaken;
-use mast_api::wire::Page;
 use mast_config::connector::ConnectorKeys;
 use mast_config::kind::Kind;
 use mast_config::selector::Selector;
@@ -17,8 +16,6 @@ use mast_core::identity::SHARED_MARK;
 use serde_json::{Map, Value, json};
 use std::time::Duration;
 
-/// How long to go on while no dead letter can be taken.
-const DEAD_LETTER_TIMEOUT: Duration = Duration::from_secs(60);
 const COLUMNS: [&str; 15] = [
     "name",
     "type",
@@ -139,12 +136,8 @@ impl Filters {
 struct Oldest {
     /// Connector name.
     name: String,
-    /// Only this many of the oldest dead letters.
-    #[arg(long)]
-    count: Option<u64>,
-    /// Only the dead letter with this ID, as `dead-letters` lists it.
-    #[arg(long, conflicts_with = "count")]
-    id: Option<String>,
+    #[command(flatten)]
+    selection: Selection,
 }
 
 #[derive(Debug, Args)]
@@ -424,26 +417,10 @@ pub fn run(args: ConnectorArgs) -> Result<(), Failure> {
             },
         )
     };
-    // A request takes as many as it has time for.
-    let take = |method: &str, Oldest { name, count, id }: Oldest, action: &str, label: &str| {
-        let (mut wanted, mut total) = (count, 0);
-        let mut progress = Steps::start(DEAD_LETTER_TIMEOUT);
-        while wanted != Some(0) {
-            let query = match &id {
-                Some(id) => format!("?id={}", escape(id)),
-                None => wanted.map(|count| format!("?count={count}")).unwrap_or_default(),
-            };
-            let taken =
-                job.client.send(method, &format!("{}/dead-letters{action}{query}", at(&name)), &())?;
-            let taken: DeadLettersTaken = parse(&taken)?;
-            total += taken.count;
-            wanted = Some(taken.remaining);
-            let state = format!("{label} {total} dead letters; {} remain", taken.remaining);
-            progress.update(taken.count > 0 || taken.remaining == 0, state)?;
-        }
-        drop(progress);
-        job.report(format!("{label} {} of the connector {name}", counted(total, "dead letter")));
-        job.show(&json!({ label: total }))
+    let letters = |name: &str| dead_letters::DeadLetters {
+        job: &job,
+        path: at(name),
+        owner: format!("the connector {name}"),
     };
     match args.command {
         ConnectorCommand::List { all, filters } if all || shared => {
@@ -511,19 +488,9 @@ pub fn run(args: ConnectorArgs) -> Result<(), Failure> {
         ),
         ConnectorCommand::Enable(Named { name }) => enable(&name, true),
         ConnectorCommand::Disable(Named { name }) => enable(&name, false),
-        ConnectorCommand::DeadLetters(Named { name }) => {
-            let page: Page<Value> = job.client.read(&format!("{}/dead-letters", at(&name)))?;
-            let total = page.total.unwrap_or(0);
-            if !job.json && total > page.items.len() {
-                eprintln!(
-                    "mast: showing {} of {total}; the others are erased, hidden from you or beyond the oldest 100",
-                    page.items.len()
-                );
-            }
-            job.table(page.items, &["time", "id", "topic", "size", "reason"])
-        }
-        ConnectorCommand::Resend(oldest) => take("POST", oldest, "/resend", "resent"),
-        ConnectorCommand::Purge(oldest) => take("DELETE", oldest, "", "deleted"),
+        ConnectorCommand::DeadLetters(Named { name }) => letters(&name).list(),
+        ConnectorCommand::Resend(Oldest { name, selection }) => letters(&name).resend(selection),
+        ConnectorCommand::Purge(Oldest { name, selection }) => letters(&name).purge(selection),
         ConnectorCommand::Rewind { name, to, timeout } => {
             rewind(&job, &format!("{}/rewind?to={}", at(&name), escape(&to)), timeout)
         }

@@ -8,6 +8,7 @@ mod cluster;
 mod connectors;
 mod consequences;
 mod contexts;
+mod dead_letters;
 mod devices;
 mod enrollments;
 mod find;

@@ -1,11 +1,13 @@
 //! `mast service`.
 
-use super::args::Access;
+use super::args::{Access, TenantArg};
+use super::dead_letters::{DeadLetters, Selection};
 use super::http::{escape, parse};
 use super::report::counted;
 use super::{Job, given, show};
 use crate::cli::Failure;
 use clap::{Args, Subcommand};
+use mast_core::identity::SERVICE_CONNECTOR_PREFIX;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
@@ -50,6 +52,22 @@ struct ServiceFlags {
     ack_timeout: Option<String>,
 }
 
+#[derive(Debug, Args)]
+struct InTenant {
+    /// Service name.
+    name: String,
+    #[command(flatten)]
+    scope: TenantArg,
+}
+
+impl InTenant {
+    fn dead_letters<'a>(&self, job: &'a Job) -> Result<DeadLetters<'a>, Failure> {
+        let connector = format!("{SERVICE_CONNECTOR_PREFIX}{}", self.name);
+        let path = format!("{}/connectors/{}", self.scope.base(job)?, escape(&connector));
+        Ok(DeadLetters { job, path, owner: format!("the service {}", self.name) })
+    }
+}
+
 #[derive(Debug, Subcommand)]
 enum ServiceCommand {
     /// List services.
@@ -77,6 +95,22 @@ enum ServiceCommand {
     Rotate {
         /// Service name.
         name: String,
+    },
+    /// List the oldest 100 of a tenant's messages that kept failing. --json includes the payloads.
+    DeadLetters(InTenant),
+    /// Send a tenant's dead letters to a connected backend again.
+    Resend {
+        #[command(flatten)]
+        service: InTenant,
+        #[command(flatten)]
+        selection: Selection,
+    },
+    /// Delete a tenant's dead letters.
+    Purge {
+        #[command(flatten)]
+        service: InTenant,
+        #[command(flatten)]
+        selection: Selection,
     },
     /// Delete a service and its backlog.
     Delete {
@@ -161,6 +195,9 @@ pub fn run(args: ServiceArgs) -> Result<(), Failure> {
             job.report(format!("replaced the secret of the service {name}; the new one is shown only now"));
             job.show(&changed)
         }
+        ServiceCommand::DeadLetters(service) => service.dead_letters(&job)?.list(),
+        ServiceCommand::Resend { service, selection } => service.dead_letters(&job)?.resend(selection),
+        ServiceCommand::Purge { service, selection } => service.dead_letters(&job)?.purge(selection),
         ServiceCommand::Delete { name } => {
             job.remove(&path_of(&name), format!("deleted the service {name} and its backlog"))
         }

@@ -1,0 +1,44 @@
+//! A message that keeps crashing a service's backend becomes a dead letter, which the operator can resend.
+
+use super::services::{LISTENER, assert_next, device, replica, set_up};
+use crate::support::{assert_contains, node_and_cluster};
+use mast_tests::Api;
+
+const LETTERS: &str = "/api/v1/tenants/acme/connectors/@$service:backend/dead-letters";
+
+#[test]
+fn a_message_that_crashes_the_backend_becomes_a_dead_letter_and_is_resent() {
+    for broker in node_and_cluster(LISTENER) {
+        let api = Api::bootstrap(&broker);
+        let secret = set_up(&api);
+        let mut acme = device(&broker, "acme");
+        acme.publish("tele/1", "poison", 1);
+        acme.publish("tele/1", "innocent", 1);
+        let mut crashes = 0;
+        let mut backend = replica(&broker, &secret);
+        while crashes < 8 {
+            let message = backend.expect_publish();
+            if message.text() == "poison" {
+                crashes += 1;
+                backend.reset();
+                backend = replica(&broker, &secret);
+            } else {
+                backend.acknowledge(&message);
+            }
+        }
+        assert_next(&mut backend, "acme/tele/1", "innocent");
+        broker.until("the dead letter", || api.get(LETTERS).json()["total"] == 1);
+        let listed = api.run(&["service", "dead-letters", "backend", "-t", "acme"]);
+        assert_contains(&listed, &["tele/1", "kept disconnecting"]);
+        api.for_tenant("acme").get(LETTERS).is(403, "owned_by_operator");
+
+        std::thread::scope(|scope| {
+            scope.spawn(move || {
+                assert_next(&mut backend, "acme/tele/1", "poison");
+                backend.ping();
+            });
+            api.run(&["service", "resend", "backend", "-t", "acme"]);
+        });
+        broker.until("its removal", || api.get(LETTERS).json()["total"] == 0);
+    }
+}
