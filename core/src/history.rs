@@ -18,7 +18,7 @@ use core::fmt;
 /// Starts a replay's filter. The start and a slash follow.
 pub const SINCE_PREFIX: &str = "$since/";
 /// The same for clients that match each message against their filter, and know only that they must ignore a group's name.
-const SHARED_PREFIX: &str = "$share/$since=";
+pub const SHARED_PREFIX: &str = "$share/$since=";
 /// The User Property of a SUBSCRIBE that gives its filters a start.
 pub(crate) const SINCE_PROPERTY: &str = "mast-since";
 /// Starts the stored filter of every replay.

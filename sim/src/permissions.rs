@@ -102,6 +102,24 @@ impl AccessModel {
         }
     }
 
+    /// Whether a user may be a member of a group with this filter at any time between `from` and `to`. It needs all topics of
+    /// the filter. Generated rules deny a part of a group's filter only through a placeholder, which stands for `c0` or `c1`.
+    #[must_use]
+    pub fn may_join(&self, user: &str, filter: &str, from: u64, to: u64) -> Known {
+        let topics = ["c0/x", "c1/x"].map(|rest| filter.replace('+', "c0").replace('#', rest));
+        if topics.iter().any(|topic| self.verdict(user, Access::Receive, topic, from, to) == Known::No) {
+            return Known::No;
+        }
+        let may_be_denied = self.active_between(from, to).any(|set| {
+            let denials = Vec::from_iter(set.ordered.iter().filter(|rule| !rule.allow).cloned());
+            topics.iter().any(|topic| {
+                evaluate_ordered(&denials, user, Access::Receive, topic, self.is_superuser(user))
+                    == Some(false)
+            })
+        });
+        if may_be_denied { Known::Maybe } else { Known::Yes }
+    }
+
     /// Allows for nodes that apply rule changes up to `by` µs late.
     pub fn allow_stall_delay(&mut self, by: u64) {
         self.stall_delay_us = self.stall_delay_us.max(by);

@@ -159,7 +159,12 @@ def downgrade(world, client):
 
 @step("groups", weight=5, client=list(WORKERS), qos=[1, 2])
 def join(world, client, qos=1):
-    subscribe(world, client, f"$share/{WORKERS[client]}/{GROUP_FILTERS[WORKERS[client]]}", qos)
+    group = f"$share/{WORKERS[client]}/{GROUP_FILTERS[WORKERS[client]]}"
+    if world.tenant.may_join(client):
+        subscribe(world, client, group, qos)
+    else:
+        reason = online(world, client).subscribe(group, qos)
+        require(reason == NOT_AUTHORIZED, "denied", f"SUBACK {reason:#x} for {group}")
 
 
 @step(weight=4, client=CLIENTS)

@@ -23,15 +23,22 @@ CONNECTOR = "$connector/hook"
 SHARED_CONNECTOR = "$connector/@all"
 SUPERUSER = "root"
 RESTRICTED = ["g2", "h2", "d2"]
+UNRESTRICTED = ["g1", "h1", "d1", READER]
 # The default of `mqtt.max_inflight`.
 WINDOW = 64
 # An upper bound on a presence message, and on the properties that the broker adds to a copy or a request.
 GENERATED_BYTES = 512
+HIDDEN = ["m/2/#", "m/3/#", "m/4/#"]
 RULES = {
     "secret": [{"effect": "deny", "action": "receive", "topics": ["m/2/#"]}],
     "own": [
         {"effect": "allow", "action": "subscribe", "topics": ["m/1/#"], "client_ids": RESTRICTED},
         {"effect": "deny", "action": "receive", "client_ids": RESTRICTED},
+    ],
+    # A deny rule without conditions keeps nobody out of a group, so the members' permissions differ.
+    "partial": [
+        {"effect": "allow", "action": "subscribe", "topics": ["m/#"], "client_ids": UNRESTRICTED},
+        {"effect": "deny", "action": "receive", "topics": HIDDEN},
     ],
 }
 
@@ -192,9 +199,17 @@ class Tenant:
     def members(self, group):
         return [name for name in self.workers(group) if self.sessions[name].filters]
 
+    def may_join(self, client):
+        """Joining a group needs permission for its whole filter."""
+        return self.rule != "own" or client not in RESTRICTED
+
     def may_receive(self, client, topic):
+        if client in WORKERS and not self.may_join(client):
+            return False
         if self.rule == "own":
             return client not in RESTRICTED or topic.startswith("m/1/")
+        if self.rule == "partial":
+            return client not in RESTRICTED or not matches_any(HIDDEN, topic)
         return self.rule != "secret" or not topic.startswith("m/2/")
 
     def store(self, message, added_bytes=0):

@@ -85,8 +85,9 @@ def delete_session(world, client):
     world.insist("DELETE", f"{TENANT}/sessions/{client}")
 
 
-@step("rules", weight=3, routes=["PUT rules", "DELETE rules"], to=["none", *RULES])
+@step("rules", weight=3, routes=["PUT rules", "DELETE rules"], to=["none", "secret", "own"])
 def rules(world, to="none"):
+    """Only written scripts use `partial`, which also hides topics from the clients of other steps."""
     tenant = world.tenant
     only_if(to in RULES or tenant.rule)
     with world:

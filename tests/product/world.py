@@ -379,7 +379,7 @@ class World:
         if name not in GROUP_FILTERS:
             return self.clients[name].is_consuming()
         workers = self.tenant.workers(name)
-        members = set(self.tenant.members(name)) - set(RESTRICTED if self.tenant.rule == "own" else [])
+        members = set(self.tenant.members(name)) - set(RESTRICTED if self.tenant.rule in ("own", "partial") else [])
         return members and all(self.clients[worker].is_consuming() for worker in workers)
 
     def first_problem(self, describe):

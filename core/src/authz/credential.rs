@@ -72,6 +72,7 @@ pub(super) fn resolve(who: &Who<'_>, out: &mut Vec<ResolvedRule>) {
             action,
             qos,
             retain: None,
+            is_general: false,
             layer,
             index,
         };

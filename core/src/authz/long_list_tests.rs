@@ -87,6 +87,12 @@ fn shared_rules_decide_like_the_copy_that_a_recording_restores() {
             ] {
                 assert_eq!(shared.check(&request), copy.check(&request), "{request:?}");
             }
+            let group = alloc::format!("$share/g/{filter}");
+            assert_eq!(
+                shared.check_subscription(&group, qos),
+                copy.check_subscription(&group, qos),
+                "{group}"
+            );
         }
     }
 }

@@ -8,7 +8,7 @@
 //!
 //! Subscribing is checked less strictly than receiving. A filter is refused only if it could never deliver a message: a
 //! deny rule covers it entirely, or no allow rule overlaps it. Any other filter is accepted, and each delivery is
-//! checked against its topic with [`Access::Receive`].
+//! checked against its topic with [`Access::Receive`]. A shared subscription needs more: see [`joining`].
 
 pub mod client_binding;
 mod clients;
@@ -17,6 +17,7 @@ mod credential;
 pub mod denied;
 mod glob;
 mod index;
+pub mod joining;
 pub mod mosquitto;
 pub mod network;
 pub mod ordered;

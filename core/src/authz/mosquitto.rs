@@ -170,6 +170,7 @@ impl Acl {
 }
 
 fn resolved(rule: &Rule, filter: Box<str>, layer: Layer, index: u32) -> ResolvedRule {
+    let is_literal = *filter == *rule.filter;
     ResolvedRule {
         filter: Some(filter),
         exact: false,
@@ -177,6 +178,7 @@ fn resolved(rule: &Rule, filter: Box<str>, layer: Layer, index: u32) -> Resolved
         action: rule.grant.action(),
         qos: QosSet::ANY,
         retain: None,
+        is_general: rule.subject == Subject::Pattern && is_literal,
         layer,
         index,
     }

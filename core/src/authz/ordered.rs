@@ -116,6 +116,14 @@ pub struct Conditions {
     pub attributes: Vec<(Box<str>, Template)>,
 }
 
+impl Conditions {
+    /// Whether they can hold for only some clients of a tenant.
+    fn tell_clients_apart(&self) -> bool {
+        let Conditions { tenants: _, users, client_ids, groups, sources, attributes } = self;
+        users.len() + client_ids.len() + groups.len() + sources.len() + attributes.len() > 0
+    }
+}
+
 /// One rule.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct OrderedRule {
@@ -158,6 +166,7 @@ impl OrderedRule {
             action: self.action,
             qos: self.qos,
             retain: self.retain,
+            is_general: false,
             layer,
             index,
         }
@@ -165,10 +174,21 @@ impl OrderedRule {
 
     /// Appends one rule for each of its topics, with a client's values filled in.
     pub(super) fn resolve(&self, layer: Layer, index: u32, who: &Who<'_>, out: &mut Vec<ResolvedRule>) {
+        out.extend(self.filters().filter_map(|topic| self.for_topic(topic, layer, index, who)));
+    }
+
+    /// The rule for one of its [`filters`](OrderedRule::filters). `None` if the topic matches nothing for this client.
+    pub(super) fn for_topic(
+        &self,
+        topic: Option<&Template>,
+        layer: Layer,
+        index: u32,
+        who: &Who<'_>,
+    ) -> Option<ResolvedRule> {
         let rule = self.for_all_topics(layer, index);
-        let filters = self.topics.iter().filter_map(|topic| topic.filter(who, !rule.allow));
-        out.extend(filters.map(|filter| ResolvedRule { filter: Some(filter), ..rule.clone() }));
-        out.extend(self.topics.is_empty().then_some(rule));
+        let Some(topic) = topic else { return Some(rule) };
+        let is_general = topic.plain().is_some() && !self.conditions.tell_clients_apart();
+        Some(ResolvedRule { filter: Some(topic.filter(who, !rule.allow)?), is_general, ..rule })
     }
 }
 

@@ -18,7 +18,7 @@ pub enum Access {
     Publish,
     /// Receive a message on a topic.
     Receive,
-    /// Subscribe to a filter. For a shared subscription, this is the filter after the group name.
+    /// Subscribe to a filter. Only [`Principal::check_subscription`] understands `$share/GROUP/`.
     Subscribe,
 }
 
@@ -210,14 +210,20 @@ pub(super) struct ResolvedRule {
     pub action: Action,
     pub qos: QosSet,
     pub retain: Option<bool>,
+    /// All clients of the tenant have this rule, with this filter.
+    pub is_general: bool,
     pub layer: Layer,
     pub index: u32,
 }
 
-crate::field::fields! { ResolvedRule { filter, exact, allow, action, qos, retain, layer, index } }
+crate::field::fields! { ResolvedRule { filter, exact, allow, action, qos, retain, is_general, layer, index } }
 
 impl ResolvedRule {
-    fn matches(&self, request: &Request<'_>) -> bool {
+    pub const fn verdict(&self) -> Verdict {
+        Verdict { allowed: self.allow, layer: self.layer, rule: Some(self.index) }
+    }
+
+    pub fn matches(&self, request: &Request<'_>) -> bool {
         if !self.action.includes(request.access) || !self.matches_qos_and_retain(request) {
             return false;
         }
@@ -289,13 +295,29 @@ impl Principal {
     pub fn check(&self, request: &Request<'_>) -> Verdict {
         let decides = self.rules.iter().position(|rule| rule.matches(request));
         let mut earlier = self.shared.iter().filter(|list| decides.is_none_or(|at| list.after() <= at));
-        earlier.find_map(|list| list.check(request)).unwrap_or_else(|| {
-            decides.map(|at| &self.rules[at]).map_or(self.otherwise, |rule| Verdict {
-                allowed: rule.allow,
-                layer: rule.layer,
-                rule: Some(rule.index),
-            })
-        })
+        earlier
+            .find_map(|list| list.check(request))
+            .unwrap_or_else(|| decides.map_or(self.otherwise, |at| self.rules[at].verdict()))
+    }
+
+    /// The rules that have a topic in common with a filter, in their order.
+    pub(super) fn overlapping(&self, filter: &str) -> Vec<ResolvedRule> {
+        let own = |rules: &[ResolvedRule], found: &mut Vec<ResolvedRule>| {
+            found.extend(rules.iter().filter(|rule| rule.overlaps(filter)).cloned());
+        };
+        let (mut found, mut visited) = (Vec::new(), 0);
+        for list in &self.shared {
+            own(&self.rules[visited..list.after()], &mut found);
+            visited = list.after();
+            list.copy_overlapping(filter, &mut found);
+        }
+        own(&self.rules[visited..], &mut found);
+        found
+    }
+
+    /// The verdict if no rule matches.
+    pub(super) const fn otherwise(&self) -> Verdict {
+        self.otherwise
     }
 
     /// The most filters that one check can visit, including those of shared lists.

@@ -81,10 +81,24 @@ impl SharedRules {
             action,
             qos,
             retain: None,
+            is_general: false,
             layer,
             index: 0,
         };
         out.resize(end, filler);
+    }
+
+    /// Like [`SharedRules::copy_into`], for the rules that have a topic in common with a filter.
+    pub fn copy_overlapping(&self, filter: &str, out: &mut Vec<ResolvedRule>) {
+        let index = self.list.index();
+        let candidates = index.covering(filter).chain(index.narrower(filter)).flatten();
+        let mut positions = Vec::from_iter(candidates.filter(|position| self.applies(position.rule)));
+        positions.sort_unstable();
+        let resolved = positions.into_iter().filter_map(|position| {
+            let rule = &self.list.rules()[position.rule as usize];
+            rule.for_topic(rule.topics.get(position.topic as usize), self.layer, position.rule, &self.who())
+        });
+        out.extend(resolved.filter(|rule| rule.overlaps(filter)));
     }
 
     /// The verdict of the first rule that matches.

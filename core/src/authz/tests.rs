@@ -377,3 +377,38 @@ fn random_rules_give_the_same_verdicts_as_a_naive_evaluator() {
         }
     }
 }
+
+#[test]
+fn joining_a_group_needs_the_whole_filter_and_no_rule_against_the_group() {
+    let read = |topic| allow(Action::Subscribe, &[topic]);
+    let hide = |topic| deny(Action::Receive, &[topic]);
+    let close = |topic| deny(Action::All, &[topic]);
+    let rest = || allow(Action::All, &[]);
+    let mut personal = hide("m/secret/#");
+    personal.conditions.users = templates(&["ann"]);
+    let claims = Claims::default();
+    for (rules, is_allowed) in [
+        (vec![read("m/#")], true),
+        (vec![read("m/%u/#"), read("#")], true),
+        (vec![read("m/%u/#")], false),
+        (vec![read("m/%u/#"), hide("m/+/#"), rest()], false),
+        (vec![read("m/%u/#"), deny(Action::Receive, &[]), rest()], false),
+        (vec![allow(Action::SubscribePattern, &["#"]), allow(Action::Receive, &["m/%u/#"])], false),
+        (vec![personal, rest()], false),
+        (vec![hide("m/secret/#"), rest()], true),
+        (vec![close("$share/#"), rest()], false),
+        (vec![read("m/#"), close("$share/g/#")], false),
+        (vec![close("$share/other/#"), rest()], true),
+        (vec![deny(Action::Publish, &["$share/#"]), rest()], true),
+        (vec![read("$share/g/#"), close("$share/#"), rest()], true),
+        (vec![read("$share/g/m/%u/#"), close("$share/#"), rest()], false),
+        (vec![read("$share/g/#")], false),
+        (vec![read("m/#"), deny(Action::All, &[])], true),
+    ] {
+        let list = RuleList::new(rules);
+        let policy = Policy { tenant: Some(&list), ..Policy::default() };
+        let principal = policy.resolve(&who(Some("ann"), "c", &claims));
+        let verdict = principal.check_subscription("$share/g/m/#", QoS::AtLeastOnce);
+        assert_eq!(verdict.allowed, is_allowed, "{:?}", list.rules());
+    }
+}

@@ -21,7 +21,6 @@ use crate::settings::Settings;
 use crate::store::position::{Partition, Seq};
 use crate::sys::Drop;
 use crate::sys::drops::{Lost, Role};
-use crate::topic;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 use core::ops::Bound;
@@ -117,9 +116,12 @@ fn is_own(session: &Session, message: &Message) -> bool {
 /// The outcome with which a session returns a message that it may not receive; `None` if it may.
 fn refusal(cx: &mut Context, id: SessionId, group: GroupRef, message: &Message) -> Option<Outcome> {
     let session = cx.clients.session(id)?;
+    session.permissions()?;
+    // Its leader may not have learned that yet.
+    let is_denied_member = session.member_mut(group).is_some_and(|member| member.is_denied());
     let principal = session.permissions()?;
     let verdict = principal.check_topic(ruled_topic(message.topic(), message.stored_props()));
-    let is_allowed = verdict.allowed && !session.is_out_of_reach(message.topic());
+    let is_allowed = verdict.allowed && !is_denied_member && !session.is_out_of_reach(message.topic());
     // No other member may receive an erased message either.
     if is_allowed || principal.is_erased(message.topic(), message.stored_props()) {
         return None;
@@ -137,7 +139,7 @@ fn refusal(cx: &mut Context, id: SessionId, group: GroupRef, message: &Message) 
 }
 
 /// Follows a change of a connected member's permissions. Its leaders forget what it has refused, and get the queued messages
-/// back if it may no longer receive one of them.
+/// back if it may no longer receive one of them, or could no longer join one of its groups.
 pub(crate) fn permissions_changed(cx: &mut Context, id: SessionId) {
     let Some(session) = cx.clients.session(id) else { return };
     let member = MemberRef { shard: cx.me, session: id, uid: session.uid() };
@@ -146,10 +148,11 @@ pub(crate) fn permissions_changed(cx: &mut Context, id: SessionId) {
         .pending()
         .iter()
         .any(|queued| !session.may_receive(queued.message.topic(), queued.message.stored_props()));
+    let is_denied_member = session.subscriptions().values().any(|s| s.group().is_some() && s.is_denied());
     for group in Vec::from_iter(session.subscriptions().values().filter_map(|s| s.group())) {
         cx.send(group.leader, PeerMsg::GroupPresence { group, member, window: 0 });
     }
-    if has_denied {
+    if has_denied || is_denied_member {
         return_queued(cx, id);
     }
     report_presence(cx, id);
@@ -416,15 +419,11 @@ fn report_window(cx: &mut Context, id: SessionId, filters: (Bound<&str>, Bound<&
     let window = if attached { window_of(&mut cx.clients, id) } else { 0 };
     let Some(session) = cx.clients.session(id) else { return };
     let member = MemberRef { shard: me, session: id, uid: session.uid() };
-    // A member that currently may read nothing under a group's filter must not take messages from members that may.
-    let reads = |filter: &str, qos| {
-        let inner = topic::split_share(filter).ok().flatten().map_or(filter, |s| s.filter);
-        session.may_share(inner, qos)
-    };
+    // A member that could not join now must not take messages from the others.
     let groups: Vec<_> = session
         .subscriptions()
         .range::<str, _>(filters)
-        .filter_map(|(filter, s)| Some((s.group()?, if reads(filter, s.options().qos) { window } else { 0 })))
+        .filter_map(|(_, s)| Some((s.group()?, if s.is_denied() { 0 } else { window })))
         .collect();
     for (group, window) in groups {
         cx.send(group.leader, PeerMsg::GroupPresence { group, member, window });

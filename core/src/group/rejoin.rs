@@ -254,8 +254,8 @@ impl Groups {
         let window = sharing::window_of(&mut cx.clients, id);
         let Some(session) = cx.clients.live_session(id) else { return token };
         let tenant = session.tenant();
-        // A member that may read nothing under the filter gets no deliveries, because it would drop them.
-        let takes = attached && session.may_share(shared.filter, qos);
+        // A member that could not join now gets no deliveries.
+        let takes = attached && session.subscriptions().get(&*filter).is_none_or(|own| !own.is_denied());
         let is_departing = start.is_some() && !session.subscriptions().contains_key(&*filter);
         let join = GroupJoin {
             tenant,

@@ -12,7 +12,7 @@ mod subscriptions;
 use self::denied_subscriptions::is_out_of_reach;
 use super::log_scope::LogScope;
 use super::shared_index::SharedIndex;
-use crate::authz::{Principal, Request};
+use crate::authz::Principal;
 use crate::conn::disconnected::Disconnected;
 use crate::conn::handshake::Admission;
 use crate::field::{put_skipped, take_default};
@@ -790,11 +790,5 @@ impl Session {
     pub fn offline_millis_left(&self, secs: u32, hold_secs: u32, now: Now) -> u64 {
         let secs = if self.redirected && self.will.is_some() { secs.max(hold_secs) } else { secs };
         self.away().map_or(0, |away| away.millis_left(secs, now))
-    }
-
-    /// Whether the session may receive through a shared subscription. `filter` excludes the `$share/…`
-    /// prefix.
-    pub(crate) fn may_share(&self, filter: &str, qos: QoS) -> bool {
-        self.permissions.as_deref().is_none_or(|r| r.check(&Request::subscribe(filter, qos)).allowed)
     }
 }

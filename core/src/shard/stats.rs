@@ -195,7 +195,7 @@ impl Shard {
             let online = conn.is_some_and(|conn| conn.is_online());
             for (filter, subscription) in session.subscriptions() {
                 let Ok(Some(shared)) = topic::split_share(filter) else { continue };
-                let reads = session.may_share(shared.filter, subscription.options().qos);
+                let reads = session.check_subscription(filter, subscription.options().qos).allowed;
                 let place = Place {
                     tenant: session.tenant(),
                     group: Box::from(shared.group),

@@ -1,7 +1,7 @@
 //! Handles a client's SUBSCRIBE and UNSUBSCRIBE: checks each filter, updates the session and the indexes, and starts the
 //! commit that the acknowledgement waits for.
 
-use crate::authz::{Access, Request, Verdict};
+use crate::authz::{Access, Verdict};
 use crate::codec::{Reason, SubOptions, Subscribe, Unsubscribe, Version, Violation};
 use crate::conn::protocol_error;
 use crate::context::meter::FILTER_WORK;
@@ -254,7 +254,7 @@ impl Shard {
         let verdict = if is_exclusive || is_reserved {
             Verdict::RESERVED
         } else {
-            session.permissions().map_or(Verdict::OPEN, |r| r.check(&Request::subscribe(filter, options.qos)))
+            session.check_subscription(raw, options.qos)
         };
         let is_refused = verdict.allowed && self.cx.decisions.denies(conn, filter);
         let verdict = if is_refused { Verdict::NOT_GRANTED_BY_SERVICE } else { verdict };

@@ -201,9 +201,7 @@ fn rule(layers: &Layers, rule_path: &[&str], keys: &RuleKeys) -> Result<OrderedR
 
 fn topic(text: &str) -> Result<Template, String> {
     let template = Template::parse(text).map_err(|e| format!("\"{text}\": {e}"))?;
-    if text.starts_with("$share/") {
-        return Err(format!("\"{text}\": omit the $share prefix; rules also apply to shared subscriptions"));
-    }
+    mast_core::authz::joining::check_rule_topic(text).map_err(|why| format!("\"{text}\": {why}"))?;
     if text.is_empty() || !is_filter(&template.sample()) {
         return Err(format!(
             "\"{text}\" is not a valid topic filter: + and # must fill a whole level, and # must be last"

@@ -44,7 +44,7 @@ fn every_rule_error_gives_its_location_and_a_hint() {
         ("topics = [\"a/%x\"]", "mast.toml:3: `rule.1.topics`", "\"%x\" is not a placeholder"),
         ("topics = [\"a/#/b\"]", "`rule.1.topics`", "is not a valid topic filter"),
         ("topics = [\"\"]", "`rule.1.topics`", "is not a valid topic filter"),
-        ("topics = [\"$share/g/a\"]", "`rule.1.topics`", "omit the $share prefix"),
+        ("topics = [\"$share/g\"]", "`rule.1.topics`", "a filter must follow the group"),
         ("users = [\"%\"]", "`rule.1.users`", "%%"),
         ("client_ids = [\"${\"]", "`rule.1.client_ids`", "${name}"),
         ("sources = [\"10.0.0.1/8\"]", "`rule.1.sources`", "10.0.0.0/8"),

@@ -129,8 +129,13 @@ fn check_publish_ack(client: usize, uid: Uid, reason: u8, tracker: &DeliveryTrac
     }
 }
 
+/// Whether a filter joins a group. A replay in the same spelling does not.
+fn is_group(filter: &str) -> bool {
+    filter.starts_with("$share/") && !filter.starts_with("$share/$since")
+}
+
 /// A filter must be refused if a deny rule names it and none of its topics is readable. It must not be refused as
-/// unauthorized if one of its topics is readable. `at` is when the SUBSCRIBE was sent, in µs.
+/// unauthorized if one of its topics is readable, but a group needs all of them. `at` is when the SUBSCRIBE was sent, in µs.
 fn check_suback(
     client: usize,
     filter: &str,
@@ -139,6 +144,16 @@ fn check_suback(
     tracker: &DeliveryTracker,
 ) -> Result<(), String> {
     let spec = &tracker.clients[client];
+    let refused = if spec.v5 { code == DENIED } else { code >= 0x80 };
+    if is_group(filter) {
+        match tracker.permissions.may_join(&spec.name, inner(filter), at, tracker.now) {
+            Known::No if code < 0x80 => {
+                return Err(format!("client {client}: {filter} is granted, though a part of it is denied"));
+            }
+            Known::No | Known::Maybe => return Ok(()),
+            Known::Yes => {}
+        }
+    }
     let filter = inner(filter);
     let known =
         PROTECTED.iter().chain(&crate::scenario::generate::TOPICS).filter(|t| naive_matches(filter, t));
@@ -154,7 +169,6 @@ fn check_suback(
                 r.user.as_deref() == Some(&*spec.name) && r.grant == GrantSpec::Deny && r.filter == filter
             })
     });
-    let refused = if spec.v5 { code == DENIED } else { code >= 0x80 };
     if always_denied && !refused {
         return Err(format!("client {client}: {filter} is granted with {code:#x}, though it is denied"));
     }

@@ -104,7 +104,11 @@ impl Oracle for SharedGroups {
                 let can_receive = |(other, facts): (usize, &SessionFacts)| {
                     !is_anchor(&tracker.clients[other].name) && facts.subs.contains_key(&sub.spec.filter)
                 };
-                if tracker.sessions.iter().enumerate().any(can_receive) {
+                // A member that lacks permission for a part of the filter receives nothing.
+                let name = &tracker.clients[client].name;
+                let is_permitted =
+                    tracker.permissions.may_join(name, sub.inner(), 0, tracker.now) == Known::Yes;
+                if is_permitted && tracker.sessions.iter().enumerate().any(can_receive) {
                     self.check_nothing_lost(client, sub, tracker, rest)?;
                 }
             }

@@ -10,6 +10,7 @@ mod enrollment;
 pub mod files;
 mod foreign_hashes;
 mod forwarded;
+mod group_members;
 mod hardening;
 mod http_auth;
 mod http_authorization;

@@ -2,9 +2,13 @@
 //!
 //! They stay in the session, but deliver only the topics that the client could subscribe to by name. This matters only if the
 //! rules treat subscribing and receiving differently. Otherwise the check of each delivery already decides the same.
+//! A shared subscription of this kind delivers nothing.
 
 use super::Session;
-use crate::authz::{Principal, Request};
+use crate::authz::joining::SHARE_PREFIX;
+use crate::authz::{Principal, Request, Verdict};
+use crate::declared::{is_anchor, is_service_group};
+use crate::history::Replay;
 use crate::identity::CONNECTOR_PREFIX;
 use crate::message::{Message, QoS};
 use crate::session::Subscription;
@@ -12,6 +16,7 @@ use crate::session::window::Stage;
 use crate::topic;
 use alloc::boxed::Box;
 use alloc::collections::BTreeMap;
+use alloc::vec::Vec;
 
 /// The filter that rules apply to.
 fn without_share(filter: &str) -> &str {
@@ -58,19 +63,36 @@ impl Session {
             && !self.client_id.starts_with(CONNECTOR_PREFIX)
     }
 
+    /// Checks a filter as it is stored. A replay and a service's group are nobody else's, and an anchor receives nothing, so
+    /// those take no messages from others.
+    pub fn check_subscription(&self, raw: &str, qos: QoS) -> Verdict {
+        let alone = topic::split_share(raw).ok().flatten().filter(|shared| {
+            Replay::of_group(shared.group).is_some()
+                || is_service_group(shared.group)
+                || is_anchor(&self.client_id)
+        });
+        let raw = alone.map_or(raw, |shared| shared.filter);
+        self.permissions().map_or(Verdict::OPEN, |permissions| permissions.check_subscription(raw, qos))
+    }
+
     /// Checks all subscriptions against new permissions. An offline session is checked when a client resumes it.
     pub(super) fn mark_denied_subscriptions(&mut self) {
-        if self.conn.is_none() || self.subscriptions.is_empty() || !self.checks_subscriptions() {
+        if self.conn.is_none() || self.subscriptions.is_empty() {
             return;
         }
-        let Some(permissions) = self.permissions.as_deref_mut() else { return };
-        for (filter, subscription) in self.subscriptions.iter_mut() {
-            let request = Request::subscribe(without_share(filter), subscription.options().qos);
-            let is_denied = !permissions.check(&request).allowed;
-            subscription.set_denied(is_denied);
-            if is_denied {
-                permissions.note_denied_subscription();
-            }
+        let checks_all = self.checks_subscriptions();
+        let denials = Vec::from_iter(self.subscriptions.iter().map(|(filter, subscription)| {
+            (checks_all || filter.starts_with(SHARE_PREFIX))
+                && !self.check_subscription(filter, subscription.options().qos).allowed
+        }));
+        for (subscription, is_denied) in self.subscriptions.values_mut().zip(&denials) {
+            subscription.set_denied(*is_denied);
+        }
+        if checks_all
+            && denials.contains(&true)
+            && let Some(permissions) = self.permissions.as_deref_mut()
+        {
+            permissions.note_denied_subscription();
         }
     }
 

@@ -3,6 +3,7 @@
 use mast_base::model::problem::Problem;
 use mast_base::model::records::Object;
 use mast_config::rule_forms;
+use mast_core::authz::joining::check_rule_topic;
 use mast_core::authz::{Action, Conditions, Effect, Network, OrderedRule, QosSet, RuleList, Template};
 use mast_core::message::QoS;
 use mast_core::topic::{Limits, check_filter};
@@ -284,6 +285,12 @@ pub fn build(of: &str, specs: &[RuleSpec]) -> Result<Arc<RuleList>, Problem> {
     }
     check_entries(specs)?;
     let list = compile(of, specs)?;
+    for spec in specs {
+        for topic in &spec.topics {
+            check_rule_topic(topic)
+                .map_err(|why| invalid_rule(&spec.name, format_args!("\"{topic}\": {why}")))?;
+        }
+    }
     check_cost(&list)?;
     if let Some((hidden, by)) = list.hidden().first() {
         let name = |n: &u32| specs.get(*n as usize).map_or("", |spec| spec.name.as_str());

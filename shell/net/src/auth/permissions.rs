@@ -149,7 +149,11 @@ impl Permissions {
         reader: Reader,
     ) -> Option<(Verdict, String)> {
         let policy = rules.of_client(registry.id(who.tenant)?, who.claims);
-        let verdict = Verdict::before_rules(request).unwrap_or_else(|| policy.resolve(who).check(request));
+        let principal = policy.resolve(who);
+        let verdict = Verdict::before_rules(request).unwrap_or_else(|| match request.access {
+            Access::Subscribe => principal.check_subscription(request.topic, request.qos),
+            Access::Publish | Access::Receive => principal.check(request),
+        });
         Some((verdict, self.explain(&policy, who.tenant, verdict, reader)))
     }
 
@@ -323,7 +327,9 @@ pub fn checked_request(access: Access, topic: &str, qos: QoS, retain: bool) -> R
             let shared = topic::split_share(topic).map_err(|e| wrong("filter", e.why()))?;
             let filter = shared.map_or(topic, |s| s.filter);
             topic::check_filter(filter, &limits).map_err(|e| wrong("filter", e.why()))?;
-            Ok(Request::subscribe(filter, qos))
+            // A replay in this spelling joins no group.
+            let is_replay = topic.starts_with(mast_core::history::SHARED_PREFIX);
+            Ok(Request::subscribe(if is_replay { filter } else { topic }, qos))
         }
     }
 }

@@ -64,13 +64,13 @@ pub(super) fn write(plan: &mut Plan<'_>, text: &Text, file: &File, groups: &[(&s
     }
     if !can_keep_sharing(file) {
         plan.table("mqtt").set("shared_available", false);
-        let note = "turned off, because mast cannot limit them to some clients; see mqtt.shared_available";
+        let note = "turned off, because some clients had none; see mqtt.shared_available";
         plan.report.add(Outcome::Changed, &text.file, "shared subscriptions", note);
     }
 }
 
 /// Whether Mosquitto lets every client share each filter that it may subscribe to. Mosquitto checks the whole of
-/// `$share/group/filter`, and mast's rules see only the filter.
+/// `$share/group/filter`, and mast lets a client share any filter that it may read.
 fn can_keep_sharing(file: &File) -> bool {
     let subscribes = |acl: &&Acl| acl.acltype <= AclType::SubscribePattern;
     let may_deny_sharing = |acl: &Acl| {
@@ -132,7 +132,7 @@ fn rules_of(plan: &mut Plan<'_>, text: &Text, role: &Role, placeholders: bool) -
         if acl.topic.is_empty() || !is_filter(&acl.topic) || acl.topic.contains('\0') {
             note(Outcome::Error, &acl.topic, "a topic is not a valid filter");
         } else if subscribes && acl.topic.starts_with(SHARED) {
-            note(Outcome::Decision, &acl.topic, "left out: mast checks only the filter after $share/GROUP/");
+            note(Outcome::Decision, &acl.topic, "left out: in mast, a $share rule grants no topics");
         } else if acl.topic.contains(PLACEHOLDER) && acl.allow {
             note(Outcome::Decision, &acl.topic, "left out: mast would read ${ in its topic as a placeholder");
         } else if acl.topic.contains(PLACEHOLDER) {
