@@ -22,6 +22,9 @@ pub const SERVICE_USER_PREFIX: &str = "service:";
 const SERVICE_ANCHOR_PREFIX: &str = "$connector/$group/$service:";
 /// Only connectors can publish or subscribe under this prefix.
 pub(crate) const RESERVED_PREFIX: &str = "$SYS-connector/";
+/// All of a tenant's events have this topic, which keeps them in order. Clients cannot publish to it. Their fields
+/// are User Properties.
+pub const EVENT_TOPIC: &str = "$SYS-events";
 /// The topic on which the broker publishes raised and cleared alarms.
 pub const ALARM_TOPIC: &str = "$SYS-alarms";
 /// Begins the ID of the client that publishes them. No connector has an empty name, so a bridge cannot forge an alarm.

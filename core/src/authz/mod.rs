@@ -23,6 +23,7 @@ pub mod network;
 pub mod ordered;
 mod policy;
 mod principal;
+pub mod private_topics;
 pub mod reading;
 
 mod shadowing;

@@ -1,5 +1,6 @@
 //! The hot path of delivery: writes a message to a socket buffer, queues it or leaves it in the log.
 
+use crate::authz::private_topics::is_private;
 use crate::clients::{Clients, Followup, rates};
 use crate::codec::{self, PublishHead, Version};
 use crate::conn::alias::AliasOut;
@@ -370,7 +371,8 @@ impl Clients {
             }
             let awaits_cursor = session.stored().awaits_cursor();
             if let Some(next) = session.feed().pending().front()
-                && (session.permissions().is_some() && next.source == Source::Log
+                && (next.source == Source::Log
+                    && (session.permissions().is_some() || is_private(next.message.topic()))
                     || is_blank(next.message.stored_props()))
                 && (next.qos == QoS::AtMostOnce || session.window().has_room())
             {

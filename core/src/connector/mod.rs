@@ -18,7 +18,8 @@ pub use session::{
 };
 
 pub use crate::identity::CONNECTOR_PREFIX;
-pub use crate::report::client_events::{ClientEvent, EVENT_TOPIC};
+pub use crate::identity::EVENT_TOPIC;
+pub use crate::report::client_events::ClientEvent;
 
 /// The packet ID that follows `id`.
 const fn next_id(id: u16) -> u16 {

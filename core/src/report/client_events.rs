@@ -3,7 +3,7 @@
 
 use crate::codec::{Property, PropsBuf};
 use crate::context::Context;
-use crate::identity::CONNECTOR_PREFIX;
+use crate::identity::{CONNECTOR_PREFIX, EVENT_TOPIC};
 use crate::ids::{SessionId, SessionUid, TenantId};
 use crate::invariant::DebugExpect;
 use crate::message::QoS;
@@ -16,10 +16,6 @@ use alloc::boxed::Box;
 use alloc::string::ToString;
 use alloc::sync::Arc;
 use core::net::IpAddr;
-
-/// All of a tenant's events have this topic, which keeps them in order. Clients cannot publish to it. Their fields
-/// are User Properties.
-pub const EVENT_TOPIC: &str = "$SYS-events";
 
 /// A kind of event.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

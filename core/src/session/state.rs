@@ -12,7 +12,7 @@ mod subscriptions;
 use self::denied_subscriptions::is_out_of_reach;
 use super::log_scope::LogScope;
 use super::shared_index::SharedIndex;
-use crate::authz::Principal;
+use crate::authz::{Principal, Verdict, private_topics};
 use crate::conn::disconnected::Disconnected;
 use crate::conn::handshake::Admission;
 use crate::field::{put_skipped, take_default};
@@ -628,10 +628,18 @@ impl Session {
 
     #[inline]
     pub fn may_receive(&self, topic: &str, props: &[u8]) -> bool {
+        if private_topics::is_private(topic) && self.private_denial(topic).is_some() {
+            return false;
+        }
         match self.permissions() {
             Some(p) => p.may_read(topic, props) && !is_out_of_reach(p, &self.subscriptions, topic),
             None => !crate::erasure::is_blank(props),
         }
+    }
+
+    #[cold]
+    fn private_denial(&self, filter: &str) -> Option<Verdict> {
+        private_topics::denial(self.principal(), &self.claims, self.permissions(), filter)
     }
 
     /// The work that one check of its permissions is charged. A few rules are free, so that ordinary traffic never ends a step.

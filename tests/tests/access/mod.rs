@@ -21,6 +21,7 @@ mod lockouts;
 mod logins;
 mod mosquitto_files;
 pub mod pki;
+mod private_topics;
 mod reloaded_logins;
 mod resumed_sessions;
 mod revocation;

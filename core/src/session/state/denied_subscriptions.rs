@@ -72,7 +72,9 @@ impl Session {
                 || is_anchor(&self.client_id)
         });
         let raw = alone.map_or(raw, |shared| shared.filter);
-        self.permissions().map_or(Verdict::OPEN, |permissions| permissions.check_subscription(raw, qos))
+        let verdict =
+            self.permissions().map_or(Verdict::OPEN, |permissions| permissions.check_subscription(raw, qos));
+        if verdict.allowed { self.private_denial(without_share(raw)).unwrap_or(verdict) } else { verdict }
     }
 
     /// Checks all subscriptions against new permissions. An offline session is checked when a client resumes it.

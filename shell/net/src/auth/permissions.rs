@@ -4,7 +4,9 @@
 use std::{fmt::Write, path::PathBuf, sync::Arc};
 
 use mast_core::{
-    authz::{Access, Acl, Effect, Layer, Policy, Request, Rule, RuleList, Subject, Verdict, Who},
+    authz::{
+        Access, Acl, Effect, Layer, Policy, Request, Rule, RuleList, Subject, Verdict, Who, private_topics,
+    },
     ids::TenantId,
     message::QoS,
     tenant::{registry::Registry, rules::Rules},
@@ -154,6 +156,17 @@ impl Permissions {
             Access::Subscribe => principal.check_subscription(request.topic, request.qos),
             Access::Publish | Access::Receive => principal.check(request),
         });
+        let shared = topic::split_share(request.topic).ok().flatten();
+        let filter = shared.map_or(request.topic, |shared| shared.filter);
+        if verdict.allowed
+            && request.access != Access::Publish
+            && let Some(denial) = private_topics::denial(who.user, who.claims, Some(&principal), filter)
+        {
+            return Some((
+                denial,
+                "only a superuser reads this topic without a rule that names it".to_owned(),
+            ));
+        }
         Some((verdict, self.explain(&policy, who.tenant, verdict, reader)))
     }
 
