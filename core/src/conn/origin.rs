@@ -1,6 +1,7 @@
 //! Gives [origins](crate::origin) to the subscribers that ask for them.
 
 use crate::codec::{Connect, Place, Property, Props, PropsBuf};
+use crate::identity::Claims;
 use crate::origin::{self, Origin};
 use crate::settings::Settings;
 use crate::topic::escape::escape;
@@ -18,9 +19,16 @@ pub(crate) struct ConnOrigin {
 crate::field::fields! { ConnOrigin { is_wanted, hides_username } }
 
 impl ConnOrigin {
-    pub fn of(connect: &Connect<'_>, settings: &Settings) -> ConnOrigin {
+    pub fn of(connect: &Connect<'_>, claims: &Claims, settings: &Settings) -> ConnOrigin {
         let is_wanted = connect.props.user_properties().any(|property| property == (PROPERTY, "true"));
-        ConnOrigin { is_wanted, hides_username: is_wanted && !settings.show_usernames }
+        let mut origin = ConnOrigin { is_wanted, hides_username: false };
+        origin.follow(claims, settings);
+        origin
+    }
+
+    /// A user name can be a token, so only superusers get it. Services and the admin API's callers are superusers too.
+    pub fn follow(&mut self, claims: &Claims, settings: &Settings) {
+        self.hides_username = self.is_wanted && !(claims.superuser && settings.show_usernames);
     }
 
     /// Whether the client receives origins as User Properties.

@@ -99,7 +99,11 @@ impl Shard {
             out_high_water: settings.out_high_water,
         };
         conn.negotiate(connect, admission, terms);
-        *conn.origin_mut() = crate::conn::origin::ConnOrigin::of(connect, &self.cx.clients.settings);
+        *conn.origin_mut() = crate::conn::origin::ConnOrigin::of(
+            connect,
+            &admission.identity.claims,
+            &self.cx.clients.settings,
+        );
         let limits_deliveries =
             self.cx.clients.rates.get(tenant).is_some() && !is_exempt_session(&admission.client_id);
         conn.quota_mut().apply_limits(self.quotas.limits_packets(tenant), limits_deliveries);

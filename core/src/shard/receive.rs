@@ -431,6 +431,10 @@ impl Shard {
     /// Applies the claims from a re-authentication, and updates the permissions if they changed.
     fn renew_claims(&mut self, id: ConnId, claims: Claims) {
         let Some(session_id) = self.cx.clients.live_conn(id).map(|c| c.session()) else { return };
+        let clients = &mut self.cx.clients;
+        if let Some(Some(conn)) = clients.conns.get_mut(id.idx as usize) {
+            conn.origin_mut().follow(&claims, &clients.settings);
+        }
         // The connection may have closed during the check, and its session with it.
         let Some(session) = self.cx.clients.session(session_id) else { return };
         if !session.renew_claims(claims) {

@@ -10,7 +10,7 @@ section! {
     Messages {
         /// Topic filters whose QoS 0 messages are stored, as `offline.keep_qos0` does for all topics.
         keep_qos0_topics: Vec<String> = "", Kind::List;
-        /// Subscribers that ask for a message's origin also get its publisher's user name.
+        /// Superusers and services that ask for a message's origin also get its publisher's user name. Other subscribers never do.
         show_usernames: bool = "true", Kind::Bool;
     }
 }

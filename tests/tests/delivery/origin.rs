@@ -31,10 +31,13 @@ fn next(client: &mut Client) -> (String, u64, String) {
 #[test]
 fn a_subscriber_that_asks_gets_an_origin_that_publishers_cannot_forge() {
     for (index, broker) in node_and_cluster("[auth]\nallow_anonymous = true").enumerate() {
-        sh(&broker, "echo secret | mast user create ann");
-        let (mut asking, mut plain) =
-            (with_origin(Connect::v5("asking")).open(&broker), broker.client("plain"));
-        let mut member = with_origin(Connect::v5("member")).open(&broker);
+        sh(
+            &broker,
+            "echo secret | mast user create ann; echo secret | mast user create root --superuser true",
+        );
+        let as_root = |id| with_origin(Connect::v5(id).login("root", "secret")).open(&broker);
+        let (mut asking, mut member, mut plain) =
+            (as_root("asking"), as_root("member"), broker.client("plain"));
         asking.subscribe("t/#", 2);
         plain.subscribe("t/#", 2);
         member.subscribe("$share/g/t/#", 1);
@@ -64,9 +67,26 @@ fn a_subscriber_that_asks_gets_an_origin_that_publishers_cannot_forge() {
 }
 
 #[test]
-fn an_operator_can_hide_user_names_from_subscribers() {
+fn an_ordinary_subscriber_gets_no_user_names() {
+    for broker in node_and_cluster("") {
+        sh(&broker, "for name in token reader; do echo secret | mast user create $name; done");
+        let mut writer = Connect::v5("sensor").login("token", "secret").open(&broker);
+        writer.retain("t/retained", "x", 1);
+        let mut reader = with_origin(Connect::v5("reader").login("reader", "secret")).open(&broker);
+        reader.subscribe("t/#", 1);
+        assert_eq!(next(&mut reader).2, "mast-origin-client-id=sensor");
+        reader.subscribe("$share/g/jobs", 1);
+        for (topic, qos) in [("t/live", 0), ("t/live", 1), ("jobs", 1)] {
+            writer.publish(topic, "x", qos);
+            assert_eq!(next(&mut reader).2, "mast-origin-client-id=sensor", "{topic}, QoS {qos}");
+        }
+    }
+}
+
+#[test]
+fn an_operator_can_hide_user_names_from_superusers() {
     let broker = Broker::with("[auth]\nallow_anonymous = true\n[messages]\nshow_usernames = false");
-    sh(&broker, "echo secret | mast user create ann");
+    sh(&broker, "echo secret | mast user create ann --superuser true");
     let mut client = with_origin(Connect::v5("c").login("ann", "secret")).open(&broker);
     client.subscribe("t", 0);
     client.publish("t", "x", 0);

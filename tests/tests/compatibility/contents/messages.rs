@@ -28,7 +28,7 @@ impl<'a> Reader<'a> {
         assert_eq!(message.text(), format!("{} {text}", self.tenant));
         let properties: BTreeMap<String, String> = message.props.user.iter().cloned().collect();
         assert_eq!(properties["mast-origin-client-id"], "publisher");
-        assert_eq!(properties["mast-origin-username"], format!("{}-user", self.tenant));
+        assert_eq!(properties.get("mast-origin-username"), None, "the reader is not a superuser");
         self.fixture.assert_original_time(properties["mast-origin-time"].parse().expect("a time"));
     }
 }
