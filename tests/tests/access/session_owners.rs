@@ -108,7 +108,6 @@ fn a_bound_user_gets_a_new_session_in_place_of_another_users() {
         sh(
             &broker,
             "echo pw | mast user create bob; echo pw | mast user create sensor --client-id '%u-*'
-             echo pw | mast user create sensor-2 --client-id %u; echo pw | mast user create twin --client-id sensor-2
              echo pw | mast user create any --client-id '*'; echo pw | mast user create wide --client-id 'sensor-*'",
         );
         let connect = |user: &str| Connect::v5("sensor-2").persistent().login(user, "pw");
@@ -120,6 +119,10 @@ fn a_bound_user_gets_a_new_session_in_place_of_another_users() {
         owner.subscribe("private", 1);
         owner.disconnect();
         sender.publish("private", "for the former user", 1);
+        sh(
+            &broker,
+            "echo pw | mast user create sensor-2 --client-id %u; echo pw | mast user create twin --client-id sensor-2",
+        );
         let mut owner = connect("sensor-2").open(&broker);
         assert!(!owner.connack().session_present());
         owner.assert_quiet();
@@ -127,5 +130,34 @@ fn a_bound_user_gets_a_new_session_in_place_of_another_users() {
             connect(user).expect_refusal(&broker, 0x87);
         }
         owner.ping();
+    }
+}
+
+#[test]
+fn a_bound_client_id_is_refused_to_others_even_without_a_session() {
+    for mut broker in node_and_cluster("[auth]\nallow_anonymous = true") {
+        sh(
+            &broker,
+            "echo pw | mast user create door-7 --client-id %u; echo pw | mast user create gate --client-id gate-1
+             echo pw | mast user create bob; mast tenant create acme; echo pw | mast user create -t acme cy",
+        );
+        let connect = |id: &str, user: &str| Connect::v5(id).login(user, "pw");
+        connect("door-7", "door-7").open(&broker).disconnect();
+        connect("door-7", "acme:cy").open(&broker).disconnect();
+        sh(&broker, "mast user disable gate");
+        for is_restarted in [false, true] {
+            if is_restarted {
+                broker.restart();
+            }
+            for id in ["door-7", "gate-1"] {
+                connect(id, "bob").expect_refusal(&broker, 0x87);
+                Connect::v5(id).expect_refusal(&broker, 0x87);
+            }
+        }
+        sh(&broker, "mast user delete gate; mast user set door-7 --client-id door-8");
+        for id in ["door-7", "gate-1"] {
+            connect(id, "bob").open(&broker).disconnect();
+        }
+        connect("door-8", "bob").expect_refusal(&broker, 0x87);
     }
 }

@@ -4,7 +4,6 @@ use crate::Admin;
 use mast_base::model::records::UserObject;
 use mast_config::UsernameFrom;
 use mast_config::tenant_identity::Part;
-use mast_core::authz::client_binding::binds;
 use mast_core::conn::owner::{OwnerCheck, OwnerStatus};
 use mast_core::identity::CONSOLE_USER_PREFIX;
 use mast_core::time::Wall;
@@ -29,20 +28,13 @@ fn has_unlisted_users(admin: &Admin, tenant: &str) -> bool {
             .any(|(_, tls)| tls.verifies_clients() && tls.username_from() != UsernameFrom::None)
 }
 
-/// Whether a stored user may have only this client ID.
-fn is_bound(admin: &Admin, tenant: &str, user: &str, client_id: &str) -> bool {
-    let state = admin.state();
-    let pattern = state.get::<UserObject>(&[tenant, user]).and_then(|stored| stored.value.client_id.as_ref());
-    pattern.is_some_and(|pattern| binds(pattern) && pattern.replace("%u", user) == client_id)
-}
-
 /// It runs on a shard's thread, and therefore only looks names up.
 pub fn status(admin: &Admin, check: &OwnerCheck) -> OwnerStatus {
     let Some(owner) = check.owner.as_deref() else { return OwnerStatus::Gone };
     let registry = admin.control.registry();
     let Some(tenant) = registry.name(check.tenant) else { return OwnerStatus::Protected };
     let auth = &admin.control.auth;
-    let is_bound_to = |user: &str| is_bound(admin, tenant, user, &check.client_id);
+    let is_bound_to = |user: &str| auth.bound_ids.is_bound(tenant, user, &check.client_id);
     let is_displaced =
         check.newcomer.as_deref().is_some_and(|newcomer| is_bound_to(newcomer) && !is_bound_to(owner));
     let existing = if is_displaced { OwnerStatus::Displaced } else { OwnerStatus::Protected };

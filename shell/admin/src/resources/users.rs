@@ -40,6 +40,8 @@ impl Admin {
                 let holder = self.catalog().namesakes(name).next().map(|(_, tenant)| tenant.to_owned());
                 (state.users.get(&key).and_then(|stored| login_of(&stored.value)), holder)
             };
+            let pattern = self.state().users.get(&key).and_then(|stored| stored.value.client_id.clone());
+            self.control.auth.bound_ids.set(tenant, name, pattern.as_deref());
             // First, so that the previous password works without a gap.
             self.apply_rotation(tenant, name);
             self.control.auth.set_stored_user(tenant, name, user, holder.as_deref());

@@ -3,6 +3,7 @@
 
 pub mod acl_file;
 pub mod bans;
+pub mod bound_ids;
 pub mod certificate;
 pub mod chain;
 pub mod changing_names;

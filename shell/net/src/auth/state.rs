@@ -19,6 +19,7 @@ use mast_core::{
 
 use super::acl_file::AclFileError;
 use super::bans::{BanSource, Bans};
+use super::bound_ids::BoundIds;
 use super::chain::User;
 use super::client_binding::ConfiguredLogins;
 use super::database::Database;
@@ -111,6 +112,8 @@ pub struct AuthState {
     enrollments: Enrollments,
     /// The active client bans.
     pub bans: Arc<Bans>,
+    /// The client IDs that belong to stored users.
+    pub bound_ids: BoundIds,
     /// Recently refused logins and their reasons.
     pub refused: RefusedLogins,
     /// Detects clients that reconnect too often.
@@ -268,6 +271,7 @@ impl AuthState {
             reloads: AtomicU64::new(0),
             has_files: Mutex::default(),
             stored: Arc::default(),
+            bound_ids: BoundIds::default(),
             tokens: ArcSwapOption::from_pointee(checked.tokens),
             http: ArcSwapOption::from_pointee(checked.http),
             http_counts,

@@ -544,20 +544,25 @@ impl Authenticator {
                 .record("tenant", "it is starting: its plan or a shared connector is not in place yet");
             return refuse(reason(Denial::Unavailable));
         }
+        let pattern = user.as_ref().and_then(|user| user.client_id.as_ref());
+        if pattern.is_some_and(|pattern| !mast_core::authz::glob_matches(pattern, client_id)) {
+            diagnostics.record(
+                "client_id",
+                "it does not match the pattern of the user, the claim of the token or clientid_override",
+            );
+            return refuse(reason(Denial::ClientId));
+        }
+        let user_name = user.as_ref().map(|user| user.name.as_str());
+        if name.is_some_and(|name| self.state.bound_ids.belongs_to_another(name, user_name, client_id)) {
+            diagnostics.record("client_id", "it is bound to another user");
+            return refuse(Reason::NOT_AUTHORIZED);
+        }
         let mut identity = Identity::new(tenant, None);
         identity.claims.source = ip;
         let Some(user) = user else { return AuthOutcome::Accept { identity, data: None } };
         if is_reserved_user(&user.name) || self.state.services().is_impersonated_by(&user.name) {
             diagnostics.record("user", RESERVED_USER_REASON);
             return refuse(Reason::NOT_AUTHORIZED);
-        }
-        if user.client_id.as_ref().is_some_and(|pattern| !mast_core::authz::glob_matches(pattern, client_id))
-        {
-            diagnostics.record(
-                "client_id",
-                "it does not match the pattern of the user, the claim of the token or clientid_override",
-            );
-            return refuse(reason(Denial::ClientId));
         }
         identity.principal = Some(user.name.into_boxed_str());
         identity.expires = user.expires;
