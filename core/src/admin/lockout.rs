@@ -16,7 +16,7 @@ pub(crate) fn run(cx: &mut Context, token: u64, request: &Lockout) {
         LockoutAction::DiscardWill => discard_will(cx, request.tenant, &request.client),
         LockoutAction::NoteDeletedUser => note_deleted_user(cx, request.tenant, &request.client),
         // The shard has done that.
-        LockoutAction::RefuseConnect(_) => AdminResponse::Done,
+        LockoutAction::RefuseConnect(_) | LockoutAction::Revoke => AdminResponse::Done,
     };
     cx.effects.push(Effect::AdminResponse { token, response });
 }
@@ -34,10 +34,15 @@ fn discard_will(cx: &mut Context, tenant: TenantId, client: &str) -> AdminRespon
     if !has_delay && !session.awaits_redirect(hold_secs, now) {
         return AdminResponse::Done;
     }
-    let Some(will) = session.take_will() else { return AdminResponse::Done };
+    if drop_will(cx, id) { store_record(cx, id) } else { AdminResponse::Done }
+}
+
+/// Removes and counts a session's will. Returns whether it had one.
+pub(crate) fn drop_will(cx: &mut Context, id: SessionId) -> bool {
+    let Some(will) = cx.clients.session(id).and_then(|session| session.take_will()) else { return false };
     let lost = Lost::packet(&will.topic, will.qos, &will.payload);
     cx.clients.dropped_of(id, Role::Publisher, Drop::NotAuthorized, &lost);
-    store_record(cx, id)
+    true
 }
 
 fn note_deleted_user(cx: &mut Context, tenant: TenantId, client: &str) -> AdminResponse {

@@ -23,7 +23,9 @@ pub enum LockoutAction {
     NoteDeletedUser,
     /// Refuses the CONNECT of this [`Applicant`](crate::conn::applicant::Applicant) as banned.
     RefuseConnect(ConnId),
+    /// Disconnects a revoked client, and drops and counts its will. The response is `Missing` if it is not connected.
+    Revoke,
 }
 
 crate::field::fields! { Lockout { tenant, client, action } }
-crate::field::variants! { LockoutAction { 0 DiscardWill, 1 NoteDeletedUser, 2 RefuseConnect(conn) } }
+crate::field::variants! { LockoutAction { 0 DiscardWill, 1 NoteDeletedUser, 2 RefuseConnect(conn), 3 Revoke } }

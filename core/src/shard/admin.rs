@@ -66,6 +66,9 @@ impl Shard {
 
         let response = match request {
             AdminRequest::Fence => Some(AdminResponse::Done),
+            AdminRequest::Lockout(Lockout { tenant, client, action: LockoutAction::Revoke }) => {
+                Some(self.revoke_client(tenant, &client))
+            }
             AdminRequest::Lockout(request) => return self.lock_out(token, &request),
             AdminRequest::Inspect(inspection) => {
                 inspect::run(&mut self.cx, &mut self.groups, &mut self.persistence, token, inspection)
@@ -179,6 +182,15 @@ impl Shard {
             }
             None => AdminResponse::Missing,
         }
+    }
+
+    fn revoke_client(&mut self, tenant: TenantId, client: &str) -> AdminResponse {
+        if let Some(id) = self.cx.tenants.client(tenant, client)
+            && self.cx.clients.session(id).is_some_and(|session| session.conn().is_some())
+        {
+            lockout::drop_will(&mut self.cx, id);
+        }
+        self.disconnect_client(tenant, client, Reason::ADMINISTRATIVE_ACTION)
     }
 
     fn end_offline_session(&mut self, token: u64, tenant: TenantId, client: &str) -> Option<AdminResponse> {

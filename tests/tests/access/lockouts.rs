@@ -154,3 +154,34 @@ fn a_locked_out_device_loses_its_delayed_will() {
         observer.assert_quiet();
     }
 }
+
+#[test]
+fn a_revoked_device_leaves_no_will() {
+    for mut broker in node_and_cluster("") {
+        sh(
+            &broker,
+            &format!("{SETUP}; for name in a b c; do echo pw | mast user create -t acme $name; done"),
+        );
+        let open = |connect: Connect, name: &str| {
+            connect
+                .login(&format!("acme:{name}"), "pw")
+                .will(&format!("door/{name}"), "open", 1, true)
+                .open(&broker)
+        };
+        let mut devices = [
+            open(Connect::v5("a"), "a"),
+            open(Connect::v5("b").persistent(), "b"),
+            open(Connect::v5("c"), "c"),
+        ];
+        let mut observer = device("observer", "old").open(&broker);
+        observer.subscribe("door/#", 1);
+        sh(&broker, "mast revoke -t acme a; mast revoke -t acme b; mast ban add -t acme --client-id c");
+        for device in &mut devices {
+            device.expect_closed();
+        }
+        assert_eq!(observer.message().topic, "door/c");
+        broker.until("the drops are counted", || broker.dropped("not_authorized") >= 2.0);
+        broker.restart();
+        assert_eq!(Api::bootstrap(&broker).get("/api/v1/tenants/acme/retained").items("topic"), ["door/c"]);
+    }
+}

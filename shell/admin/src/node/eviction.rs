@@ -2,6 +2,8 @@
 
 use super::shard_rpc::TimedOut;
 use crate::Admin;
+use crate::objects::bans::REVOCATION_PREFIX;
+use mast_core::admin_request::lockout::{Lockout, LockoutAction};
 use mast_core::admin_request::{AdminRequest, AdminResponse, SessionFilter};
 use mast_core::codec::Reason;
 use mast_core::identity::CONNECTOR_PREFIX;
@@ -27,8 +29,7 @@ pub async fn evict(admin: &Arc<Admin>, bans: &Bans, of: Option<&str>) -> Result<
     for name in of.map_or_else(|| admin.control.tenant_names(), |of| vec![of.to_owned()]) {
         let Some(tenant) = admin.control.tenant(&name) else { continue };
         for shard in 0..admin.shard_rpc().shards() {
-            for client in banned_on(admin, bans, (&name, tenant), ShardIx(shard)).await? {
-                let ask = AdminRequest::Disconnect { tenant, client, reason: Reason::ADMINISTRATIVE_ACTION };
+            for ask in evictions_on(admin, bans, (&name, tenant), ShardIx(shard)).await? {
                 if matches!(admin.shard_rpc().request(ShardIx(shard), ask).await?.0, AdminResponse::Done) {
                     disconnected += 1;
                 }
@@ -38,12 +39,13 @@ pub async fn evict(admin: &Arc<Admin>, bans: &Bans, of: Option<&str>) -> Result<
     Ok(disconnected)
 }
 
-async fn banned_on(
+/// The requests that disconnect a shard's banned clients. A revoked one must not speak through its will.
+async fn evictions_on(
     admin: &Arc<Admin>,
     bans: &Bans,
     (name, tenant): (&str, TenantId),
     shard: ShardIx,
-) -> Result<Vec<Box<str>>, TimedOut> {
+) -> Result<Vec<AdminRequest>, TimedOut> {
     let now = admin.clock.now().wall;
     let mut found = Vec::new();
     let mut from = Some(0);
@@ -67,9 +69,13 @@ async fn banned_on(
                 user,
                 address: address(&peer),
             };
-            if bans.find(&suspect, now).is_some() {
-                found.push(session.client);
-            }
+            let Some(ban) = bans.find(&suspect, now) else { continue };
+            let client = session.client;
+            found.push(if ban.id.starts_with(REVOCATION_PREFIX) {
+                AdminRequest::Lockout(Lockout { tenant, client, action: LockoutAction::Revoke })
+            } else {
+                AdminRequest::Disconnect { tenant, client, reason: Reason::ADMINISTRATIVE_ACTION }
+            });
         }
         from = next;
     }
