@@ -18,6 +18,10 @@ pub struct Revocation {
     /// Whether to ban its user too, so that its credentials are useless under another client ID. By default the user is banned,
     /// and the request fails with `shared_user` if another client is known to use it.
     pub ban_user: Option<bool>,
+    /// The user to ban, with all its clients. Without it, the request fails with `unknown_user` if the device's user is not known,
+    /// unless `ban_user` is false.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub user: Option<String>,
     #[serde(default)]
     pub reason: String,
 }
@@ -70,12 +74,34 @@ pub(super) fn check_not_suspended(caller: &Caller) -> Result<(), Problem> {
 async fn user_to_ban(
     sessions: &SessionRequests<'_>,
     client: &str,
-    ban_user: Option<bool>,
+    request: &Revocation,
 ) -> Result<Option<String>, Problem> {
+    let ban_user = request.ban_user;
     if ban_user == Some(false) {
         return Ok(None);
     }
-    let Some(user) = sessions.user_of(client).await? else { return Ok(None) };
+    let known = match sessions.last_login(client).await? {
+        Some(login) => Some(login.user),
+        None => sessions.caller.admin.control.auth.bound_ids.user_of(sessions.tenant, client).map(Some),
+    };
+    let user = match (known, &request.user) {
+        (Some(Some(known)), Some(named)) if known != *named => {
+            let message = format!("nothing was revoked: the device's user is {known:?}, not {named:?}");
+            return Err(Problem::invalid(message, "check the client ID, or omit the user").at("user"));
+        }
+        (_, Some(named)) => return Ok(Some(named.clone())),
+        (Some(Some(known)), None) => known,
+        // It was anonymous.
+        (Some(None), None) => return Ok(None),
+        (None, None) => {
+            let message = format!(
+                "nothing was revoked: the tenant {} knows no user of the client {client:?}, whose credentials would work under another client ID",
+                sessions.tenant
+            );
+            let hint = "check the client ID and the tenant; then name its user (--user NAME), or ban only this client ID (--keep-user)";
+            return Err(Problem::new(409, "unknown_user", message, hint).at("user"));
+        }
+    };
     // The same token would be another user under another client ID.
     if user.starts_with(mast_net::auth::changing_names::CLIENT_USER_PREFIX) {
         return Ok(None);
@@ -103,8 +129,16 @@ async fn revoke_device(
     check_description(&request.reason)?;
     check_label("the client ID", &client, 1024)?;
     super::erasures::check_is_device(&client)?;
+    if let Some(user) = &request.user {
+        check_label("the user name", user, 1024)?;
+        if request.ban_user == Some(false) {
+            return Err(
+                Problem::invalid("a user is named, but ban_user is false", "omit one of them").at("user")
+            );
+        }
+    }
     let sessions = SessionRequests { caller: &caller, tenant: &tenant, tenant_id };
-    let (user, is_complete) = match user_to_ban(&sessions, &client, request.ban_user).await {
+    let (user, is_complete) = match user_to_ban(&sessions, &client, &request).await {
         // A stolen device must not stay connected because an edge is silent.
         Err(problem) if problem.status == 503 && !client.contains('*') => (None, false),
         found => (found?, true),

@@ -24,6 +24,12 @@ pub(super) struct SessionRequests<'a> {
     pub tenant_id: TenantId,
 }
 
+/// How a client has logged in.
+pub(super) struct Login {
+    /// `None` if it was anonymous.
+    pub user: Option<String>,
+}
+
 fn unavailable() -> Problem {
     Problem::new(
         503,
@@ -86,10 +92,10 @@ impl SessionRequests<'_> {
         ))
     }
 
-    /// The user of a client's session, or else of its latest known connection.
-    pub async fn user_of(&self, client: &str) -> Result<Option<String>, Problem> {
+    /// The login of a client's session, or else of its latest known connection.
+    pub async fn last_login(&self, client: &str) -> Result<Option<Login>, Problem> {
         if let Some(session) = self.find(client).await? {
-            return Ok(session.user);
+            return Ok(Some(Login { user: session.user }));
         }
         let local = devices::local_view(self.caller, self.tenant.to_owned(), client.to_owned()).await;
         let mut events = local.map_err(|_| unavailable())?.events;
@@ -99,9 +105,9 @@ impl SessionRequests<'_> {
         }
         events.retain(|event| event.event == "connected");
         match events.into_iter().max_by_key(|event| event.at) {
-            Some(event) => Ok(event.user),
+            Some(event) => Ok(Some(Login { user: event.user })),
             // After a restore or an edge's failure, only the store knows the session for a while.
-            None => Ok(self.find_after_move(client).await?.and_then(|session| session.user)),
+            None => Ok(self.find_after_move(client).await?.map(|session| Login { user: session.user })),
         }
     }
 
@@ -120,7 +126,10 @@ impl SessionRequests<'_> {
         }
         for other in found.items {
             if publisher_of(&other.client) != client
-                && self.user_of(&other.client).await?.as_deref() == Some(user)
+                && self
+                    .last_login(&other.client)
+                    .await?
+                    .is_some_and(|login| login.user.as_deref() == Some(user))
             {
                 return Ok(Some(other.client));
             }

@@ -90,7 +90,7 @@ fn a_revoked_device_is_disconnected_and_a_shared_user_needs_a_choice() {
         Connect::v5("left").login("acme:cy", "own").open(&broker).disconnect();
         Connect::v5("asleep").login("acme:cy", "own").open(&broker).disconnect();
         assert_contains(&sh_fails(&broker, "mast revoke -t acme left"), &["asleep"]);
-        sh(&broker, "mast revoke -t acme left --ban-user; mast revoke -t acme unknown");
+        sh(&broker, "mast revoke -t acme left --ban-user; mast revoke -t acme unknown --keep-user");
         assert_eq!(login(&broker, "acme:cy", "own"), 0x8A);
     }
 }
@@ -183,5 +183,23 @@ fn a_revoked_device_leaves_no_will() {
         broker.until("the drops are counted", || broker.dropped("not_authorized") >= 2.0);
         broker.restart();
         assert_eq!(Api::bootstrap(&broker).get("/api/v1/tenants/acme/retained").items("topic"), ["door/c"]);
+    }
+}
+
+#[test]
+fn a_device_that_a_restart_has_forgotten_loses_its_user_or_the_command_asks_for_it() {
+    for mut broker in node_and_cluster("") {
+        sh(&broker, &format!("{SETUP}; echo pw | mast user create -t acme door --client-id door-7"));
+        Connect::v5("door-7").login("acme:door", "pw").open(&broker).disconnect();
+        broker.restart();
+        assert_contains(&sh(&broker, "mast revoke -t acme door-7"), &["and its user door"]);
+
+        assert_contains(&sh_fails(&broker, "mast revoke -t acme pump"), &["--user", "--keep-user"]);
+        let mut other = device("other", "old").open(&broker);
+        assert_contains(&sh_fails(&broker, "mast revoke -t acme other --user bob"), &["not \"bob\""]);
+        other.ping();
+        sh(&broker, "mast revoke -t acme pump --user ann");
+        other.expect_closed();
+        assert_eq!(login(&broker, "acme:ann", "old"), 0x8A);
     }
 }

@@ -76,7 +76,10 @@ fn erase_and_revoke_say_what_matched() {
     let typo = sh(&broker, "mast erase -t acme --client pmup");
     assert!(typo.contains("Nothing matched") && !typo.contains("unreadable"), "{typo}");
     assert_contains(&sh(&broker, "mast erase --client pump"), &["Nothing matched", "known in acme"]);
-    assert_contains(&sh(&broker, "mast revoke pump"), &["no known device matched", "known in acme"]);
+    assert_contains(
+        &sh(&broker, "mast revoke pump --keep-user"),
+        &["no known device matched", "known in acme"],
+    );
     let prompt = try_sh(&broker, "echo n | script -qec 'mast erase -t acme --client pump' /dev/null").1;
     assert_contains(
         &prompt,
@@ -115,7 +118,7 @@ fn applying_a_ban_neither_shortens_nor_lifts_a_lockout() {
     let broker = Broker::start();
     sh(
         &broker,
-        "mkdir -p files/tenants; mast tenant create acme; mast revoke -t acme d; mast tenant suspend acme",
+        "mkdir -p files/tenants; mast tenant create acme; mast revoke -t acme d --keep-user; mast tenant suspend acme",
     );
     let before = sh(&broker, "mast ban list");
     for year in [2099, 2001] {

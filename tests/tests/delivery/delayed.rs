@@ -95,7 +95,9 @@ fn discarded_messages_make_room_in_the_tenants_limit() {
         "{PREFIXES}[node]\nshards = 1\n[tenant.default.limits]\npersistent_sessions = 1"
     ));
     assert_eq!(broker.client("revoked").publish("$delayed/3600/lamp", "x", 1), 0);
-    for (command, next) in [("mast revoke revoked", "erased"), ("mast erase --client erased", "last")] {
+    for (command, next) in
+        [("mast revoke revoked --keep-user", "erased"), ("mast erase --client erased", "last")]
+    {
         assert_eq!(broker.client(next).publish("$delayed/3600/lamp", "x", 1), 0x97);
         sh(&broker, command);
         broker.until("room", || broker.client(next).publish("$delayed/3600/lamp", "x", 1) == 0);

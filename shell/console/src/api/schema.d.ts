@@ -3729,6 +3729,7 @@ export interface components {
         Revocation: {
             ban_user?: boolean | null;
             reason?: string;
+            user?: string | null;
         };
         Revoked: {
             bans: string[];

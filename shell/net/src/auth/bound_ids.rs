@@ -60,6 +60,16 @@ impl BoundIds {
         self.read(tenant, |own| own.is_bound(user, client_id)).unwrap_or(false)
     }
 
+    /// The user of a client ID, if exactly one is bound to it. This may visit all the tenant's bound users.
+    pub fn user_of(&self, tenant: &str, client_id: &str) -> Option<String> {
+        let find = |own: &Bindings| {
+            own.holders.get(client_id).filter(|holders| **holders == 1)?;
+            let (user, _) = own.of_user.iter().find(|(_, bound)| &***bound == client_id)?;
+            Some(user.to_string())
+        };
+        self.read(tenant, find).flatten()
+    }
+
     /// Whether a client ID is bound, but not to this user. `None` is an anonymous client.
     pub fn belongs_to_another(&self, tenant: &str, user: Option<&str>, client_id: &str) -> bool {
         let is_taken = |own: &Bindings| {

@@ -22,6 +22,9 @@ pub struct RevokeArgs {
     /// Ban only the client ID.
     #[arg(long, conflicts_with = "ban_user")]
     keep_user: bool,
+    /// The user to ban, if mast does not know the device's.
+    #[arg(long, value_name = "NAME", conflicts_with = "keep_user")]
+    user: Option<String>,
     /// A note for the list of bans.
     #[arg(long)]
     reason: Option<String>,
@@ -73,7 +76,7 @@ pub fn revoke(args: RevokeArgs) -> Result<(), Failure> {
     let client = &args.client;
     let path = format!("{}/devices/{}", args.scope.base(&job)?, escape(client));
     let ban_user = (args.ban_user || args.keep_user).then_some(args.ban_user);
-    let body = Revocation { ban_user, reason: args.reason.unwrap_or_default() };
+    let body = Revocation { ban_user, user: args.user, reason: args.reason.unwrap_or_default() };
     // The lookup follows the ban, so that it cannot delay it.
     job.change_with("POST", &format!("{path}/revoke"), &body, |revoked: Revoked| match revoked.user {
         Some(user) => {

@@ -53,16 +53,26 @@ export function RevokeForm({ tenant, client }: { tenant: string; client: string 
     gcTime: 0,
   });
   const [wasRefused, setWasRefused] = useState(false);
+  const [isUserUnknown, setUserUnknown] = useState(false);
   const isShared = wasRefused || foundShared;
 
+  function userChoice(form: FormValues) {
+    if (isUserUnknown) return form.text("user") ? { user: form.text("user") } : { ban_user: false };
+    return isShared ? { ban_user: form.text("ban") === "user" } : {};
+  }
+
   async function revoke(form: FormValues) {
-    const body = { reason: form.text("reason"), ban_user: isShared ? form.text("ban") === "user" : undefined };
+    const body = { reason: form.text("reason"), ...userChoice(form) };
     const params = { path: { tenant, client } };
     const result = await bodyOf(api.POST("/tenants/{tenant}/devices/{client}/revoke", { params, body })).catch(
       (error: Error) => {
+        // The broker's hints name command-line flags.
+        if (hasCode(error, "unknown_user")) {
+          setUserUnknown(true);
+          throw new ApiError("unknown_user", error.message, "Enter its user, then revoke again.");
+        }
         if (!hasCode(error, "shared_user")) throw error;
         setWasRefused(true);
-        // The broker's hint names command-line flags.
         throw new ApiError("shared_user", error.message, "Choose what to ban, then revoke again.");
       },
     );
@@ -73,6 +83,7 @@ export function RevokeForm({ tenant, client }: { tenant: string; client: string 
     <FormDialog danger title={`Revoke ${client} in ${tenant}?`} verb="Revoke" submit={revoke}>
       The device is disconnected and permanently banned{isShared ? "" : ", along with its user"}. Its data stays.
       <TextInput name="reason" label="Reason" data-autofocus />
+      {isUserUnknown && <TextInput name="user" label="User" description="Leave it empty to ban only the client ID." />}
       {isShared && (
         <Radio.Group name="ban" label="Other clients share its user" required>
           <Stack gap="xs" mt="xs">
