@@ -94,6 +94,14 @@ fn advice_for(config: &Config, authenticates: bool) -> Vec<String> {
             advice.push(IN_CONTAINER.to_owned());
         }
     }
+    for listener in config.listeners.iter().filter(|l| l.allow_anonymous && !l.local_only()) {
+        if listener.ws.as_ref().is_some_and(|ws| ws.origins.is_empty()) {
+            advice.push(format!(
+                "web pages of other sites must log in; to admit them anonymously, set listener.{}.origins",
+                listener.name
+            ));
+        }
+    }
     match config.store.durability {
         Durability::Synced => {}
         Durability::Stored => advice.push(
@@ -140,7 +148,8 @@ mod tests {
             ("MAST__ADMIN__BIND", "0.0.0.0:18083"),
         ]);
         assert!(advice[0].contains("anyone who can reach listener mqtt, ws"), "{advice:?}");
-        assert!(advice[1].contains("do not survive the process"), "{advice:?}");
-        assert!(advice[2].contains("admin.token"), "{advice:?}");
+        assert!(advice[1].contains("set listener.ws.origins"), "{advice:?}");
+        assert!(advice[2].contains("do not survive the process"), "{advice:?}");
+        assert!(advice[3].contains("admin.token"), "{advice:?}");
     }
 }

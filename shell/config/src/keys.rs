@@ -100,7 +100,8 @@ section! {
         secure: bool = "false", Kind::Bool;
         /// Path of the WebSocket endpoint. Empty: any path.
         path: String = "", Kind::Text;
-        /// Values of the Origin header that are accepted. Empty: any; `same` means the request's own host.
+        /// Values of the Origin header that are accepted; `same` means the request's own host, and `*` any. Empty: any
+        /// for clients that log in, and only local pages for anonymous ones.
         origins: Vec<String> = "", Kind::List;
         /// Maximum number of connections on this listener; 0 means only `limits.max_connections` applies.
         max_connections: usize = "0", Kind::Int { min: 0, max: 100_000_000 };

@@ -32,3 +32,4 @@ mod stored_messages;
 mod tls;
 mod token_issuers;
 mod tokens;
+mod web_pages;

@@ -7,6 +7,7 @@ use aws_lc_rs::digest;
 use base64::{Engine, engine::general_purpose::STANDARD};
 
 use mast_config::WsSettings;
+use std::net::IpAddr;
 
 /// Waits for a complete upgrade request. Each byte is scanned once, however the request is split.
 #[derive(Debug, Default)]
@@ -19,8 +20,9 @@ pub struct Handshake {
 pub enum Upgrade {
     /// More bytes are needed.
     Incomplete,
-    /// Send `response`; WebSocket frames begin after `length` bytes.
-    Accepted { length: usize, response: Vec<u8>, subprotocol: &'static str },
+    /// Send `response`; WebSocket frames begin after `length` bytes. A page of a foreign site must log in, or any site could use
+    /// the anonymous access of its visitors' machines.
+    Accepted { length: usize, response: Vec<u8>, subprotocol: &'static str, is_foreign_page: bool },
     /// Send `response` and close. `reason` is for the log.
     Refused { response: Vec<u8>, reason: &'static str },
 }
@@ -99,7 +101,9 @@ fn check_request(bytes: &[u8], settings: &WsSettings) -> Upgrade {
         "HTTP/1.1 101 Switching Protocols\r\nUpgrade: websocket\r\nConnection: Upgrade\r\n\
          Sec-WebSocket-Accept: {accept}\r\nSec-WebSocket-Protocol: {subprotocol}\r\n\r\n"
     );
-    Upgrade::Accepted { length: bytes.len(), response: response.into_bytes(), subprotocol }
+    let is_foreign_page =
+        settings.origins.is_empty() && request.origin.is_some_and(|origin| !is_local(origin, request.host));
+    Upgrade::Accepted { length: bytes.len(), response: response.into_bytes(), subprotocol, is_foreign_page }
 }
 
 fn collect<'a>(headers: &[httparse::Header<'a>]) -> Option<Request<'a>> {
@@ -142,6 +146,28 @@ fn origin_allowed(request: &Request<'_>, allowed: &[String]) -> bool {
         "same" => request.host.is_some_and(|h| host_of(origin) == Some(h.to_ascii_lowercase())),
         other => other.trim_end_matches('/').eq_ignore_ascii_case(origin),
     })
+}
+
+/// Whether a page comes from the browser's machine, or from the IP address that the request is sent to. The request's host name
+/// proves nothing, because a site can make its own name resolve to any address.
+fn is_local(origin: &str, host: Option<&str>) -> bool {
+    let Some((_, authority)) = origin.split_once("://") else { return false };
+    let name = without_port(authority).to_ascii_lowercase();
+    match name.parse::<IpAddr>() {
+        Ok(address) => {
+            address.is_loopback() || host.is_some_and(|host| without_port(host).parse() == Ok(address))
+        }
+        Err(_) => name == "localhost" || name.ends_with(".localhost"),
+    }
+}
+
+/// Also removes the brackets of an IPv6 address.
+fn without_port(authority: &str) -> &str {
+    let parts = match authority.strip_prefix('[') {
+        Some(rest) => rest.split_once(']'),
+        None => authority.split_once(':'),
+    };
+    parts.map_or(authority, |(name, _)| name)
 }
 
 /// The Sec-WebSocket-Accept header for a key. The protocol requires SHA-1; no secret depends on it.

@@ -40,7 +40,7 @@ fn an_upgrade_is_accepted_with_the_best_subprotocol_that_is_offered() {
     let mut bytes = request("GET /mqtt HTTP/1.1", "Sec-WebSocket-Protocol: foo, mqttv3.1, mqtt\r\n");
     let length = bytes.len();
     bytes.extend([0x82, 0x80]);
-    let Upgrade::Accepted { length: used, response, subprotocol } = check_request(&bytes, &[]) else {
+    let Upgrade::Accepted { length: used, response, subprotocol, .. } = check_request(&bytes, &[]) else {
         panic!("refused")
     };
     assert_eq!((used, subprotocol), (length, "mqtt"));

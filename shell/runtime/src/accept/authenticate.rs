@@ -33,6 +33,9 @@ use std::time::Duration;
 /// The method of enhanced authentication (MQTT 5, 4.12) whose data is a JSON web token.
 const JWT: &str = "JWT";
 
+const FOREIGN_PAGE: &str =
+    "not allowed for a web page of another site, unless the listener's origins name it";
+
 /// The names in a verified client certificate.
 #[derive(Clone, Debug, Default)]
 pub struct ClientCertificate {
@@ -50,13 +53,21 @@ pub(crate) struct LoginState {
     pub file_login: Option<FileLogin>,
     /// The peer is in `auth.trusted_proxies`.
     pub is_from_http_proxy: bool,
+    /// A web page has opened the WebSocket, and its origin is neither local nor in the listener's `origins`.
+    pub is_from_foreign_page: bool,
     /// The client's source port, or 0 if it is unknown.
     pub port: u16,
 }
 
 impl LoginState {
     pub const fn new(port: u16) -> LoginState {
-        LoginState { exchange: None, file_login: None, is_from_http_proxy: false, port }
+        LoginState {
+            exchange: None,
+            file_login: None,
+            is_from_http_proxy: false,
+            is_from_foreign_page: false,
+            port,
+        }
     }
 }
 
@@ -155,7 +166,7 @@ impl Authenticator {
         ip: Option<IpAddr>,
         now: Now,
     ) -> AuthOutcome {
-        let LoginState { exchange, file_login, is_from_http_proxy, port } = state;
+        let LoginState { exchange, file_login, is_from_http_proxy, is_from_foreign_page, port } = state;
         let origin = Origin { listener, tls, is_from_http_proxy: *is_from_http_proxy };
         let (mut diagnostics, chain) = (LoginDiagnostics::default(), self.state.chain(listener));
         let (client_id, user, mut response) = match credential_check {
@@ -183,6 +194,7 @@ impl Authenticator {
                 (client_id, login, response)
             }
             CredentialCheck::Password { client_id, username, password, version, clean_start } => {
+                let login_needed = is_from_foreign_page.then_some(FOREIGN_PAGE);
                 let given = Credentials {
                     user: username.as_deref(),
                     password: password.as_deref(),
@@ -190,7 +202,7 @@ impl Authenticator {
                     source: ip,
                     chain: &chain,
                     tenant: listener.tenant.as_deref(),
-                    allow_anonymous: listener.allow_anonymous,
+                    allow_anonymous: listener.allow_anonymous && login_needed.is_none(),
                     circumstances: ConnectionDetails {
                         client_id: &client_id,
                         port: *port,
@@ -202,6 +214,11 @@ impl Authenticator {
                 };
                 let certified = || certificate_user(config, &chain, certificate, tls);
                 let response = self.login(given, origin, certified, now, &mut diagnostics, file_login).await;
+                if let Some(why) = login_needed.filter(|_| listener.allow_anonymous)
+                    && let Some(last) = diagnostics.reasons.last_mut().filter(|last| last.by == "anonymous")
+                {
+                    last.why = why;
+                }
                 (client_id, username, response)
             }
             CredentialCheck::Step { client_id, method, data } => {

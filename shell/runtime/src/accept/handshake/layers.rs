@@ -193,7 +193,8 @@ impl Handshaker {
         loop {
             match machine.advance(&received, settings, max_header) {
                 Upgrade::Incomplete => {}
-                Upgrade::Accepted { length, response, subprotocol: _ } => {
+                Upgrade::Accepted { length, response, subprotocol: _, is_foreign_page } => {
+                    pending.login.is_from_foreign_page = is_foreign_page;
                     self.follow_http_proxy(pending, &received[..length])?;
                     let mut out = Vec::new();
                     pending.transport.seal(&response, &mut out)?;
