@@ -155,6 +155,7 @@ pub(super) fn build(
     for name in layers.names("listener") {
         raw.extend(RawListener::read(layers, &name));
     }
+    let keeps_plain_local = raw.is_empty() && shared.tls.cert.is_some();
     if raw.is_empty() {
         raw = default_listeners(shared.tls.cert.is_some(), port_flag.is_some());
     }
@@ -178,15 +179,15 @@ pub(super) fn build(
                 .to_owned(),
         );
     }
-    let authenticated = identity::has_passwords(shared.auth, shared.sections, None)
+    let has_client_logins = identity::has_passwords(shared.auth, shared.sections, None)
         || shared.jwt.is_configured()
         || shared.http.url.is_some()
         || shared.postgres.url.is_some()
-        || shared.has_services
         || raw.iter().any(|l| l.proxy.client_identity || l.client_ca().is_some());
+    let exposure = Exposure { has_client_logins, keeps_plain_local };
     let mut listeners: Vec<Listener> = Vec::new();
     for listener in raw {
-        let Some(listener) = build_listener(layers, listener, shared, authenticated) else { continue };
+        let Some(listener) = build_listener(layers, listener, shared, exposure, remarks) else { continue };
         if let Some(other) = listeners.iter().find(|l| l.endpoint.conflicts_with(&listener.endpoint)) {
             let what = format!(
                 "listener \"{}\" already uses this address; give one of them another port",
@@ -198,6 +199,15 @@ pub(super) fn build(
         listeners.push(listener);
     }
     listeners
+}
+
+/// What decides whether a listener without `bind` opens on all interfaces.
+#[derive(Clone, Copy)]
+struct Exposure {
+    /// The node authenticates clients other than services.
+    has_client_logins: bool,
+    /// These are the default listeners, and there is a certificate for their secure counterparts.
+    keeps_plain_local: bool,
 }
 
 struct RawListener {
@@ -289,20 +299,30 @@ fn build_listener(
     layers: &mut Layers,
     raw: RawListener,
     shared: &Shared<'_>,
-    authenticated: bool,
+    exposure: Exposure,
+    remarks: &mut Vec<String>,
 ) -> Option<Listener> {
     let name = raw.name.clone();
     let at = ["listener", name.as_str()];
     let before = layers.errors.len();
     let secure = raw.is_secure();
-    let authenticated = authenticated || raw.keys.password_file.is_some() || raw.keys.services;
+    let has_logins = exposure.has_client_logins || raw.keys.password_file.is_some() || raw.keys.services;
+    let authenticated = has_logins || shared.has_services;
     let tls = if secure { tls_files(layers, &at, &raw, shared.tls) } else { None };
     let proxy = proxy_policy(layers, &name, &raw.proxy);
     let anonymous_setting = match raw.keys.allow_anonymous {
         Switch::Auto => shared.auth.allow_anonymous,
         set @ (Switch::On | Switch::Off) => set,
     };
-    let all_interfaces = authenticated || anonymous_setting != Switch::Auto;
+    let is_for_network = has_logins || anonymous_setting != Switch::Auto;
+    let all_interfaces = is_for_network && (secure || !exposure.keeps_plain_local);
+    let has_default_address = raw.keys.bind.is_empty() && raw.keys.kind != ListenerKind::Unix;
+    if has_default_address && !all_interfaces && (is_for_network || shared.has_services) {
+        let cause = if is_for_network { "it has no TLS" } else { "only services have logins" };
+        remarks.push(format!(
+            "listener {name} is on loopback only, because {cause}; to open it, define the listeners and set listener.{name}.bind"
+        ));
+    }
     let endpoint = endpoint(layers, &at, &raw.keys, secure, all_interfaces)?;
     let ws = (raw.keys.kind == ListenerKind::Ws)
         .then(|| WsSettings { path: raw.keys.path.clone(), origins: raw.keys.origins.clone() });

@@ -28,7 +28,7 @@ commas. Sizes take `KB`, `MB`, `GB` (powers of 1000) and `KiB`, `MiB`, `GiB` (po
 
 Without a `[listener.*]` section mast listens for MQTT on 1883 and for WebSocket on 8083, and with a certificate
 in `[tls]` also on 8883 (MQTT) and 8084 (WebSocket). While no authentication is configured, these listen on
-127.0.0.1 and ::1 only.
+127.0.0.1 and ::1 only. With a certificate, so do 1883 and 8083.
 
 Keys that few installations need are in the [advanced part](#advanced-tuning).
 ";

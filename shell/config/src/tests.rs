@@ -54,6 +54,26 @@ fn a_certificate_adds_the_secure_default_listeners() {
 }
 
 #[test]
+fn with_a_certificate_the_plain_default_listeners_stay_on_loopback() {
+    for auth in ["password_file = 'users'", "allow_anonymous = false"] {
+        let text = format!("[tls]\ncert = 'c.pem'\nkey = 'k.pem'\n[auth]\n{auth}");
+        let config = load(&text);
+        assert!(config.listeners.iter().all(|l| l.local_only() == l.tls.is_none() && !l.allow_anonymous));
+        assert!(config.remarks.iter().any(|r| r.contains("set listener.mqtt.bind")), "{:?}", config.remarks);
+        assert!(!load(&format!("{text}\n[listener.plain]")).listeners[0].local_only());
+    }
+}
+
+#[test]
+fn a_service_alone_opens_no_port_to_the_network() {
+    let config = load(
+        "[service.backend]\ntenants = ['*']\ntopics = ['tele/#']\nsecret = 'mast_K7fQ2mXz9LpR4vTb8WnC3hYd6JsG5aEu'",
+    );
+    assert!(config.listeners.iter().all(|l| l.local_only() && !l.allow_anonymous));
+    assert!(config.remarks.iter().any(|r| r.contains("set listener.ws.bind")), "{:?}", config.remarks);
+}
+
+#[test]
 fn the_port_flag_moves_the_plain_listener_and_opens_no_other_by_default() {
     let (config, _) = load_with("", &[], Some(2883)).unwrap_or_else(|e| panic!("{e}"));
     assert_eq!(config.listeners.len(), 1);
