@@ -10,6 +10,7 @@ use crate::{Admin, CHANGE_TIMEOUT, SELF};
 use mast_base::model::problem::Problem;
 use mast_base::model::records::{MarkObject, TokenObject};
 use mast_base::task;
+use std::io::{IsTerminal, Write};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -86,7 +87,7 @@ impl Admin {
         }
     }
 
-    /// At the first start, creates the bootstrap token and logs it once.
+    /// At the first start, creates the bootstrap token and logs where it is.
     async fn bootstrap(self: &Arc<Admin>) -> Result<(), Problem> {
         let config = self.control.config();
         if !self.state().marks.is_empty() {
@@ -107,7 +108,7 @@ impl Admin {
         let id = tokens::generate_id().map_err(random)?;
         // The file is written before the commit, so that a crash cannot leave a stored token that nobody knows.
         if let Err(error) = tokens::write_bootstrap_file(&config.data_dir, &token) {
-            mast_base::error!(%error, "the bootstrap token could not be written to the data directory");
+            mast_base::error!(%error, "the bootstrap token could not be written to the data directory; run `mast token reset`");
         }
         let object = TokenObject {
             id,
@@ -135,10 +136,15 @@ impl Admin {
         let file = config.data_dir.join(tokens::BOOTSTRAP_FILE);
         mast_base::warn!(
             file = %file.display(),
-            "first start: the token for administration is {token} (also in the file). Use it as \
+            "first start: the token for administration is in this file. Use it as \
              MAST_TOKEN with `mast token create`, or as `Authorization: Bearer` at /api/v1; it is \
              revoked when a permanent global token replaces it"
         );
+        // Not as a log event, which others may collect and read.
+        let mut stderr = std::io::stderr();
+        if stderr.is_terminal() {
+            writeln!(stderr, "\nThe token for administration is {token}\n").unwrap_or_default();
+        }
         Ok(())
     }
 }

@@ -61,8 +61,8 @@ fn unauthorized(code: &'static str, what: &str) -> Problem {
         401,
         code,
         what,
-        "send `Authorization: Bearer TOKEN`; `mast token create` creates tokens, and the bootstrap \
-         token is logged at the first start",
+        "send `Authorization: Bearer TOKEN`; `mast token create` creates tokens, and the first \
+         one is in the file bootstrap-token in the data directory",
     )
 }
 

@@ -35,7 +35,8 @@ fn the_bootstrap_token_is_issued_once_and_revoked_when_another_token_is_created(
     let mode =
         std::os::unix::fs::PermissionsExt::mode(&std::fs::metadata(&file).expect("the file").permissions());
     assert_eq!(mode & 0o777, 0o600);
-    assert!(broker.log().contains(first.token()) && broker.log().contains("Authorization: Bearer"));
+    broker.until("the file's path in the log", || broker.log().contains("data/bootstrap-token"));
+    assert!(!broker.log().contains(first.token()) && broker.log().contains("Authorization: Bearer"));
     first.get("/api/v1/tenants").ok();
     broker.crash();
     first.get("/api/v1/tenants").ok();

@@ -38,7 +38,7 @@ function useSsoError() {
 }
 
 const FIRST_TOKEN_HINT =
-  "The first token is in the file bootstrap-token in the broker's data directory, and in the log of its first start. " +
+  "The first token is in the file bootstrap-token in the broker's data directory. " +
   'It stops working once you replace it. If you have no working token, run "mast token reset".';
 
 /** Replaces the broker's hint on a wrong token, which is written for API clients. */
@@ -65,8 +65,8 @@ function CredentialsForm({ byToken }: { byToken: boolean }) {
           <TextInput name="token" label="API token" type="password" required autoFocus />
           {!hasStatus(login.error, 401) && (
             <Note>
-              On its first start, the broker writes a token to its log and to <Code>bootstrap-token</Code> in the data
-              directory. If you lost yours, run <Code>mast token reset</Code>.
+              On its first start, the broker writes a token to <Code>bootstrap-token</Code> in the data directory. If
+              you lost yours, run <Code>mast token reset</Code>.
             </Note>
           )}
         </>
