@@ -3,6 +3,7 @@
 import asyncio
 import contextlib
 import http.client
+import os
 import re
 import statistics
 import subprocess
@@ -17,6 +18,7 @@ from slow_service import CONNACK, HOST, packet, string
 from waiting import until
 
 CLIENT = "device"
+METRICS_TOKEN = "metrics-token-for-benchmarks"
 TOPIC = "commands"
 BATCH = 500
 MAX_RATIO = 2
@@ -30,7 +32,9 @@ def get(port: int, path: str) -> str | None:
     """None unless the admin endpoint responds with 200."""
     connection = http.client.HTTPConnection(HOST, port + 1, timeout=HTTP_TIMEOUT_S)
     with contextlib.closing(connection), contextlib.suppress(ConnectionError):
-        connection.request("GET", path)
+        connection.request(
+            "GET", path, headers={"Authorization": f"Bearer {METRICS_TOKEN}"}
+        )
         response = connection.getresponse()
         if response.status == http.client.OK:
             return response.read().decode()
@@ -125,7 +129,8 @@ def main() -> int:
             "--log-level",
             "error",
         ]
-        with subprocess.Popen(command, cwd=directory) as broker:
+        environment = {**os.environ, "MAST__ADMIN__TOKEN": METRICS_TOKEN}
+        with subprocess.Popen(command, cwd=directory, env=environment) as broker:
             try:
                 # The token shows that this broker has started, and not only another one on the same port.
                 until(

@@ -29,6 +29,8 @@ pub const DEADLINE: Duration = Duration::from_secs(60);
 /// The port of the default listener, which is added if the configuration defines none.
 pub const PORT: u16 = 1883;
 const ADMIN_PORT: u16 = 18083;
+/// A broker's `admin.token`, unless the test sets one.
+const METRICS_TOKEN: &str = "metrics-token-for-tests";
 
 /// A broker process, killed on drop.
 pub struct Broker {
@@ -316,6 +318,9 @@ impl Broker {
             // On a busy machine, shared threads would hide races between shards, so only half of the brokers use them.
             command.env("MAST__NODE__SHARE_THREADS", self.ip.to_bits().is_multiple_of(2).to_string());
         }
+        if !config.contains("[admin]\ntoken") {
+            command.env("MAST__ADMIN__TOKEN", METRICS_TOKEN);
+        }
         command
             .arg("-c")
             .arg(self.dir.join("mast.toml"))
@@ -535,12 +540,14 @@ impl Broker {
         stream
     }
 
-    /// Sends a GET request to the admin endpoint. Returns the status and body, or `None` if there is no response.
+    /// Sends a GET request to the admin endpoint. Returns the status and body, or `None` if there is no response. A
+    /// request for `/metrics` has the token.
     pub fn http(&self, path: &str) -> Option<(u16, String)> {
-        self.http_with(path, "")
+        let authorization = format!("Authorization: Bearer {METRICS_TOKEN}\r\n");
+        self.http_with(path, if path == "/metrics" { &authorization } else { "" })
     }
 
-    /// Like [`Broker::http`], with extra `headers`, each of which must end with CRLF.
+    /// Like [`Broker::http`], with only these extra `headers`, each of which must end with CRLF.
     pub fn http_with(&self, path: &str, headers: &str) -> Option<(u16, String)> {
         let mut stream = TcpStream::connect_timeout(&(self.admin_ip, ADMIN_PORT).into(), DEADLINE).ok()?;
         stream.set_read_timeout(Some(DEADLINE)).ok()?;

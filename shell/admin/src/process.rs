@@ -2,9 +2,7 @@
 
 use crate::Admin;
 use crate::changes::consequences::review::Review;
-use mast_base::model::records::Object;
 use mast_base::task;
-use mast_config::console::parse_mapping;
 use mast_net::listen::tls::TlsListener;
 use mast_obs::health::Health;
 use mast_obs::metrics::Metrics;
@@ -28,18 +26,12 @@ pub struct Process {
     health: Health,
     tls: BTreeMap<String, Arc<TlsListener>>,
     reloads: mpsc::Sender<ReloadRequest>,
-    /// `admin.token` was unset at startup. A reload does not change that.
-    metrics_open: bool,
 }
 
 impl Process {
-    pub fn new(
-        health: Health,
-        tls: BTreeMap<String, Arc<TlsListener>>,
-        metrics_open: bool,
-    ) -> (Process, Reloads) {
+    pub fn new(health: Health, tls: BTreeMap<String, Arc<TlsListener>>) -> (Process, Reloads) {
         let (reloads, requests) = mpsc::channel(1);
-        (Process { health, tls, reloads, metrics_open }, requests)
+        (Process { health, tls, reloads }, requests)
     }
 
     /// Hands this to `admin`, starts sampling the history and usage, and registers the admin metrics.
@@ -136,17 +128,6 @@ impl Admin {
         self.tls_listeners()
             .filter_map(|(name, tls)| Some((name, tls.expires(self.clock.now().wall)?)))
             .collect()
-    }
-
-    /// Whether `/metrics` needs no token although someone is confined to a tenant by a token, an account or single sign-on.
-    pub fn exposes_tenants(&self) -> bool {
-        let (config, state, now) = (self.control.config(), self.state(), self.now());
-        let mut tokens = state.tokens.values().map(|token| &token.value);
-        let mut mappings = config.oidc.roles.iter().filter_map(|entry| parse_mapping(entry));
-        self.process.get().is_some_and(|process| process.metrics_open)
-            && (tokens.any(|token| token.tenant.is_some() && token.expires.is_none_or(|end| end > now))
-                || state.operators.values().any(|account| account.value.tenant().is_some())
-                || config.oidc.issuer.is_some() && mappings.any(|(_, tenant, _)| tenant.is_some()))
     }
 
     pub fn health_problems(&self) -> Vec<String> {

@@ -115,11 +115,6 @@ pub(super) fn node_alarms(admin: &Admin) -> Vec<Alarm> {
             format!("the tenant {tenant} of alarms.tenant does not exist, so the node's alarms are not sent"),
         );
     }
-    if admin.exposes_tenants() {
-        let message = "/metrics needs no token, so tenants with access to the admin port can read the names and \
-                       counters of all tenants; to close it, set admin.token, restart, and give that token to Prometheus";
-        raise("metrics", false, message.to_owned());
-    }
     super::memory_alarm::of_node(admin).into_iter().for_each(|message| raise("memory", true, message));
     // In a cluster, its status covers the store and the nodes' health.
     if let StoreHandle::Own(own) = admin.control.store() {

@@ -118,7 +118,7 @@ fn advice_for(config: &Config, authenticates: bool) -> Vec<String> {
     if config.admin.token.is_none()
         && let Some(address) = config.admin_addresses.iter().find(reachable)
     {
-        advice.push(format!("metrics on {address} can be read by anyone: set admin.token"));
+        advice.push(format!("anyone can read the node's metrics on {address}, and tenants' series need a token: set admin.token"));
     }
     advice
 }

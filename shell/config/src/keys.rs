@@ -317,7 +317,7 @@ section! {
     Admin {
         /// Listen addresses, each with a port. Empty: the endpoint is disabled.
         bind: Vec<String> = "127.0.0.1:18083", Kind::List;
-        /// Bearer token that `/metrics` requires. Empty: none.
+        /// Bearer token that `/metrics` requires. Empty: the node's series are open, and tenants' series need an API token.
         token: Option<String> = "", Kind::Secret;
         /// Certificate chain in PEM. With `tls_key`, the endpoint serves HTTPS only.
         tls_cert: Option<PathBuf> = "", Kind::Text;

@@ -31,7 +31,15 @@ impl Metrics {
 
     /// Collects the samples of all sources as text.
     pub fn render(&self) -> String {
-        let mut samples = Samples::default();
+        self.collect(Samples::default())
+    }
+
+    /// Like [`Metrics::render`], without the series that have the label `tenant`.
+    pub fn render_without_tenants(&self) -> String {
+        self.collect(Samples { omits_tenants: true, ..Samples::default() })
+    }
+
+    fn collect(&self, mut samples: Samples) -> String {
         for source in self.sources.read().unwrap_or_else(PoisonError::into_inner).iter() {
             source(&mut samples);
         }
@@ -47,6 +55,7 @@ pub type Labels<'a> = &'a [(&'a str, &'a str)];
 #[derive(Debug, Default)]
 pub struct Samples {
     families: BTreeMap<&'static str, Family>,
+    omits_tenants: bool,
 }
 
 #[derive(Debug)]
@@ -91,6 +100,9 @@ impl Samples {
         sum: f64,
     ) {
         debug_assert_eq!(bounds.len() + 1, counts.len(), "{name}");
+        if self.omits(labels) {
+            return;
+        }
         let family = self.family(name, help, "histogram");
         let mut total = 0u64;
         for (i, count) in counts.iter().enumerate() {
@@ -110,7 +122,13 @@ impl Samples {
         labels: Labels<'_>,
         value: &dyn std::fmt::Display,
     ) {
-        self.family(name, help, kind).line(name, "", labels, None, value);
+        if !self.omits(labels) {
+            self.family(name, help, kind).line(name, "", labels, None, value);
+        }
+    }
+
+    fn omits(&self, labels: Labels<'_>) -> bool {
+        self.omits_tenants && labels.iter().any(|(label, _)| *label == "tenant")
     }
 
     fn family(&mut self, name: &'static str, help: &'static str, kind: &'static str) -> &mut Family {

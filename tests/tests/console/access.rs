@@ -81,7 +81,7 @@ fn the_admin_endpoint_serves_tls_and_warns_before_its_certificate_expires() {
     };
     broker.until("HTTPS", || secure("curl -fs $MAST_ADMIN/readyz").0);
     assert!(broker.http("/readyz").is_none());
-    let login = r#"mast status; curl -s $MAST_ADMIN/metrics; curl -si $MAST_ADMIN/api/v1/login -H 'Content-Type: application/json' -d "{\"token\": \"$(cat data/bootstrap-token)\"}""#;
+    let login = r#"mast status; curl -s --oauth2-bearer $MAST_TOKEN $MAST_ADMIN/metrics; curl -si $MAST_ADMIN/api/v1/login -H 'Content-Type: application/json' -d "{\"token\": \"$(cat data/bootstrap-token)\"}""#;
     assert_contains(
         &secure(login).1,
         &[

@@ -63,7 +63,7 @@ fn h22_clients_cannot_flood_or_forge_the_log() {
 #[test]
 fn h23_metrics_are_served_on_a_separate_port_and_can_require_a_token() {
     let broker = Broker::with("[admin]\ntoken = \"t0ken\"\n");
-    assert_eq!(broker.http("/metrics").expect("an answer").0, 401);
+    assert_eq!(broker.http_with("/metrics", "").expect("an answer").0, 401);
     assert_eq!(broker.http_with("/metrics", "Authorization: Bearer wrong\r\n").expect("an answer").0, 401);
     assert_eq!(broker.http_with("/metrics", "Authorization: Bearer t0ken\r\n").expect("an answer").0, 200);
     assert_eq!(broker.http("/livez").expect("an answer").0, 200);

@@ -31,7 +31,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// The most expired records of other nodes that one commit deletes.
 const MAX_EXPIRED_PER_COMMIT: usize = 16;
 /// These have a series even without an alarm.
-const KINDS: [&str; 21] = [
+const KINDS: [&str; 20] = [
     "authorization",
     "backup",
     "certificate",
@@ -45,7 +45,6 @@ const KINDS: [&str; 21] = [
     "listener",
     "login_database",
     "memory",
-    "metrics",
     "missing_tenant",
     "plan",
     "restore",

@@ -22,6 +22,8 @@ use mast_obs::metrics::{CONTENT_TYPE, Metrics};
 
 /// Connections that wait in the kernel to be accepted. A backend may open one for each of its concurrent requests.
 const BACKLOG: u32 = 4096;
+/// A comment in the metrics that a request without a token gets.
+const TENANTS_OMITTED: &str = "# Tenants' series need a bearer token: admin.token or an API token.\n";
 
 /// The state behind the routes.
 #[derive(Clone)]
@@ -59,14 +61,16 @@ async fn metrics(State(state): State<HttpState>, headers: HeaderMap) -> Response
             Err(problem) => problem.into_response(),
         };
     }
-    if let Some(token) = &state.token {
-        let given = headers.get(header::AUTHORIZATION).and_then(|v| v.as_bytes().strip_prefix(b"Bearer "));
-        let authorized = given.is_some_and(|g| bool::from(g.ct_eq(token.as_bytes())));
-        if !authorized {
-            let challenge = [(header::WWW_AUTHENTICATE, "Bearer")];
-            return (StatusCode::UNAUTHORIZED, challenge, "a bearer token is needed (admin.token)\n")
-                .into_response();
-        }
+    let Some(token) = &state.token else {
+        let text = format!("{TENANTS_OMITTED}{}", state.metrics.render_without_tenants());
+        return ([(header::CONTENT_TYPE, CONTENT_TYPE)], text).into_response();
+    };
+    let given = headers.get(header::AUTHORIZATION).and_then(|v| v.as_bytes().strip_prefix(b"Bearer "));
+    let authorized = given.is_some_and(|g| bool::from(g.ct_eq(token.as_bytes())));
+    if !authorized {
+        let challenge = [(header::WWW_AUTHENTICATE, "Bearer")];
+        return (StatusCode::UNAUTHORIZED, challenge, "a bearer token is needed (admin.token)\n")
+            .into_response();
     }
     ([(header::CONTENT_TYPE, CONTENT_TYPE)], state.metrics.render()).into_response()
 }

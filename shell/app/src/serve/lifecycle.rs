@@ -135,7 +135,7 @@ impl Prepared {
         let store = api.load_full().and_then(|admin| admin.control.shared_store().cloned());
         let joined = store.as_ref().and_then(|store| store.log().cluster_id());
         identity::maintain(Arc::clone(config), joined.map(str::to_owned), &health).await;
-        let (handle, mut reloads) = Process::new(health, tls.clone(), config.admin.token.is_none());
+        let (handle, mut reloads) = Process::new(health, tls.clone());
         if let Some(admin) = api.load_full() {
             handle.attach(&admin, &metrics);
             task::spawn(mast_api::alarms::watch(Arc::downgrade(&admin)));

@@ -51,7 +51,7 @@ admin:
   tlsSecretName: ""
 
 metrics:
-  # Secret with the key `token`. If set, /metrics requires that bearer token.
+  # Secret with the key `token`. If set, /metrics requires that bearer token. Otherwise it omits tenants' series.
   tokenSecretName: ""
   serviceMonitor:
     # Needs the Prometheus Operator.

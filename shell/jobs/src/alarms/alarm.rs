@@ -7,7 +7,7 @@ use utoipa::ToSchema;
 /// Something that needs attention.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema)]
 pub struct Alarm {
-    /// `certificate`, `crl`, `tls`, `listener`, `metrics`, `disk`, `storage`, `memory`, `health`, `cluster`, `limit`,
+    /// `certificate`, `crl`, `tls`, `listener`, `disk`, `storage`, `memory`, `health`, `cluster`, `limit`,
     /// `connector`, `backup`, `authorization`, `login_database`, `erasure`, `missing_tenant`, `plan`, `service` or `unloaded`.
     pub kind: String,
     /// Clients are or may be affected now. Otherwise it is a warning.

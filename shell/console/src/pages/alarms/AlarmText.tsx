@@ -22,7 +22,6 @@ const PAGE_BY_KIND: Record<string, string> = {
   restore: "tenants",
   erasure: "erasures",
   health: "settings",
-  metrics: "settings",
 };
 
 /** An alarm's message, with a link to the page that explains it. */
