@@ -46,7 +46,7 @@ class Deployment:
 
 
 def login_settings(secret_file: str | Path) -> list[str]:
-    return ['jwt.algorithms = ["HS256"]', f'jwt.secret_file = "{secret_file}"']
+    return ['jwt.algorithms = ["HS256"]', 'jwt.audience = ["*"]', f'jwt.secret_file = "{secret_file}"']
 
 
 @contextlib.contextmanager

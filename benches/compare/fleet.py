@@ -219,7 +219,8 @@ class Fleet:
 
 def tenant_settings(count: int) -> list[str]:
     names = json.dumps(["default", *(f"t{number}" for number in range(count))])
-    return [f"tenants.names = {names}", 'jwt.algorithms = ["HS256"]', f'jwt.secret_file = "{SECRET_FILE}"']
+    tokens = ['jwt.algorithms = ["HS256"]', 'jwt.audience = ["*"]', f'jwt.secret_file = "{SECRET_FILE}"']
+    return [f"tenants.names = {names}", *tokens]
 
 
 def main() -> None:

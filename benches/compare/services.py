@@ -209,6 +209,7 @@ def main() -> int:
             "listener.main.services = true",
             f'jwt.secret_file = "{secret_file}"',
             'jwt.algorithms = ["HS256"]',
+            'jwt.audience = ["*"]',
             'jwt.tenant_claim = "tenant"',
             f"tenants.names = {json.dumps(['default', *tenants])}",
         ]

@@ -13,7 +13,7 @@ use mast_base::model::problem::Problem;
 use mast_base::task;
 use mast_config::given::Settings;
 use mast_config::tenant_identity::Part;
-use mast_config::{Authenticator, Listener, unfilled};
+use mast_config::{Authenticator, Listener, audience, unfilled};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use std::collections::BTreeMap;
@@ -203,11 +203,11 @@ fn changed(stored: &Settings, sent: Option<Settings>, merge: bool) -> (Settings,
     (sent, warnings)
 }
 
-pub(super) fn check_placeholders(object: &AuthenticatorObject, previous: &Settings) -> Result<(), Problem> {
+pub(super) fn check_change(object: &AuthenticatorObject, previous: &Settings) -> Result<(), Problem> {
     if object.name == "http" {
         unfilled::check_change(Part::Http, &object.settings, previous)
     } else {
-        Ok(())
+        audience::check_change(&object.settings, previous)
     }
 }
 
@@ -235,7 +235,7 @@ async fn update(
             let (settings, warnings) = changed(&previous, new.settings, merge);
             let mut object = AuthenticatorObject { name, enabled, settings };
             object.restore_headers(&previous)?;
-            check_placeholders(&object, &previous)?;
+            check_change(&object, &previous)?;
             let wanted = object.clone();
             let prepared = task::spawn_blocking(move || wanted.prepare()).await;
             let prepared = prepared.map_err(|_| Problem::slow())??;

@@ -106,7 +106,7 @@ fn view(caller: &Caller, Stored { value: object, revision }: &Stored<IdentityObj
         ]),
         Some(Prepared::Jwt(issuer)) => {
             warnings.push((
-                issuer.accepts_any_audience(),
+                issuer.lacks_audience(),
                 "audience is not set, so tokens issued for other services are accepted too",
             ));
             warnings.extend(issuer.binding_warning().map(|text| (true, text)));
@@ -346,6 +346,9 @@ pub(super) async fn prepare(
     let (prepared, mut object) = parsed.await.map_err(|_| Problem::slow())?;
     let prepared = prepared?;
     mast_config::unfilled::check_change(part, object.settings.expose(), &before)?;
+    if part == Part::Jwt {
+        mast_config::audience::check_change(object.settings.expose(), &before)?;
+    }
     check_changes(&caller.admin, &prepared, object.settings.expose(), &before).await?;
     object.claims = claims_of(&prepared);
     if part == Part::Host {

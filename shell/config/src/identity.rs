@@ -106,7 +106,7 @@ section! {
         acl_claim: Option<String> = "", Kind::Text;
         /// Required value of the `iss` claim. Empty: any.
         issuer: Option<String> = "", Kind::Text;
-        /// Accepted audiences; the `aud` claim must equal or contain one of them. Without `aud`, `client_id` counts. Empty: any.
+        /// Accepted audiences; the `aud` claim must equal or contain one of them. Without `aud`, `client_id` counts. Required; `*` accepts any.
         audience: Vec<String> = "", Kind::List;
         /// Allowed clock skew.
         leeway: Duration = "0s", Kind::Time { min_ms: 0, max_ms: 600_000 };

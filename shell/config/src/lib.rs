@@ -3,6 +3,7 @@
 //!
 //! This crate reads files and the environment. It starts nothing, and holds no state of a running broker.
 
+pub mod audience;
 pub mod authorization;
 pub mod ban_match;
 pub mod bans;
@@ -296,6 +297,7 @@ impl Sources {
         let certificate_rules = identity::certificate_rules(layers);
         let rules = rules::rules(layers, &names);
         identity::check_jwt(layers, &jwt);
+        audience::check(layers, &jwt);
         http_auth::check(layers, &http_auth);
         postgres_auth.check(layers);
         let bans = bans::bans(layers);

@@ -22,10 +22,10 @@ test("a tenant sets up its identity, and the operator approves its host name", a
   await ui.logIn(`${broker.consoleUrl}#/identity`, own.token);
 
   await ui.press("Set up", ui.row("Token issuer"));
-  await ui.submit({ Issuer: "https://login.acme.test", Algorithms: "HS256", "Shared secret": "short" });
+  const issuer = { Issuer: "https://login.acme.test", Algorithms: "HS256", Audiences: "wiki" };
+  await ui.submit({ ...issuer, "Shared secret": "short" });
   await ui.expectFieldError("Shared secret", /32 bytes/);
   await ui.save({ "Shared secret": SECRET });
-  await expect(ui.row("Token issuer")).toContainText("audience is not set");
   await ui.press("Edit", ui.row("Token issuer"));
   await expect(ui.dialog.getByLabel("Shared secret")).toHaveValue("********");
   await ui.save({ Audiences: "mast" });

@@ -114,7 +114,7 @@ fn the_configuration_check_warns_about_every_login_that_leaves_the_client_id_ope
     broker.write("acl", "pattern readwrite devices/%c/#\n");
     let rule = "[[rule]]\neffect = 'allow'\ntopics = ['devices/%c/#']";
     let file = "[auth]\npassword_file = '{dir}/users'";
-    let tokens = "[jwt]\nalgorithms = ['HS256']\nsecret_file = '{dir}/secret'";
+    let tokens = "[jwt]\nalgorithms = ['HS256']\naudience = ['*']\nsecret_file = '{dir}/secret'";
     let certificates =
         "[auth]\nallow_anonymous = false\n[[certificate]]\ncn = '*'\ntenant = 'default'\nuser = '%cn'";
     let manual = example("identity.md", "## Client certificates");

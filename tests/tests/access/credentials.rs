@@ -9,8 +9,9 @@ use mast_tests::{Broker, Connect, Property, Reason};
 use serde_json::{Value, json};
 
 fn with_jwt(config: &str) -> Broker {
-    let config =
-        format!("[tenant.acme]\n[jwt]\nsecret_file = '{{dir}}/secret'\nalgorithms = ['HS256']\n{config}");
+    let config = format!(
+        "[tenant.acme]\n[jwt]\nsecret_file = '{{dir}}/secret'\nalgorithms = ['HS256']\naudience = ['*']\n{config}"
+    );
     start_after(&format!("echo {JWT_SECRET} > secret"), &config)
 }
 
@@ -20,7 +21,7 @@ fn a_jwks_without_usable_keys_revokes_the_old_ones() {
     let keys = json!({ "keys": [{ "kty": "oct", "k": key }] }).to_string();
     let broker = start_after(
         &format!("echo '{keys}' > jwks"),
-        "[jwt]\njwks_file = '{dir}/jwks'\nalgorithms = ['HS256']",
+        "[jwt]\njwks_file = '{dir}/jwks'\nalgorithms = ['HS256']\naudience = ['*']",
     );
     let token = jwt(JWT_SECRET.as_bytes(), &json!({}));
     let with_bom = format!("\u{FEFF}{keys}");
@@ -41,7 +42,6 @@ fn without_a_tenant_claim_a_token_belongs_to_the_listeners_tenant() {
     client.send(&Packet::Auth(Auth { reason: Reason::REAUTHENTICATE, props: props_buf(&props).as_props() }));
     assert_eq!(client.expect(PacketType::Auth).reason(), 0);
     assert_contains(&sh(&broker, "mast session list -t acme"), &["pump"]);
-    assert_contains(&broker.log(), &["jwt.audience is not set"]);
 }
 
 #[test]
@@ -131,7 +131,7 @@ fn an_authorization_service_decides_what_an_acl_omits_until_it_is_removed() {
 fn a_claim_binds_a_token_to_its_client_id() {
     let broker = with_jwt("acl_claim = 'acl'\nclient_id_claim = 'sub'");
     let set_issuer = format!(
-        "mast identity set -t acme jwt issuer=own algorithms=HS256 secret={JWT_SECRET} acl_claim=acl"
+        "mast identity set -t acme jwt issuer=own algorithms=HS256 'audience=*' secret={JWT_SECRET} acl_claim=acl"
     );
     assert_contains(&sh(&broker, &set_issuer), &["client_id_claim is not set"]);
     assert!(

@@ -102,7 +102,8 @@ fn the_cli_retries_a_read_once_and_never_retries_a_write() {
 #[test]
 fn a_token_whose_key_cannot_be_fetched_gets_server_unavailable() {
     let server = Server::start(|_| Response { status: None, ..Response::ok("") });
-    let config = format!("[jwt]\nalgorithms = ['HS256']\njwks_url = '{}'\n", server.url("/keys"));
+    let config =
+        format!("[jwt]\nalgorithms = ['HS256']\naudience = ['*']\njwks_url = '{}'\n", server.url("/keys"));
     let unknown = jwt(&[7; 32], &json!({}));
     assert_eq!(login(&Broker::with(&config), "ann", &unknown), 0x88);
     assert_contains(&server.seen()[0].head, &["user-agent: mast/"]);

@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 
 const CONFIG: &str = "[limits]\nlogin_rate_per_source = 0\nlogin_rate_per_user = 0\n\
                       [listener.main]\nbind = ['{ip}']\ntenant = 'default'\nallow_anonymous = false\n\
-                      [jwt]\nsecret_file = '{dir}/secret'\nalgorithms = ['HS256']\nacl_claim = 'acl'\n\
+                      [jwt]\nsecret_file = '{dir}/secret'\nalgorithms = ['HS256']\naudience = ['*']\nacl_claim = 'acl'\n\
                       superuser_claim = 'is_superuser'\nattributes_claim = 'client_attrs'\n";
 
 fn start() -> Broker {
@@ -290,8 +290,9 @@ fn each_claim_has_its_connack_and_other_token_settings_are_refused() {
         assert_eq!(with_token(&claims).attempt(&broker).1.reason(), code, "{claims}");
     }
     for key in ["from", "verify_claims", "secret_base64_encoded", "disconnect_after_expire"] {
-        let command =
-            format!("mast identity set -t default jwt issuer=a algorithms=HS256 secret={JWT_SECRET} {key}=x");
+        let command = format!(
+            "mast identity set -t default jwt issuer=a algorithms=HS256 'audience=*' secret={JWT_SECRET} {key}=x"
+        );
         assert_contains(&sh_fails(&broker, &command), &["unknown key", key]);
     }
 }

@@ -34,7 +34,7 @@ fn token_broker(more: &str) -> Broker {
     broker.write("acl", "user ann\ntopic readwrite #\npattern readwrite dev/%u/#\n");
     broker.configure(&format!(
         "[auth]\npassword_file = \"{{dir}}/users\"\n[tenant.acme]\nacl_file = \"{{dir}}/acl\"\n[tenant.globex]\n\
-         [jwt]\nalgorithms = [\"HS256\"]\nsecret_file = \"{{dir}}/secret\"\n\
+         [jwt]\nalgorithms = [\"HS256\"]\naudience = ['*']\nsecret_file = \"{{dir}}/secret\"\n\
          [limits]\nlogin_rate_per_source = 0\nlogin_rate_per_user = 0\n\
          [listener.main]\nbind = [\"{{ip}}\"]\nport = 1883\n\
          [listener.acme]\nbind = [\"{{ip}}\"]\nport = 1884\ntenant = \"acme\"\n{more}"

@@ -81,7 +81,9 @@ fn a_password_file_that_leaves_the_configuration_disconnects_its_users() {
 fn a_namesake_with_a_token_and_a_stored_user_stay_connected() {
     let broker = start_after(
         &format!("mast passwd -c -b users ann pw; echo {JWT_SECRET} > secret"),
-        &format!("{NODE_FILE}\n[jwt]\nalgorithms = ['HS256']\nsecret_file = '{{dir}}/secret'"),
+        &format!(
+            "{NODE_FILE}\n[jwt]\nalgorithms = ['HS256']\naudience = ['*']\nsecret_file = '{{dir}}/secret'"
+        ),
     );
     sh(&broker, "echo pw | mast user create stored");
     let mut by_file = Connect::v5("by-file").login("ann", "pw").open(&broker);

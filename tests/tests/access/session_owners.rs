@@ -83,7 +83,7 @@ fn beside_tokens_only_a_deleted_password_user_frees_its_client_id() {
     sh(
         &broker,
         &format!(
-            "echo {JWT_SECRET} > secret; mast authenticator set jwt secret_file=$PWD/secret algorithms=HS256
+            "echo {JWT_SECRET} > secret; mast authenticator set jwt secret_file=$PWD/secret algorithms=HS256 'audience=*'
          for name in old new; do echo pw | mast user create $name; done"
         ),
     );

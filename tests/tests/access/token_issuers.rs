@@ -7,11 +7,10 @@ use mast_tests::{Broker, Connect};
 use serde_json::{Value, json};
 use std::sync::{Arc, Mutex};
 
+const KEYS: &str = "[jwt]\nalgorithms = ['HS256']\nsecret_file = '{dir}/secret'";
+
 fn with_secret(settings: &str) -> Broker {
-    start_after(
-        &format!("echo {JWT_SECRET} > secret"),
-        &format!("[jwt]\nalgorithms = ['HS256']\nsecret_file = '{{dir}}/secret'\n{settings}"),
-    )
+    start_after(&format!("echo {JWT_SECRET} > secret"), &format!("{KEYS}\naudience = ['*']\n{settings}"))
 }
 
 fn reason(broker: &Broker, claims: &Value) -> u8 {
@@ -40,8 +39,32 @@ fn a_token_whose_groups_were_left_out_is_refused() {
 }
 
 #[test]
+fn an_issuer_needs_an_audience_and_any_audience_is_a_choice() {
+    let broker = start_after(&format!("echo {JWT_SECRET} > secret"), "");
+    let for_wiki = json!({ "iss": "own", "aud": "wiki" });
+    for (set, keys, unset) in [
+        ("mast identity set -t default jwt", "issuer=own secret=$(cat secret)", "audience="),
+        ("mast authenticator set jwt", "issuer=node secret_file=$PWD/secret", "--unset audience"),
+    ] {
+        let create = format!("{set} algorithms=HS256 {keys}");
+        assert_contains(&sh_fails(&broker, &create), &["name the audience"]);
+        sh(&broker, &format!("{create} audience=mast"));
+        assert_contains(&sh_fails(&broker, &format!("{set} {unset}")), &["name the audience"]);
+    }
+    assert_eq!(reason(&broker, &for_wiki), 0x86);
+    sh(&broker, "mast identity set -t default jwt 'audience=*'");
+    assert_eq!(reason(&broker, &for_wiki), 0);
+
+    broker.configure(KEYS);
+    assert!(!broker.reload());
+    for command in ["mast config check", "mast doctor"] {
+        assert_contains(&sh_fails(&broker, &format!("{command} -c mast.toml")), &["jwt.audience"]);
+    }
+}
+
+#[test]
 fn client_id_is_the_audience_of_a_token_without_aud() {
-    let broker = with_secret("audience = ['app']");
+    let broker = start_after(&format!("echo {JWT_SECRET} > secret"), &format!("{KEYS}\naudience = ['app']"));
     assert_eq!(reason(&broker, &json!({ "client_id": "app" })), 0);
     assert_eq!(reason(&broker, &json!({ "client_id": "other" })), 0x86);
     assert_eq!(reason(&broker, &json!({ "client_id": "app", "aud": "other" })), 0x86);
@@ -55,9 +78,12 @@ fn a_modulus_may_have_padding_and_a_sign_and_an_unusable_key_is_named() {
         encode() { basenc --base64url -w0 | tr -d =; }
         signed=$(printf '{"alg":"RS256"}' | encode).$(printf '{"sub":"ann","tenant":"default","exp":9000000000}' | encode)
         printf $signed.$(printf $signed | openssl dgst -sha256 -sign key | encode) > token"#;
-    let broker = start_after(script, "[jwt]\nalgorithms = ['RS256']\njwks_file = '{dir}/keys'\n");
+    let broker =
+        start_after(script, "[jwt]\nalgorithms = ['RS256']\naudience = ['*']\njwks_file = '{dir}/keys'\n");
     assert_eq!(login(&broker, "ann", &sh(&broker, "cat token")), 0);
-    for output in [broker.log(), sh(&broker, "mast identity set jwt issuer=i algorithms=RS256 jwks=@keys")] {
+    for output in
+        [broker.log(), sh(&broker, "mast identity set jwt issuer=i algorithms=RS256 'audience=*' jwks=@keys")]
+    {
         assert_contains(&output, &["key 2 of the JWKS", "broken", "lacks a parameter"]);
     }
 }
@@ -70,7 +96,7 @@ fn a_rotated_key_without_kid_is_fetched() {
         Response::ok(json!({ "keys": [{ "kty": "oct", "k": served.lock().expect("the key").repeat(12) }] }))
     });
     let broker = Broker::with(&format!(
-        "[limits]\nlogin_rate_per_source = 0\n[jwt]\nalgorithms = ['HS256']\njwks_url = '{}'\njwks_pause = '100ms'\njwks_refresh = '1h'\n",
+        "[limits]\nlogin_rate_per_source = 0\n[jwt]\nalgorithms = ['HS256']\naudience = ['*']\njwks_url = '{}'\njwks_pause = '100ms'\njwks_refresh = '1h'\n",
         server.url("/")
     ));
     assert_eq!(login(&broker, "ann", &jwt(&[b'a'; 36], &json!({}))), 0);
@@ -82,7 +108,9 @@ fn with_tenant_issuer(config: &str, issuer: &str) -> Broker {
     let broker = Broker::with(&format!("[limits]\nlogin_rate_per_source = 0\n{config}"));
     sh(
         &broker,
-        &format!("mast identity set -t default jwt issuer={issuer} algorithms=HS256 secret={JWT_SECRET}"),
+        &format!(
+            "mast identity set -t default jwt issuer={issuer} algorithms=HS256 'audience=*' secret={JWT_SECRET}"
+        ),
     );
     broker
 }
@@ -145,11 +173,13 @@ fn a_server_that_uses_a_ca_certificate_is_refused_with_the_remedy() {
     let server = Server::start_tls(&pair, |_| Response::ok("{}"));
     let url = server.url("/");
     broker.configure(&format!(
-        "[jwt]\nalgorithms = ['RS256']\njwks_url = '{url}'\njwks_ca_file = '{{dir}}/cert'"
+        "[jwt]\nalgorithms = ['RS256']\naudience = ['*']\njwks_url = '{url}'\njwks_ca_file = '{{dir}}/cert'"
     ));
     broker.launch();
-    let (_, output) =
-        try_sh(&broker, &format!("mast identity set jwt issuer=i algorithms=RS256 jwks_url={url} ca=@cert"));
+    let (_, output) = try_sh(
+        &broker,
+        &format!("mast identity set jwt issuer=i algorithms=RS256 'audience=*' jwks_url={url} ca=@cert"),
+    );
     assert_contains(&output, &["CA:FALSE"]);
     broker.until("the remedy", || broker.log().contains("CA:FALSE"));
 }

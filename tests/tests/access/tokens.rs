@@ -63,7 +63,9 @@ const TENANTS: &str = "[tenant.acme]\n[tenant.globex]\n[limits]\nlogin_rate_per_
     [listener.main]\nbind = [\"{ip}\"]\nport = 1883\n";
 
 fn broker_with_jwks(url: &str, more: &str) -> Broker {
-    Broker::with(&format!("[jwt]\nalgorithms = [\"HS256\"]\njwks_url = \"{url}\"\n{more}\n{TENANTS}"))
+    Broker::with(&format!(
+        "[jwt]\nalgorithms = [\"HS256\"]\naudience = ['*']\njwks_url = \"{url}\"\n{more}\n{TENANTS}"
+    ))
 }
 
 fn connack_reason(broker: &Broker, token: &str) -> u8 {
@@ -123,7 +125,7 @@ fn broker_with_secret() -> Broker {
     let mut broker = Broker::prepared();
     broker.write("secret", &secret(1));
     broker.configure(&format!(
-        "[jwt]\nalgorithms = [\"HS256\"]\nsecret_file = \"{{dir}}/secret\"\n{TENANTS}\
+        "[jwt]\nalgorithms = [\"HS256\"]\naudience = ['*']\nsecret_file = \"{{dir}}/secret\"\n{TENANTS}\
          [listener.open]\nbind = [\"{{ip}}\"]\nport = 1884\nallow_anonymous = true\nauthenticators = [\"password\"]\n"
     ));
     broker.launch();
@@ -186,7 +188,7 @@ fn a_token_with_a_key_that_cannot_be_fetched_yet_is_told_to_try_again() {
     let url = server.url("/");
     let of_node = broker_with_jwks(&url, "jwks_pause = '1h'");
     let of_tenant = Broker::with(TENANTS);
-    let settings = format!("issuer=realm algorithms=HS256 jwks_url={url} jwks_pause=1h");
+    let settings = format!("issuer=realm algorithms=HS256 'audience=*' jwks_url={url} jwks_pause=1h");
     crate::support::sh(&of_tenant, &format!("mast identity set -t acme jwt {settings}"));
     let token = |number, kid: Option<&str>, issued_at: u64| {
         let header = Header { kid: kid.map(str::to_owned), ..Header::new(Algorithm::HS256) };

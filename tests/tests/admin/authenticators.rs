@@ -88,7 +88,14 @@ fn a_jwt_authenticator_applies_immediately_when_set_or_removed() {
     let connack_reason = || Connect::v5("c").password(token.as_bytes()).attempt(&broker).1.reason();
     assert_eq!(connack_reason(), 0x87);
     api.put("/api/v1/authenticators/jwt", &json!({ "settings": { "secret_file": file } })).is(422, "invalid");
-    api.run(&["authenticator", "set", "jwt", "algorithms=HS256", &format!("secret_file={file}")]);
+    api.run(&[
+        "authenticator",
+        "set",
+        "jwt",
+        "algorithms=HS256",
+        "audience=*",
+        &format!("secret_file={file}"),
+    ]);
     assert_eq!(connack_reason(), 0);
     api.run(&["authenticator", "remove", "jwt"]);
     assert_eq!(connack_reason(), 0x87);

@@ -73,18 +73,18 @@ fn case(kind: &str) -> Case {
         ),
         "rules" => owned("mast rule set rules -t acme", |node, _| probe(node).subscribe("secret", 0) == 0x87),
         "limit" => owned("mast limit set max_qos 1 -t acme", |node, _| probe(node).subscribe("t", 2) == 1),
-        "authenticator" => {
-            global("mast authenticator set jwt secret_file=$PWD/secret algorithms=HS256", |node, _| {
-                login(node, "", &jwt(JWT_SECRET.as_bytes(), &json!({}))) == 0
-            })
-        }
-        "identity" => {
-            owned("mast identity set jwt issuer=acme algorithms=HS256 secret=@secret -t acme", |node, _| {
+        "authenticator" => global(
+            "mast authenticator set jwt secret_file=$PWD/secret algorithms=HS256 'audience=*'",
+            |node, _| login(node, "", &jwt(JWT_SECRET.as_bytes(), &json!({}))) == 0,
+        ),
+        "identity" => owned(
+            "mast identity set jwt issuer=acme algorithms=HS256 'audience=*' secret=@secret -t acme",
+            |node, _| {
                 let token =
                     jwt(JWT_SECRET.as_bytes(), &json!({ "iss": "acme", "sub": "own", "tenant": null }));
                 login(node, "", &token) == 0
-            })
-        }
+            },
+        ),
         "claim" => owned("mast host approve acme.test -t acme", |node, first| {
             api(node, first).get("/api/v1/hosts").items("name") == ["acme.test"]
         }),

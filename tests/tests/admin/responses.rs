@@ -120,7 +120,7 @@ fn an_admin_change_is_active_on_the_other_edge_or_the_response_names_the_edge_th
     let secret =
         format!("/proc/self/task/{}/root{}", edges[0].id(), edges[0].write("secret", JWT_SECRET).display());
     let jwt = "/api/v1/authenticators/jwt";
-    api.put(jwt, &json!({ "settings": { "algorithms": "HS256", "secret_file": secret } }))
+    api.put(jwt, &json!({ "settings": { "algorithms": "HS256", "audience": ["*"], "secret_file": secret } }))
         .is(409, "not_applied");
     api.put(jwt, &json!({ "enabled": false })).ok();
 

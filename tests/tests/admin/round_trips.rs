@@ -63,7 +63,7 @@ fn setting_one_authenticator_setting_keeps_the_others() {
     let broker = Broker::with("[auth]\nallow_anonymous = false");
     broker.write("secret", JWT_SECRET);
     let foreign = jwt(JWT_SECRET.as_bytes(), &json!({ "iss": "other" }));
-    let set = "mast authenticator set jwt algorithms=HS256 secret_file=$PWD/secret";
+    let set = "mast authenticator set jwt algorithms=HS256 'audience=*' secret_file=$PWD/secret";
     for (script, accepted) in [
         (format!("{set} issuer=us; {set}"), false),
         ("mast authenticator set jwt --unset issuer".to_owned(), true),

@@ -15,10 +15,10 @@ const SCRIPT: &str = r#"export MAST_TENANT=a; cat cert key > both
     mast connector create ca url=nats://$HOST:1 topics=t token=MARKER
     mast connector create host url=nats://$HOST:1 topics=t credentials=MARKER || true
     mast connector create --shared ca "url=http://$HOST:1/?p=MARKER" topics=t tenants=a token=MARKER
-    mast identity set jwt issuer=i algorithms=HS256 secret=MARKER-MARKER-MARKER-MARKER-MARKER "jwks_url=$SERVER?key=MARKER"
+    mast identity set jwt issuer=i algorithms=HS256 'audience=*' secret=MARKER-MARKER-MARKER-MARKER-MARKER "jwks_url=$SERVER?key=MARKER"
     mast identity set http "url=$SERVER?token=MARKER" 'headers=X: MARKER' body=apikey=MARKER
     mast authenticator set http "url=http://$HOST:1/?token=MARKER" 'headers=X: MARKER' body=apikey=MARKER
-    mast authenticator set jwt algorithms=HS256 "jwks_url=http://$HOST:1/?key=MARKER"
+    mast authenticator set jwt algorithms=HS256 'audience=*' "jwks_url=http://$HOST:1/?key=MARKER"
     mast listener create host --bind $HOST --port 18999 --cert both --key key --send
     echo MARKER | mast user create http; echo MARKER-MARKER | mast operator create http --role viewer
     mast publish t x; mast connector test http || true; mast connector test jwt || true

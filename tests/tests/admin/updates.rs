@@ -280,7 +280,7 @@ fn table() -> Vec<Row> {
             ..row(
                 "identity",
                 ("/tenants/{tenant}/identity/{name}", &["acme", "jwt"]),
-                "mast identity set jwt -t acme issuer=acme algorithms=HS256 secret=@secret",
+                "mast identity set jwt -t acme issuer=acme algorithms=HS256 'audience=*' secret=@secret",
                 &[change(json!({ "settings": { "leeway": "5s" } })), put(), patch()],
             )
         },
@@ -374,7 +374,7 @@ fn table() -> Vec<Row> {
             ..row(
                 "disabled authenticator",
                 ("/authenticators/{name}", &["jwt"]),
-                "mast authenticator set jwt algorithms=HS256 secret_file=$PWD/secret issuer=us; mast authenticator off jwt",
+                "mast authenticator set jwt algorithms=HS256 'audience=*' secret_file=$PWD/secret issuer=us; mast authenticator off jwt",
                 &[put(), patch(), change(json!({ "settings": { "leeway": "5s" } }))],
             )
         },

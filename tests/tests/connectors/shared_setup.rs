@@ -84,7 +84,7 @@ impl Deployment {
         let secret = self.secret.path().display();
         let name = ["a", "b"][index];
         self.nodes[index].configure(&format!(
-            "[jwt]\nalgorithms = ['HS256']\nsecret_file = '{secret}'\n\
+            "[jwt]\nalgorithms = ['HS256']\naudience = ['*']\nsecret_file = '{secret}'\n\
              [node]\nname = '{name}'\nshards = 2\n{cluster}{config}\n"
         ));
     }

@@ -31,7 +31,7 @@ fn an_application_client_gets_its_whole_backlog_and_a_device_the_last_10000_mess
 fn a_credentials_client_type_overrides_the_client_id_pattern_and_survives_a_restart() {
     let mut broker = start_after(
         &format!("printf {JWT_SECRET} > secret"),
-        "[offline]\napplication_clients = ['*-app']\n[jwt]\nalgorithms = ['HS256']\nsecret_file = '{dir}/secret'",
+        "[offline]\napplication_clients = ['*-app']\n[jwt]\nalgorithms = ['HS256']\naudience = ['*']\nsecret_file = '{dir}/secret'",
     );
     sh(
         &broker,

@@ -12,9 +12,9 @@ fn every_configured_file_has_a_size_limit() {
     for config in [
         "[auth]\npassword_file = 'FILE'",
         "[auth]\nacl_file = 'FILE'",
-        "[jwt]\nalgorithms = ['HS256']\nsecret_file = 'FILE'",
-        "[jwt]\nalgorithms = ['RS256']\nkey_file = 'FILE'",
-        "[jwt]\nalgorithms = ['RS256']\njwks_file = 'FILE'",
+        "[jwt]\nalgorithms = ['HS256']\naudience = ['*']\nsecret_file = 'FILE'",
+        "[jwt]\nalgorithms = ['RS256']\naudience = ['*']\nkey_file = 'FILE'",
+        "[jwt]\nalgorithms = ['RS256']\naudience = ['*']\njwks_file = 'FILE'",
         "[http_auth]\nurl = 'http://{ip}:1'\nheaders_file = 'FILE'",
         "[http_auth]\nurl = 'https://{ip}:1'\nca_file = 'FILE'",
         "[listener.main]\nbind = '{ip}:8883'\ntls = { cert = 'FILE', key = 'FILE' }",

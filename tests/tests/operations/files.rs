@@ -39,7 +39,7 @@ fn configuration_passwords_and_acl_read_the_same_in_every_encoding() {
 #[test]
 fn a_jwt_secret_with_a_bom_or_extra_newline_works_raw_or_cleaned_and_is_reported() {
     let mut broker = Broker::prepared();
-    broker.configure("[jwt]\nsecret_file = '{dir}/secret'\nalgorithms = ['HS256']");
+    broker.configure("[jwt]\nsecret_file = '{dir}/secret'\nalgorithms = ['HS256']\naudience = ['*']");
     let [bom, utf16, ..] = variants(JWT_SECRET);
     for file in [bom, utf16, format!("{JWT_SECRET}\n\n").into_bytes()] {
         std::fs::write(broker.dir().join("secret"), &file).expect("write");

@@ -35,7 +35,7 @@ fn start(config: &str) -> Broker {
         let token = Api::bootstrap(&broker).for_tenant(tenant).token().to_owned();
         let script = r#"(export MAST_TOKEN=$token; mast identity set ca ca=@$t.pem
             mast identity set host name=$t.test cert=@$t-host.pem key=@$t-host.key
-            mast identity set jwt issuer=https://$t.test algorithms=HS256 secret=@$t.secret)
+            mast identity set jwt issuer=https://$t.test algorithms=HS256 'audience=*' secret=@$t.secret)
             mast host approve $t.test -t $t"#;
         sh(&broker, &format!("t={tenant}; token={token}; {script}"));
     }
@@ -220,7 +220,8 @@ fn a_tenants_new_crl_closes_revoked_connections_and_its_rules_map_names() {
 
 #[test]
 fn host_names_issuers_and_cas_have_one_owner_and_host_names_need_approval() {
-    let node = "[jwt]\nalgorithms = ['HS256']\nsecret_file = '{dir}/acme.secret'\nissuer = 'node'";
+    let node =
+        "[jwt]\nalgorithms = ['HS256']\naudience = ['*']\nsecret_file = '{dir}/acme.secret'\nissuer = 'node'";
     let broker = start(&format!("{CONFIG}{node}"));
     let operator = Api::bootstrap(&broker);
     let (acme, globex) = (operator.for_tenant("acme"), operator.for_tenant("globex"));
@@ -262,8 +263,9 @@ fn host_names_issuers_and_cas_have_one_owner_and_host_names_need_approval() {
 
 #[test]
 fn registering_the_issuer_of_the_nodes_tokens_captures_no_clients() {
-    let broker =
-        start(&format!("{CONFIG}[jwt]\nalgorithms = ['HS256']\nsecret_file = '{{dir}}/acme.secret'"));
+    let broker = start(&format!(
+        "{CONFIG}[jwt]\nalgorithms = ['HS256']\naudience = ['*']\nsecret_file = '{{dir}}/acme.secret'"
+    ));
     assert_eq!(tenant_of(&broker, SHARED, "", ("x", &token("acme", "acme"))), "globex");
 
     let server = Server::start(|_| Response::ok(json!({ "result": "allow", "tenant": "default" })));
@@ -333,8 +335,7 @@ fn a_tenants_key_set_is_checked_when_it_is_set_and_fetched_again_for_new_keys() 
         "[tenant.acme]\n[connectors]\nallow = ['127.0.0.0/8']\n[limits]\nlogin_rate_per_source = 0",
     );
     let acme = Api::bootstrap(&broker).for_tenant("acme");
-    let settings =
-        json!({ "issuer": "us", "algorithms": ["HS256"], "jwks_url": server.url("/"), "jwks_refresh": "1s" });
+    let settings = json!({ "issuer": "us", "algorithms": ["HS256"], "audience": ["*"], "jwks_url": server.url("/"), "jwks_refresh": "1s" });
     assert_contains(&set(&acme, "acme", "jwt", settings.clone()).text, &["no key that can verify"]);
     serve(vec![key(JWT_SECRET); 17]);
     assert_contains(&set(&acme, "acme", "jwt", settings.clone()).text, &["17 keys exceed the limit of 16"]);

@@ -11,7 +11,8 @@ const BASE: &str = "/api/v1/tenants/default";
 fn no_login_has_the_user_name_of_an_internal_client() {
     for broker in node_and_cluster("") {
         let tenant = Api::bootstrap(&broker).for_tenant("default");
-        let issuer = json!({ "issuer": "own", "algorithms": ["HS256"], "secret": JWT_SECRET });
+        let issuer =
+            json!({ "issuer": "own", "algorithms": ["HS256"], "audience": ["*"], "secret": JWT_SECRET });
         tenant.put(&format!("{BASE}/identity/jwt"), &json!({ "settings": issuer })).ok();
         let login_as = |user: &str| {
             let token = jwt(JWT_SECRET.as_bytes(), &json!({ "sub": user, "iss": "own" }));

@@ -225,7 +225,8 @@ fn identity_parts_that_lend_the_operators_access_are_locked() {
     let operator = Api::bootstrap(&broker);
     let tenant = tenant_admin(&broker);
     let service = json!({ "url": server.url("/private"), "headers": ["x-key: secret"] });
-    let issuer = json!({ "issuer": "private", "algorithms": ["HS256"], "secret": JWT_SECRET });
+    let issuer =
+        json!({ "issuer": "private", "algorithms": ["HS256"], "audience": ["*"], "secret": JWT_SECRET });
     for (part, keys, change) in [
         ("http", &service, json!({ "timeout": "7s" })),
         ("authorization", &service, json!({ "timeout": "7s" })),

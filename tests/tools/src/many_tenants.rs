@@ -90,7 +90,7 @@ fn start(plan: &Plan) -> (Broker, Duration) {
     broker.write("secret", SECRET);
     broker.configure(&format!(
         "[tenants]\nnames = [{}]\ndefault = \"{}\"\n\
-         [jwt]\nalgorithms = [\"HS256\"]\nsecret_file = \"{{dir}}/secret\"\n",
+         [jwt]\nalgorithms = [\"HS256\"]\naudience = ['*']\nsecret_file = \"{{dir}}/secret\"\n",
         names.join(", "),
         tenant(0)
     ));

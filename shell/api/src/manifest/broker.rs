@@ -144,7 +144,7 @@ impl Declarable for AuthenticatorObject {
         }
         let object = AuthenticatorObject { name, enabled, settings };
         let previous = former.map(|former| former.settings.clone()).unwrap_or_default();
-        authenticators::check_placeholders(&object, &previous)?;
+        authenticators::check_change(&object, &previous)?;
         Ok(blocking(move || object.prepare().map(|_| object)).await?)
     }
 

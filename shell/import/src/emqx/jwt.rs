@@ -7,6 +7,7 @@ use crate::document::{Document, Section};
 use crate::report::Outcome;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
+use mast_config::audience;
 use std::collections::BTreeMap;
 
 const MIN_SECRET_BYTES: usize = 32;
@@ -38,6 +39,9 @@ pub(super) fn convert(plan: &mut Plan<'_>, node: &Node) -> Result<(), String> {
         return Err("bans of user names need a claim that verify_claims compares with ${username}".into());
     }
     table.set("match_user_name", is_bound);
+    if !checks.contains_key("audience") {
+        table.set("audience", [audience::ANY]);
+    }
     for (key, value) in &checks {
         match *key {
             "audience" => table.set(key, [value]),
@@ -72,7 +76,7 @@ fn claim_checks(node: &Node) -> Option<BTreeMap<&'static str, &str>> {
     let mut checks = BTreeMap::new();
     for (claim, expected) in claims? {
         let earlier = match (claim, expected) {
-            ("", _) | (_, "") => return None,
+            ("", _) | (_, "") | ("aud", audience::ANY) => return None,
             (_, "${username}") => checks.insert("user_claim", claim),
             (_, "${clientid}") => checks.insert("client_id_claim", claim),
             _ if expected.contains("${") => return None,

@@ -298,7 +298,7 @@ impl JwtVerifier {
         }
         // Cognito's access tokens name their audience in `client_id`.
         let audience = claims.get("aud").or_else(|| claims.get("client_id"));
-        if !settings.audience.is_empty() && !self.accepts_audience(audience) {
+        if !self.accepts_audience(audience) {
             return Err("it is for another audience: its aud claim has no value of the setting audience");
         }
         let text = |name: &str| claim::find(claims, name).and_then(Value::as_str);
@@ -354,8 +354,12 @@ impl JwtVerifier {
     }
 
     fn accepts_audience(&self, audience: Option<&Value>) -> bool {
-        let one =
-            |value: &Value| value.as_str().is_some_and(|a| self.settings.audience.iter().any(|w| w == a));
+        // Only an issuer that an earlier release stored has no audience.
+        let accepted = &self.settings.audience;
+        if accepted.is_empty() || accepted.iter().any(|name| name == mast_config::audience::ANY) {
+            return true;
+        }
+        let one = |value: &Value| value.as_str().is_some_and(|a| accepted.iter().any(|w| w == a));
         match audience {
             Some(Value::Array(several)) => several.iter().any(one),
             Some(value) => one(value),

@@ -25,7 +25,8 @@ struct Setup {
 
 fn load(dir: &Path, section: &str) -> Config {
     let file = dir.join("mast.toml");
-    let text = format!("[jwt]\n{}", section.replace("{dir}", &dir.display().to_string()));
+    let audience = if section.contains("audience") { "" } else { "audience = ['*']\n" };
+    let text = format!("[jwt]\n{audience}{}", section.replace("{dir}", &dir.display().to_string()));
     std::fs::write(&file, text).expect("write");
     let place = Place { is_root: true, ..Place::default() };
     Sources { file: Some(file), place, ..Sources::default() }.load().unwrap_or_else(|e| panic!("{e}"))

@@ -7,7 +7,7 @@ import { Textarea } from "../../ui/inputs";
 const JWT = {
   section: "[jwt]",
   help: "",
-  template: { algorithms: ["RS256"], jwks_url: "", issuer: "", tenant_claim: "tenant" },
+  template: { algorithms: ["RS256"], jwks_url: "", issuer: "", audience: [], tenant_claim: "tenant" },
 };
 const HTTP = {
   section: "[http_auth]",

@@ -82,7 +82,7 @@ export const PARTS: Part[] = [
     common: [
       { name: "issuer", label: "Issuer", required: true, help: "The iss claim of its tokens." },
       { name: "algorithms", label: "Algorithms", input: "words", required: true, help: "Example: RS256, ES256" },
-      { name: "audience", label: "Audiences", input: "words", help: "Default: any." },
+      { name: "audience", label: "Audiences", input: "words", required: true, help: "The aud claim, or * for any." },
       { name: "jwks_url", label: "JWKS URL", help: "Or use keys below." },
       { name: "public_key", label: "Public key", input: "block", help: "PEM." },
       { name: "secret", label: "Shared secret", secret: true, help: "For HS algorithms, at least 32 bytes." },

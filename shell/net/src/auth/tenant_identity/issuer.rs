@@ -140,7 +140,7 @@ impl Issuer {
         self.keys.load().verifier.binding_warning()
     }
 
-    pub fn accepts_any_audience(&self) -> bool {
+    pub fn lacks_audience(&self) -> bool {
         self.settings.audience.is_empty()
     }
 
