@@ -16,6 +16,7 @@ use std::{
     time::{Duration, Instant},
 };
 
+use mast_config::{Endpoint, Place, Sources};
 use rustix::process::{Pid, Signal, kill_process};
 use tempfile::TempDir;
 
@@ -255,7 +256,27 @@ impl Broker {
         }
         text = text.replace("{ip}", &self.ip.to_string());
         text = text.replace("{dir}", &self.dir.display().to_string());
-        self.write("mast.toml", &text);
+        self.write("mast.toml", &self.with_lasting_anonymous_access(text));
+    }
+
+    /// Makes the default anonymous access of listeners explicit, because many tests use anonymous clients beside users. A test of
+    /// the default writes `allow_anonymous = 'auto'`.
+    fn with_lasting_anonymous_access(&self, mut text: String) -> String {
+        if text.lines().any(|line| line.contains("allow_anonymous") && line.contains("auto")) {
+            return text;
+        }
+        let place = Place { variables: self.env.iter().cloned().collect(), is_root: true };
+        let file = self.dir.join("mast.toml");
+        let checked = Sources { place, ..Sources::default() }.check(Some((file.as_path(), text.as_str())));
+        let Ok((config, _)) = checked else { return text };
+        for listener in config.listeners.iter().filter(|listener| listener.is_anonymous_by_default) {
+            // Without `bind`, the setting would open all interfaces.
+            if !matches!(listener.endpoint, Endpoint::Tcp { optional_v6: true, .. }) {
+                let header = format!("[listener.{}]\n", listener.name);
+                text = text.replace(&header, &format!("{header}allow_anonymous = true\n"));
+            }
+        }
+        text
     }
 
     /// Writes a file into the broker's directory and returns its path.

@@ -25,7 +25,6 @@ pub fn core_config(number: u16, count: u16, ip: Ipv4Addr) -> String {
 /// Creates an unstarted node of the cluster on `ip`. Clients reach an edge at [`Broker::address`].
 pub fn member(config: &str, ip: Ipv4Addr) -> Broker {
     let mut member = Broker::prepared();
-    member.configure(&config.replace("127.0.0.1", &ip.to_string()));
     member.env("MAST__CLUSTER__BIND", &ip.to_string());
     member.env("MAST__CLUSTER__CLIENT_BIND", &ip.to_string());
     member.env("MAST__LISTENER__MAIN__BIND", &member.address().ip().to_string());
@@ -34,6 +33,7 @@ pub fn member(config: &str, ip: Ipv4Addr) -> Broker {
         member.env("MAST__CLUSTER__PUBLIC_ADDRESS", &member.address().to_string());
     }
     set_server_binary(&mut member);
+    member.configure(&config.replace("127.0.0.1", &ip.to_string()));
     member
 }
 

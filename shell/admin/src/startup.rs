@@ -65,7 +65,7 @@ impl Admin {
                 }
                 let mut batch = admin.batch(SELF);
                 batch.put(&admin.state(), token)?;
-                batch.put_unaudited(MarkObject { bootstrapped: true, holds_connectors: false })?;
+                batch.put_unaudited(MarkObject { bootstrapped: true, ..MarkObject::default() })?;
                 admin.commit(batch).await
             });
             match committed.await {

@@ -113,7 +113,8 @@ fn view(admin: &Admin, listener: &Listener, owner: Owner, revision: u64, chain: 
         kind: listener.scheme(),
         addresses: addresses_of(listener),
         tenant: listener.tenant.clone(),
-        allow_anonymous: listener.allow_anonymous,
+        allow_anonymous: listener.allow_anonymous
+            && admin.control.auth.anonymous().refusal(&listener.name).is_none(),
         authenticators: admin.control.auth.chain(listener).iter().map(|a| a.as_str()).collect(),
         chain_locked,
         max_connections: listener.max_connections,

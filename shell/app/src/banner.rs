@@ -6,6 +6,9 @@ use mast_net::listen::OpenListener;
 const IN_CONTAINER: &str = "in a container, published ports do not reach these listeners. To let clients in, start it with \
     -e MAST__AUTH__ALLOW_ANONYMOUS=false and create a user with `mast user create`, or with =true to admit anyone";
 
+const ANONYMOUS_ENDS: &str = "A tenant's first user ends its anonymous access, unless a listener with bind = [\"localhost\"] \
+    has allow_anonymous = true";
+
 /// Logs the broker's version and main settings, and the addresses of the admin endpoint.
 pub fn log_start(config: &Config) {
     let role = config.cluster.role;
@@ -83,13 +86,14 @@ fn advice_for(config: &Config, authenticates: bool) -> Vec<String> {
         && config.listeners.iter().all(|l| l.local_only() && l.allow_anonymous)
     {
         let text = if authenticates {
-            "the configured listeners are on loopback only and also accept anonymous clients; set \
-             auth.allow_anonymous = false to require a login and listen on all interfaces"
+            "the configured listeners are on loopback only; set auth.allow_anonymous = false to require a login \
+             everywhere and listen on all interfaces"
         } else {
             "no authentication is configured, so only this machine can connect; set auth.password_file \
              (`mast passwd`), or use `mast user create` and set auth.allow_anonymous = false"
         };
-        advice.push(text.to_owned());
+        let ends = config.listeners.iter().any(|l| l.is_anonymous_by_default);
+        advice.push(if ends { format!("{text}. {ANONYMOUS_ENDS}") } else { text.to_owned() });
         if std::env::var_os("container").is_some() {
             advice.push(IN_CONTAINER.to_owned());
         }
@@ -138,6 +142,7 @@ mod tests {
     fn the_default_configuration_warns_that_only_local_clients_can_connect() {
         let advice = advice_for(&[]);
         assert!(advice.len() == 1 && advice[0].contains("only this machine"), "{advice:?}");
+        assert!(advice[0].contains("allow_anonymous = true"), "{advice:?}");
     }
 
     #[test]

@@ -176,7 +176,7 @@ section! {
         explain_denials: bool = "false", Kind::Bool;
         /// Denied attempts (distinct by client, action and topic) that each shard tracks per tenant; 0 means none.
         denials_kept: u16 = "64", Kind::Int { min: 0, max: 65_535 };
-        /// Whether clients without a user name may connect; `auto` means only on loopback and only while no authentication is configured.
+        /// Whether clients without a user name may connect; `auto` means only on loopback, while no authentication is configured, and until their tenant has its first user.
         allow_anonymous: Switch = "auto", Kind::Switch;
         /// How long a successful password check is cached, to avoid hashing during a reconnect storm; 0 disables the
         /// cache. Concurrent logins with identical credentials always share one check.

@@ -91,6 +91,8 @@ pub struct Listener {
     /// 0 means no limit for this listener.
     pub max_connections: usize,
     pub allow_anonymous: bool,
+    /// No setting asks for its anonymous access, which therefore ends with its tenant's first user.
+    pub is_anonymous_by_default: bool,
     pub tenant: Option<String>,
     /// The authenticator chain, in evaluation order.
     pub authenticators: Vec<Authenticator>,
@@ -347,6 +349,7 @@ fn build_listener(
         proxy_identity: raw.proxy.client_identity,
         max_connections: raw.keys.max_connections,
         allow_anonymous: false,
+        is_anonymous_by_default: false,
         tenant: raw.keys.tenant,
         authenticators,
         automatic: raw.keys.authenticators.is_empty(),
@@ -355,10 +358,12 @@ fn build_listener(
         accepts_services: raw.keys.services,
         clients: raw.clients,
     };
+    listener.is_anonymous_by_default =
+        anonymous_setting == Switch::Auto && !authenticated && listener.local_only();
     listener.allow_anonymous = match anonymous_setting {
         Switch::On => true,
         Switch::Off => false,
-        Switch::Auto => !authenticated && listener.local_only(),
+        Switch::Auto => listener.is_anonymous_by_default,
     };
     if !authenticated && anonymous_setting == Switch::Auto && !listener.local_only() {
         invalid(

@@ -1,5 +1,6 @@
 //! Authentication, permissions, bans and TLS.
 
+mod anonymous;
 mod bans;
 mod certificate_expiry;
 mod client_binding;

@@ -278,6 +278,7 @@ impl Admin {
     pub(crate) async fn store(&self, mut batch: Batch) -> Result<u64, Problem> {
         self.check_growth(&batch)?;
         batch.delete_enrolled_with_users(&self.state());
+        self.record_user_history(&mut batch)?;
         batch.add_audit_records(&self.catalog())?;
         let mut writes = batch.guard_owners(&self.state());
         let next = batch.next;

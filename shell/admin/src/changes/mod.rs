@@ -8,4 +8,5 @@ pub mod reconcile;
 pub mod remote_changes;
 pub mod scheduling;
 pub(crate) mod stored_size;
+mod user_history;
 pub mod write;

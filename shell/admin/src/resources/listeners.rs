@@ -159,6 +159,7 @@ impl ListenerObject {
             proxy_identity: false,
             max_connections: self.max_connections,
             allow_anonymous: self.allow_anonymous,
+            is_anonymous_by_default: false,
             tenant: self.tenant.clone(),
             authenticators: chain_of(&self.authenticators)?,
             automatic: self.authenticators.is_empty(),

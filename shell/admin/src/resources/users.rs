@@ -13,6 +13,10 @@ const MAX_INLINE_USERS: usize = 16;
 
 impl Resource for UserObject {
     async fn reconcile(admin: &Arc<Admin>, cause: Cause<'_>) -> Result<(), Problem> {
+        // First, so that no client is taken for anonymous once the last user is gone.
+        if admin.control.auth.add_user_history(admin.user_history()) && cause != Cause::Startup {
+            admin.control.update_shards();
+        }
         let names = match cause == Cause::Startup {
             true => admin.state().users.keys().cloned().collect(),
             false => cause.changed::<UserObject>(),

@@ -10,7 +10,7 @@ use mast_core::store::key::{Key, Space};
 use mast_core::tenant::registry::OWN;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use serde_json::Value;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// The format that every release reads.
 pub const FORMAT: u8 = 1;
@@ -183,13 +183,19 @@ impl Object for TokenObject {
 }
 
 /// Marks that the broker has completed its first start.
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct MarkObject {
     /// A bootstrap token has already been created for this store.
     pub bootstrapped: bool,
     /// The store is a restored copy, whose connectors stay off until the operator starts them.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub holds_connectors: bool,
+    /// Some tenant has or had a user.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub had_users: bool,
+    /// The tenants that had a user while a listener could assign anonymous clients to them.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub tenants_with_users: BTreeSet<String>,
 }
 
 impl Object for MarkObject {

@@ -2,6 +2,7 @@
 //! HTTP), password files and hashing, login rate limits, bans and access control lists.
 
 pub mod acl_file;
+pub mod anonymous;
 pub mod bans;
 pub mod bound_ids;
 pub mod certificate;

@@ -6,9 +6,9 @@ use mast_base::sync::lock;
 use mast_base::ticks::until_tick;
 use mast_obs::activity::ActivityLog;
 use std::{
-    collections::{BTreeMap, BTreeSet},
+    collections::BTreeMap,
     sync::atomic::{AtomicU64, Ordering},
-    sync::{Arc, Mutex, MutexGuard, OnceLock},
+    sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, RwLock, RwLockReadGuard},
 };
 
 use arc_swap::{ArcSwap, ArcSwapOption};
@@ -18,6 +18,7 @@ use mast_core::{
 };
 
 use super::acl_file::AclFileError;
+use super::anonymous::{AnonymousAccess, UserHistory};
 use super::bans::{BanSource, Bans};
 use super::bound_ids::BoundIds;
 use super::chain::User;
@@ -93,9 +94,8 @@ pub struct AuthState {
     verifier: Arc<PasswordVerifier>,
     /// The users of the listeners that have their own password file.
     listener_logins: ArcSwap<BTreeMap<String, Arc<Logins>>>,
-    /// The configured listeners that refuse anonymous clients.
-    closed_to_anonymous: ArcSwap<BTreeSet<String>>,
-    /// The number of completed calls of [`AuthState::replace`].
+    anonymous: RwLock<AnonymousAccess>,
+    /// The number of completed calls of [`AuthState::replace`], and of first users that ended anonymous access.
     reloads: AtomicU64,
     /// Whether the node or a tenant has a password file. The lock orders updates of `passwords`.
     has_files: Mutex<bool>,
@@ -138,7 +138,7 @@ struct AdminSettings {
 pub struct Checked {
     passwords: Option<Logins>,
     listener_logins: BTreeMap<String, Arc<Logins>>,
-    closed_to_anonymous: BTreeSet<String>,
+    anonymous: AnonymousAccess,
     tokens: Option<JwtVerifier>,
     http: Option<HttpAuthenticator>,
     database: Option<Database>,
@@ -183,12 +183,7 @@ impl Checked {
         Ok(Self {
             passwords,
             listener_logins,
-            closed_to_anonymous: config
-                .listeners
-                .iter()
-                .filter(|l| !l.allow_anonymous)
-                .map(|l| l.name.clone())
-                .collect(),
+            anonymous: AnonymousAccess::new(config),
             tokens,
             http: HttpAuthenticator::new(&config.http_auth)?,
             database: Database::of_node(config),
@@ -267,7 +262,7 @@ impl AuthState {
             passwords: ArcSwapOption::new(None),
             verifier: Arc::new(PasswordVerifier::with_pool(Logins::default(), checked.limits, hash_pool)?),
             listener_logins: ArcSwap::from_pointee(checked.listener_logins),
-            closed_to_anonymous: ArcSwap::from_pointee(checked.closed_to_anonymous),
+            anonymous: RwLock::new(checked.anonymous),
             reloads: AtomicU64::new(0),
             has_files: Mutex::default(),
             stored: Arc::default(),
@@ -328,6 +323,7 @@ impl AuthState {
 
     /// Applies reloaded files. The password verifier keeps its limits until a restart.
     pub fn replace(&self, mut checked: Checked) -> Result<(), AuthError> {
+        self.anonymous.write().unwrap_or_else(PoisonError::into_inner).reload(checked.anonymous);
         self.set_files(checked.passwords);
         self.listener_logins.store(Arc::new(checked.listener_logins));
         if let (Some(new), Some(old)) = (&checked.tokens, self.tokens.load_full()) {
@@ -343,12 +339,11 @@ impl AuthState {
         self.bans.replace(BanSource::Configuration, checked.bans);
         self.permissions.store(Arc::new(checked.permissions));
         self.configured_logins.store(Arc::new(checked.configured_logins));
-        self.closed_to_anonymous.store(Arc::new(checked.closed_to_anonymous));
         self.reloads.fetch_add(1, Ordering::Release);
         Ok(())
     }
 
-    /// Increases after each reload. Only then can [`AuthState::withdrawal`] change.
+    /// Increases after each reload, and when a first user ends anonymous access. Only then can [`AuthState::withdrawal`] change.
     pub fn reloads(&self) -> u64 {
         self.reloads.load(Ordering::Acquire)
     }
@@ -357,12 +352,21 @@ impl AuthState {
     pub fn withdrawal(&self, basis: &LoginBasis) -> Option<&'static str> {
         match &basis.file_login {
             Some(login) => login.withdrawal(self.logins_at(&basis.listener).as_deref()),
-            None => self
-                .closed_to_anonymous
-                .load()
-                .contains(&*basis.listener)
-                .then_some("the listener no longer allows anonymous clients"),
+            None => self.anonymous().refusal(&basis.listener),
         }
+    }
+
+    pub fn anonymous(&self) -> RwLockReadGuard<'_, AnonymousAccess> {
+        self.anonymous.read().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Adds where stored users exist or have existed. Returns whether that withdraws anonymous logins.
+    pub fn add_user_history(&self, users: UserHistory) -> bool {
+        let has_ended = self.anonymous.write().unwrap_or_else(PoisonError::into_inner).add_users(users);
+        if has_ended {
+            self.reloads.fetch_add(1, Ordering::Release);
+        }
+        has_ended
     }
 
     /// The password verifier; `None` if there are no node or tenant password files and no stored users.

@@ -232,6 +232,7 @@ mod tests {
             proxy_identity: false,
             max_connections: 0,
             allow_anonymous: true,
+            is_anonymous_by_default: false,
             tenant: None,
             authenticators: Vec::new(),
             automatic: false,

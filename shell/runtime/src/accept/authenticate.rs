@@ -33,6 +33,7 @@ use std::time::Duration;
 /// The method of enhanced authentication (MQTT 5, 4.12) whose data is a JSON web token.
 const JWT: &str = "JWT";
 
+const UNCHECKED_USER: &str = "not allowed with a user name, because there have been users";
 const FOREIGN_PAGE: &str =
     "not allowed for a web page of another site, unless the listener's origins name it";
 
@@ -194,7 +195,8 @@ impl Authenticator {
                 (client_id, login, response)
             }
             CredentialCheck::Password { client_id, username, password, version, clean_start } => {
-                let login_needed = is_from_foreign_page.then_some(FOREIGN_PAGE);
+                let claims_user = username.is_some() && chain.contains(&Link::Password);
+                let login_needed = self.why_login_is_needed(listener, claims_user, *is_from_foreign_page);
                 let given = Credentials {
                     user: username.as_deref(),
                     password: password.as_deref(),
@@ -214,7 +216,7 @@ impl Authenticator {
                 };
                 let certified = || certificate_user(config, &chain, certificate, tls);
                 let response = self.login(given, origin, certified, now, &mut diagnostics, file_login).await;
-                if let Some(why) = login_needed.filter(|_| listener.allow_anonymous)
+                if let Some(why) = login_needed
                     && let Some(last) = diagnostics.reasons.last_mut().filter(|last| last.by == "anonymous")
                 {
                     last.why = why;
@@ -251,6 +253,24 @@ impl Authenticator {
             );
         }
         response
+    }
+
+    /// Why a client cannot be anonymous, even if the listener's settings allow it.
+    fn why_login_is_needed(
+        &self,
+        listener: &Listener,
+        claims_user: bool,
+        is_from_foreign_page: bool,
+    ) -> Option<&'static str> {
+        if !listener.allow_anonymous {
+            return None;
+        }
+        let anonymous = self.state.anonymous();
+        let is_unchecked = claims_user && anonymous.has_had_users(listener.tenant.as_deref());
+        anonymous
+            .refusal(&listener.name)
+            .or(is_unchecked.then_some(UNCHECKED_USER))
+            .or(is_from_foreign_page.then_some(FOREIGN_PAGE))
     }
 
     /// Determines the tenant of a refused login and records it for that tenant's admins. Recording runs in a separate task,

@@ -138,12 +138,6 @@ fn lock_out(
 ) -> Result<(), Failure> {
     warn_about_file_users(job, base, names);
     change_all(job, base, action, names)?;
-    if action == UserAction::Delete
-        && !job.json
-        && job.all::<UserView>(&format!("{base}/users"), 1).is_ok_and(|left| left.is_empty())
-    {
-        job.report("no stored user is left; if no other credentials are configured, a listener that allows anonymous clients accepts any password");
-    }
     if disconnect {
         UserSessions::find(job, base, names)?.disconnect(job)?;
     } else if !job.json {
