@@ -36,6 +36,7 @@ mod retained_replay;
 mod runtime_tenants;
 mod shard_support;
 mod shared_after_crash;
+mod shared_exactly_once;
 mod store_damage;
 mod store_refusal;
 mod stored_purges;

@@ -184,6 +184,7 @@ impl Marks {
             PeerMsg::GroupRequest { .. } => self.hit("a group member was asked whether it is still there"),
             PeerMsg::Full { full: true, .. } => self.hit("a session was full on another shard"),
             PeerMsg::Full { full: false, .. }
+            | PeerMsg::GroupStored { .. }
             | PeerMsg::Remains { .. }
             | PeerMsg::Fence { .. }
             | PeerMsg::Interest { .. }

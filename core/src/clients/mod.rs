@@ -40,6 +40,8 @@ pub(crate) enum Followup {
     Spill { session: SessionId, message: Arc<Message> },
     /// A group delivery ended.
     Settled { group: GroupRef, delivery: Delivery, session: SessionId, done: bool },
+    /// The session's groups have changed while it keeps completed QoS 2 messages for them.
+    Completions(SessionId),
     /// The session's retained scans can continue.
     Scan(SessionId),
     /// Sessions of the tenant are waiting for delivery tokens.

@@ -115,6 +115,7 @@ fn each_shard(msg: &mut PeerMsg, mut f: impl FnMut(&mut ShardIx)) {
         | PeerMsg::GroupDeliver { group, member, .. }
         | PeerMsg::GroupRecall { group, member }
         | PeerMsg::GroupRequest { group, member }
+        | PeerMsg::GroupStored { group, member, .. }
         | PeerMsg::GroupSettled { group, member, .. } => {
             f(&mut group.leader);
             f(&mut member.shard);

@@ -268,6 +268,13 @@ fn put_msg(out: &mut Out, msg: &PeerMsg, registry: &Registry) -> Option<()> {
             put_group(out, group);
             put_member(out, member);
         }
+        PeerMsg::GroupStored { group, member, numbers } => {
+            out.u8(8);
+            put_group(out, group);
+            put_member(out, member);
+            out.u32(numbers.len() as u32);
+            numbers.iter().for_each(|number| out.u64(*number));
+        }
         _ => return None,
     }
     Some(())
@@ -327,6 +334,11 @@ fn msg(input: &mut In<'_>, registry: &Registry) -> Option<PeerMsg> {
             PeerMsg::GroupSettled { group, delivery, member, outcome }
         }
         7 => PeerMsg::GroupRequest { group: group(input)?, member: member(input)? },
+        8 => {
+            let (group, member) = (group(input)?, member(input)?);
+            let numbers = (0..input.u32()?).map(|_| input.u64()).collect::<Option<_>>()?;
+            PeerMsg::GroupStored { group, member, numbers }
+        }
         _ => return None,
     })
 }
@@ -386,6 +398,7 @@ mod tests {
             deliver,
             PeerMsg::GroupRecall { group, member },
             PeerMsg::GroupRequest { group, member },
+            PeerMsg::GroupStored { group, member, numbers: alloc::vec![4, 7] },
             PeerMsg::GroupSettled { group, delivery: 5, member, outcome: Settled::Returned },
             PeerMsg::GroupSettled { group, delivery: 6, member, outcome: Settled::Unsure },
         ];

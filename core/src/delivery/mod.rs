@@ -1,6 +1,7 @@
 //! Delivery work that needs the store, the topic indexes or other shards: QoS flows, log reads, offline backlogs,
 //! permissions and the member side of shared subscriptions.
 
+pub(crate) mod completions;
 pub(crate) mod discards;
 pub(crate) mod expiry;
 pub(crate) mod flow_control;

@@ -4,7 +4,7 @@ use crate::clients::{Clients, Followup};
 use crate::codec::{AckKind, Reason, Violation};
 use crate::conn::protocol_error;
 use crate::context::Context;
-use crate::delivery::receipts;
+use crate::delivery::{completions, receipts};
 use crate::ids::{ConnId, SessionId};
 use crate::invariant::DebugExpect;
 use crate::message::QoS;
@@ -108,7 +108,12 @@ fn release_received(cx: &mut Context, id: SessionId) {
                     cx.put_ack(conn, AckKind::PubRel, packet_id, Reason::SUCCESS);
                 }
             }
-            Stage::Reserving | Stage::Sent | Stage::Releasing | Stage::Released | Stage::Confirming => {}
+            Stage::Reserving
+            | Stage::Sent
+            | Stage::Releasing
+            | Stage::Released
+            | Stage::Confirming
+            | Stage::Completed => {}
         }
         index += 1;
     }
@@ -177,7 +182,7 @@ pub(crate) fn pubrec(
             entry.message = None;
             cx.put_ack(conn, AckKind::PubRel, packet_id, Reason::SUCCESS);
         }
-        Stage::Released => cx.put_ack(conn, AckKind::PubRel, packet_id, Reason::SUCCESS),
+        Stage::Released | Stage::Completed => cx.put_ack(conn, AckKind::PubRel, packet_id, Reason::SUCCESS),
         Stage::Releasing | Stage::Reserving | Stage::Confirming | Stage::Received => {}
     }
     Ok(())
@@ -189,9 +194,13 @@ pub(crate) fn pubcomp(cx: &mut Context, id: SessionId, packet_id: u16) -> Result
     let Some(index) = session.window().find(packet_id) else { return Ok(()) };
     let entry = &session.window().inflight()[index];
     match entry.stage {
-        Stage::Released => finish(cx, id, index),
+        Stage::Released => {
+            if !completions::keep(cx, id, index) {
+                finish(cx, id, index);
+            }
+        }
         Stage::Sent | Stage::Confirming | Stage::Received => return wrong_type(entry),
-        Stage::Reserving | Stage::Releasing => {}
+        Stage::Reserving | Stage::Releasing | Stage::Completed => {}
     }
     Ok(())
 }
@@ -202,7 +211,7 @@ fn finish(cx: &mut Context, id: SessionId, index: usize) {
     refill_window(cx, id);
 }
 
-fn refill_window(cx: &mut Context, id: SessionId) {
+pub(super) fn refill_window(cx: &mut Context, id: SessionId) {
     let Some(session) = cx.clients.live_session(id) else { return };
     // A resend does not change the queue.
     let more = session.has_more_to_send();
@@ -305,7 +314,7 @@ pub(super) fn resend(cx: &mut Context, id: SessionId) {
                 let packet_id = entry.packet_id;
                 cx.put_ack(conn, AckKind::PubRel, packet_id, Reason::SUCCESS);
             }
-            Stage::Releasing | Stage::Reserving | Stage::Confirming | Stage::Received => {}
+            Stage::Releasing | Stage::Reserving | Stage::Confirming | Stage::Received | Stage::Completed => {}
         }
         index += 1;
     }

@@ -48,7 +48,13 @@ pub(crate) fn deliver(
         cx.send(group.leader, Outcome::Returned.encode(group, delivery, member));
         return;
     }
-    if delivery.is_ordered() && !continues_order(&mut cx.clients, id, group, delivery) {
+    // A session's join has told the current leader of all its QoS 2 messages, so it must start none of a former leader.
+    let may_be_from_former_leader = delivery.is_confirmable()
+        && cx.is_clustered()
+        && cx.clients.session(id).is_some_and(|session| session.member_mut(group).is_none());
+    if may_be_from_former_leader
+        || delivery.is_ordered() && !continues_order(&mut cx.clients, id, group, delivery)
+    {
         cx.send(group.leader, Outcome::Returned.encode(group, delivery, member));
         // The leader takes a return to mean that the member is offline.
         return report_presence(cx, id);
@@ -192,10 +198,16 @@ pub(crate) fn close_window(cx: &mut Context, group: GroupRef, member: MemberRef)
     cx.send(group.leader, PeerMsg::GroupPresence { group, member, window: 0 });
 }
 
-/// Empties a replay's queue before its group changes to `next`, because that sends those messages again.
+/// Empties a subscription's queue before its group changes to `next`, which sends those messages again, if they must not repeat:
+/// in a replay, and at QoS 2 in a cluster.
 pub(crate) fn before_rejoin(cx: &mut Context, id: SessionId, filter: &str, next: Option<GroupRef>) {
-    let group = cx.clients.session(id).and_then(|session| session.subscriptions().get(filter)?.group());
-    if filter.starts_with(STORED_PREFIX) && group.is_some() && group != next {
+    let is_clustered = cx.is_clustered();
+    let Some(session) = cx.clients.session(id) else { return };
+    let Some(subscription) = session.subscriptions().get(filter) else { return };
+    let group = subscription.group();
+    let is_exactly_once =
+        is_clustered && session.is_persistent() && subscription.options().qos == QoS::ExactlyOnce;
+    if (filter.starts_with(STORED_PREFIX) || is_exactly_once) && group.is_some() && group != next {
         return_queued_of(cx, id, group);
     }
 }
@@ -343,7 +355,7 @@ fn keep_matching(cx: &mut Context, id: SessionId, which: impl Fn(GroupRef, Deliv
 }
 
 fn settle_as_kept(cx: &mut Context, group: GroupRef, delivery: Delivery, member: MemberRef) {
-    let outcome = if delivery.is_ordered() { Outcome::Kept } else { Outcome::Done };
+    let outcome = if delivery.is_ordered() { Outcome::Kept } else { delivery.completion() };
     cx.send(group.leader, outcome.encode(group, delivery, member));
 }
 

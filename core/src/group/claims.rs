@@ -139,7 +139,7 @@ impl Groups {
         if cx.is_clustered() || self.awaits_claims(cx) {
             return;
         }
-        for id in self.ids(|group| !group.finished.unfinished.is_empty()) {
+        for id in self.ids(|group| !group.finished.unfinished.is_empty() || group.roster.is_waiting()) {
             self.read_next(cx, id);
         }
     }

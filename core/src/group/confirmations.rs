@@ -77,6 +77,16 @@ impl Confirmations {
         self.begun.saturating_sub(self.ended)
     }
 
+    /// The number of the next cursor write. They count from 1.
+    pub(super) const fn next_write(&self) -> u64 {
+        self.begun + 1
+    }
+
+    /// The number of the latest cursor write that has ended.
+    pub(super) const fn last_write(&self) -> u64 {
+        self.ended
+    }
+
     pub(super) const fn begin_write(&mut self) {
         self.begun += 1;
     }

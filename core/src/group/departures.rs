@@ -9,7 +9,7 @@ use super::Groups;
 use super::managed::arm_check;
 use super::memberships::Place;
 use crate::context::Context;
-use crate::delivery::sharing;
+use crate::delivery::{completions, sharing};
 use crate::ids::{SessionId, TenantId};
 use crate::message::QoS;
 use crate::peer::{GroupRef, MemberRef, PeerMsg};
@@ -58,6 +58,7 @@ impl Departures {
 impl Groups {
     /// Handles a member of `group` that has no subscription to `filter` any more: it leaves or departs.
     pub(crate) fn unsubscribe(&mut self, cx: &mut Context, member: MemberRef, filter: &str, group: GroupRef) {
+        completions::memberships_changed(&mut cx.clients, member.session);
         let unfinished = started::key_holding_deliveries(cx, member.session, filter);
         let former = self.departures.remove(member.session, filter);
         if unfinished == 0 {

@@ -13,6 +13,7 @@ use crate::group::cursor::Cursor;
 use crate::group::deliveries::Deliveries;
 use crate::group::first_cursor::HeldJoin;
 use crate::group::key_lookup::KeyLookup;
+use crate::group::roster::Roster;
 use crate::group::{Finished, Group, Groups, Member, Outstanding, Waiting, election, managed, rejoin};
 use crate::history::Replay;
 use crate::ids::{SessionUid, ShardIx, TenantId};
@@ -155,6 +156,14 @@ impl Groups {
         if group.cursor.holds_join(join.member, join.token) {
             return;
         }
+        if group.completions.holds_join(join.member, join.token) {
+            return self.write_cursor_if_idle(cx, id);
+        }
+        // The response tells the member that the cursor shows its QoS 2 messages as finished.
+        let has_holds = join.persistent
+            && join.qos > QoS::AtMostOnce
+            && !join.holds.is_empty()
+            && !group.kind.is_replay();
         if let Some(start) = &join.start
             && join.qos > QoS::AtMostOnce
             && !cx.is_clustered()
@@ -167,7 +176,8 @@ impl Groups {
             && !group.cursor.is_stored()
             && !crate::planted::ClusterBug::GroupStartNotStored.is_injected();
         // A backlog must not reach the session before it knows of its membership. It then reports its window.
-        let window = if group.kind.is_managed() { 0 } else { join.window };
+        let window =
+            if group.kind.is_managed() || has_holds && join.start.is_some() { 0 } else { join.window };
         let member = Member {
             at: join.member,
             qos: join.qos,
@@ -206,21 +216,28 @@ impl Groups {
             None => false,
         };
         group.resolve_unsure(cx, join.member.uid);
+        group.roster.note_joined(join.member.uid);
+        let confirms = has_holds && group.adopt_holds(cx, join.member);
         group.retry_withheld();
         changes.extend(self.refresh_durable(cx, id));
         let group = group_ref(cx.me, id);
         let reply = PeerMsg::Joined { token: join.token, member: join.member.session, group, ok };
         let announced = cx.announce(changes);
         let waits = waits && ok && self.get(id).is_some_and(|group| group.cursor.is_needed());
-        let left = announced.map_or(0, |_| u32::from(cx.shards) - 1) + u32::from(waits);
+        let left = announced.map_or(0, |_| u32::from(cx.shards) - 1) + u32::from(waits) + u32::from(confirms);
         if left == 0 {
             cx.send(from, reply);
         } else {
             let response = announced.unwrap_or_else(|| cx.new_token());
             self.waiting.insert(response, Waiting { left, to: from, reply });
+            if confirms && let Some(group) = self.get(id) {
+                group.confirm_join(join.member, join.token, response);
+            }
             let held = HeldJoin { response, token: join.token, member: join.member, window };
             if waits && self.get(id).is_some_and(|group| group.cursor.hold_join(held)) {
                 self.write_cursor(cx, id);
+            } else if confirms {
+                self.write_cursor_if_idle(cx, id);
             }
         }
         match abandoned {
@@ -244,6 +261,7 @@ impl Groups {
         let mut finished = Finished::default();
         let mut rewinds = Rewinds::default();
         let mut key_lookup = KeyLookup::default();
+        let mut roster = Roster::default();
         let mut uid = SessionUid::from_random(cx.rng.next_u64());
         if let Some(record) = self.restored.remove(&key) {
             uid = record.restored_uid.unwrap_or(uid);
@@ -259,7 +277,8 @@ impl Groups {
                 key_lookup = KeyLookup::restored(&record);
             }
             rewinds = record.rewinds;
-            finished = Finished { base: record.base, unfinished };
+            roster = Roster::awaiting(cx, record.roster);
+            finished = Finished { base: record.base, unfinished, started: record.started };
         } else if let Some(replay) = Replay::of_group(&join.group) {
             let mut from = replay.position();
             if from == Position::start() {
@@ -304,6 +323,8 @@ impl Groups {
             reservation: Default::default(),
             key_lookup,
             rewound_holds: Default::default(),
+            roster,
+            completions: Default::default(),
         };
         group.follow(&cx.policies, cx.hash_seed);
         if group.kind.is_managed() {
@@ -410,6 +431,7 @@ impl Groups {
     /// Removes a group from this shard. With `record`, its stored record is deleted too.
     pub(super) fn end(&mut self, cx: &mut Context, quotas: &Quotas, id: (u32, u32), record: bool) {
         self.release_joins(cx, id);
+        self.end_confirmed_joins(cx, id, record);
         let mut changes: Vec<_> = self.refresh_durable(cx, id).into_iter().collect();
         let Some(mut group) = self.slab.remove(id.0, id.1).debug_expect("the caller has found the group")
         else {
@@ -468,6 +490,10 @@ impl Groups {
             known.refused = Default::default();
             let uid = member.uid.0;
             cx.set_timer(now.after_millis(absence), Timer::OfflineMember { group: id, member: uid });
+            // The next leader should not wait for a member that has nothing to report.
+            if let Some(group) = self.get(id).filter(|group| group.roster.lists(member.uid)) {
+                group.cursor.note_moved(cx);
+            }
         } else {
             known.away_since = None;
             let has_refused = !known.refused.is_empty();
@@ -618,6 +644,10 @@ impl Groups {
                 self.reserve(cx, id);
                 break;
             }
+            if group.needs_listing(first, &group.members[chosen]) {
+                self.write_cursor_if_idle(cx, id);
+                break;
+            }
             let Some(next) = group.feed.pop().debug_expect("the message was just seen") else { break };
             group.deliver(cx, id, chosen, next);
         }
@@ -652,9 +682,20 @@ impl Groups {
             }
             return;
         }
+        let is_completed = outcome == Outcome::Completed;
+        if is_completed {
+            group.confirm_delivery(by, number);
+        }
         let Some(Outstanding { queued: outstanding, .. }) = group.outstanding.remove(number) else {
+            if is_completed {
+                self.write_cursor_if_idle(cx, id);
+            }
             return;
         };
+        // A page can be ahead of the shard's head, which limits the cursor's base.
+        if let Some(pos) = outstanding.pos.filter(|_| is_completed && group.rewinds.is_empty()) {
+            group.note_started(cx, pos);
+        }
         let is_ordered = group.keys().is_some();
         let is_returned = matches!(outcome, Outcome::Returned | Outcome::Refused { .. });
         let is_kept = outcome == Outcome::Kept && outstanding.qos == QoS::ExactlyOnce;
@@ -685,6 +726,9 @@ impl Groups {
         group.end_delivery(number, outstanding, is_returned);
         group.cursor.note_moved(cx);
         self.assign(cx, id);
+        if is_completed {
+            self.write_cursor_if_idle(cx, id);
+        }
     }
 
     /// The store key of a group's record.
@@ -705,6 +749,7 @@ impl Group {
         if let Some((partition, seq)) = queued.pos {
             self.assigned.raise(partition, seq);
         }
+        let is_exactly_once = self.is_exactly_once(&queued, &self.members[chosen]);
         let member = &mut self.members[chosen];
         let (qos, to, seq) = (queued.qos.min(member.qos), member.at, queued.pos);
         let starts_run = self.kind.is_managed() && member.held == 0;
@@ -725,6 +770,7 @@ impl Group {
         let is_tracked = qos > QoS::AtMostOnce || self.kind.is_managed();
         let delivery = Delivery::new(number, order, is_tracked && has_others);
         let delivery = if has_others && !is_tracked { delivery.bouncing() } else { delivery };
+        let delivery = if is_exactly_once { delivery.confirmable() } else { delivery };
         let delivery = delivery.encode();
         if is_tracked {
             member.held += 1;

@@ -9,7 +9,7 @@
 //! write, or when its own conflicts.
 //!
 //! The winner inherits only the cursor, and reads the log from there. It thus repeats the deliveries that were unacknowledged or
-//! newer than the cursor, even at QoS 2, except those that a member has reported as in flight by then. Only messages that are
+//! newer than the cursor, except the QoS 2 deliveries of persistent members (`roster.rs`, `completions.rs`). Only messages that are
 //! not in the log, at QoS 0, are lost, unless no member of an undeclared group returns within the grace period. Members on
 //! other nodes stay connected, and see a pause and those duplicates.
 //!

@@ -83,6 +83,7 @@ impl Group {
         let is_unread = move |seq: &Seq| {
             self.feed.is_behind()
                 && held.binary_search(seq).is_err()
+                && !self.finished.started.contains(seq)
                 && self.finished.base.covers(seq.partition(), *seq)
                 && !self.feed.read_pos().covers(seq.partition(), *seq)
         };
@@ -179,6 +180,7 @@ impl Groups {
                 && group.feed.is_behind()
                 && !group.feed.read_pos().covers(EMBEDDED, end)
                 && !is_rereading
+                && !group.roster.is_waiting()
                 && (!awaits_claims || group.finished.unfinished.is_empty())
         };
         for id in self.ids(is_overtaken) {
@@ -219,11 +221,12 @@ impl Groups {
         let awaits_claims = self.awaits_claims(cx);
         let Some(group) = self.get(id) else { return };
         group.claims.forget_passed(&group.feed);
+        group.roster.check_deadline(cx, awaits_claims);
         let has_receiver = group.members.iter().any(|m| m.window > 0) || !group.claims.is_empty();
         if !has_receiver || !group.feed.wants_page(max_messages, max_bytes) {
             return;
         }
-        if awaits_claims && !group.finished.unfinished.is_empty() {
+        if group.roster.is_waiting() || awaits_claims && !group.finished.unfinished.is_empty() {
             return;
         }
         let read = group.next_page(cx);
@@ -388,8 +391,16 @@ impl Groups {
             group.rewinds.advance(&floor);
         }
         let restored_uid = group.uid.is_of_restored_group().then_some(group.uid);
-        let record = GroupCursor { restored_uid, base, unfinished, rewinds: group.storable_rewinds() };
-        // A lost cursor only repeats messages, unless it has a rewind or purge that is about to be confirmed.
+        group
+            .finished
+            .started
+            .retain(|seq| !offered.covers(seq.partition(), *seq) || !base.covers(seq.partition(), *seq));
+        let members = if group.kind.is_replay() { &[][..] } else { &group.members };
+        let roster = group.roster.begin_write(group.confirmations.next_write(), members);
+        let (started, rewinds) = (group.finished.started.clone(), group.storable_rewinds());
+        let record = GroupCursor { restored_uid, base, unfinished, rewinds, started, roster };
+        // A lost cursor only repeats messages, unless it has a rewind or purge that is about to be confirmed. A member's write
+        // that relies on it comes later in the store's order.
         let durability = if group.confirmations.is_empty() { Durability::Stored } else { Durability::Synced };
         if cx.is_clustered() {
             self.write_cursor_as_leader(cx, id, record, durability);
@@ -432,6 +443,9 @@ impl Groups {
         let was_paused = group.confirmations.has_unstored_drop();
         let is_reserved = group.reservation.end_write();
         group.confirmations.end_write(is_stored, &mut cx.effects);
+        // A member that this write has missed needs another, which the assignment starts.
+        let awaits_listing =
+            is_stored && group.roster.note_stored(group.confirmations.last_write(), &group.members);
         if !is_stored {
             group.cursor.request_flush(cx);
         } else if !group.cursor.is_stored() {
@@ -440,7 +454,8 @@ impl Groups {
         } else if !group.confirmations.is_empty() {
             self.write_cursor(cx, id);
         }
-        if was_paused || is_reserved {
+        self.confirm_completions(cx, id, is_stored);
+        if was_paused || is_reserved || awaits_listing {
             self.assign(cx, id);
         }
     }

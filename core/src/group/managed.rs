@@ -201,6 +201,12 @@ impl Groups {
                 }
                 return;
             }
+            let at_qos_2 = upcoming.filter(|queued| queued.qos == QoS::ExactlyOnce);
+            if at_qos_2
+                .is_some_and(|queued| group.members.iter().any(|member| group.needs_listing(queued, member)))
+            {
+                return self.write_cursor_if_idle(cx, id);
+            }
             let Some(keys) = group.kind.keys_mut() else { return };
             match keys.next(&mut group.feed, &group.members, group.turn, may_park) {
                 Next::Deliver(member, queued) => {
@@ -235,6 +241,9 @@ impl Groups {
     pub(crate) fn check_managed(&mut self, cx: &mut Context) {
         let now = cx.clients.now.mono;
         self.check_departures(cx);
+        for id in self.ids(|group| group.roster.is_waiting()) {
+            self.read_next(cx, id);
+        }
         let awaits_members = self.awaits_claims(cx);
         for id in self.ids(|group| group.kind.is_managed() || !group.leavers.is_empty()) {
             arm_check(cx);
@@ -244,7 +253,7 @@ impl Groups {
             group.check_inherited(cx, id);
             group.look_up_keys(cx, id);
             // A limit must not skip the inherited messages of a member that has yet to report them.
-            if !awaits_members || group.keys().is_none() {
+            if !(awaits_members || group.roster.is_waiting()) || group.keys().is_none() {
                 group.apply_limits(cx, id);
             }
             if group.keys().is_some() {
@@ -260,7 +269,7 @@ impl Groups {
     }
 
     /// Starts to hand this node's groups over. They assign nothing more, so that their final cursors list no QoS 2 message
-    /// that a member may still complete. The next leader would repeat it.
+    /// that a member may still complete. The next leader would repeat it to a clean session.
     ///
     /// A single node only takes messages back from the sessions that have unsubscribed. The periodic check repeats that for
     /// a client that is still connected.

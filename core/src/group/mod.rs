@@ -10,6 +10,7 @@
 
 mod backlog;
 mod claims;
+mod completions;
 mod confirmations;
 mod cursor;
 mod deliveries;
@@ -34,6 +35,7 @@ mod replacement;
 mod requeue;
 mod reservation;
 mod rewound_holds;
+mod roster;
 
 use crate::context::Context;
 use crate::erasure::{Erasure, erase_in_group};
@@ -100,17 +102,20 @@ pub(crate) struct Outstanding {
     pub unsure: bool,
 }
 
-/// The messages that a restored group has already delivered: all up to `base`, except `unfinished`.
+/// The messages that a restored group has already delivered: all up to `base`, except `unfinished`, and `started`.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Finished {
     pub base: Position,
     /// Ascending.
     pub unfinished: Vec<Seq>,
+    /// The QoS 2 messages that members have started, until both the feed and the cursor's base have passed them.
+    pub started: BTreeSet<Seq>,
 }
 
 impl Finished {
     fn contains(&self, seq: Seq) -> bool {
         self.base.covers(seq.partition(), seq) && self.unfinished.binary_search(&seq).is_err()
+            || self.started.contains(&seq)
     }
 
     /// Counts the unfinished messages that a member holds as delivered.
@@ -154,12 +159,14 @@ pub(crate) struct Group {
     pub reservation: reservation::Reservation,
     key_lookup: key_lookup::KeyLookup,
     rewound_holds: rewound_holds::RewoundHolds,
+    roster: roster::Roster,
+    completions: completions::Completions,
 }
 
 crate::field::fields! {
     Group {
         tenant, name, filter, uid, members, feed, outstanding, next_delivery, turn, kind, durable, finished, inherited, cursor,
-        assigned, withheld, leavers, rewinds, confirmations, key_lookup, reservation, claims, rewound_holds,
+        assigned, withheld, leavers, rewinds, confirmations, key_lookup, reservation, claims, rewound_holds, roster, completions,
     }
     Groups { slab, leadership, waiting, restored, rejoining, joins, orphans, departures }
 }
@@ -374,6 +381,7 @@ impl Groups {
         let groups = self.slab.iter().filter(|(_, _, group)| group.tenant == tenant);
         for (idx, generation) in groups.map(|(idx, generation, _)| (idx, generation)).collect::<Vec<_>>() {
             self.release_joins(cx, (idx, generation));
+            self.end_confirmed_joins(cx, (idx, generation), true);
             self.slab.remove(idx, generation);
         }
         self.leadership.forget_tenant(tenant);

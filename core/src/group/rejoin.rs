@@ -17,7 +17,7 @@ use alloc::boxed::Box;
 use alloc::vec::Vec;
 
 /// Delay before resending a pending join, in ms. It may have been forwarded to a dead node that still appeared live.
-const JOIN_RETRY_MS: u64 = 2000;
+pub(super) const JOIN_RETRY_MS: u64 = 2000;
 
 impl Groups {
     /// Rejoins groups after the other nodes have declared this node dead and discarded its memberships.

@@ -1,7 +1,7 @@
 //! What a group's leader and its members tell each other about a delivery, and its encoding in the released [`PeerMsg`].
 //!
-//! The field `delivery` has the number in its low 55 bits. The leader sets five flags above them, which the member
-//! echoes, and the member adds three for the outcomes that [`Settled`] lacks. A [`Recall::Stalled`] names the session ID 0.
+//! The field `delivery` has the number in its low 53 bits. The leader sets six flags above them, which the member
+//! echoes, and the member adds four for the outcomes that [`Settled`] lacks. A [`Recall::Stalled`] names the session ID 0.
 //! A [`Claim`] has a flag of its own, and a sequence in place of the number. Only a single node uses claims.
 
 use super::{GroupRef, MemberRef, PeerMsg, Settled};
@@ -19,7 +19,9 @@ const DENIED_TO_ALL: u64 = 1 << 58;
 const CLAIMED: u64 = 1 << 57;
 const CLAIM: u64 = 1 << 56;
 const BOUNCES: u64 = 1 << 55;
-const NUMBER: u64 = BOUNCES - 1;
+const CONFIRMABLE: u64 = 1 << 54;
+const COMPLETED: u64 = 1 << 53;
+const NUMBER: u64 = COMPLETED - 1;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Order {
@@ -71,6 +73,24 @@ impl Delivery {
         self.0 & BOUNCES != 0
     }
 
+    /// Offers a [`PeerMsg::GroupStored`] in response to [`Outcome::Completed`]. Earlier releases know neither.
+    pub const fn confirmable(self) -> Delivery {
+        Delivery(self.0 | CONFIRMABLE)
+    }
+
+    pub const fn is_confirmable(self) -> bool {
+        self.0 & CONFIRMABLE != 0
+    }
+
+    /// The outcome with which a member ends this delivery at QoS 2.
+    pub const fn completion(self) -> Outcome {
+        if self.is_confirmable() { Outcome::Completed } else { Outcome::Done }
+    }
+
+    pub const fn number(self) -> u64 {
+        self.0 & NUMBER
+    }
+
     /// Marks the response to a [`Claim`].
     pub const fn claimed(self) -> Delivery {
         Delivery(self.0 | CLAIMED)
@@ -97,6 +117,8 @@ impl Delivery {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Outcome {
     Done,
+    /// Done, and the leader has to store that at once and confirm it.
+    Completed,
     /// The member's session has yet to complete this ordered delivery, possibly on another node.
     Kept,
     Returned,
@@ -111,6 +133,7 @@ impl Outcome {
     pub const fn encode(self, group: GroupRef, delivery: Delivery, member: MemberRef) -> PeerMsg {
         let (outcome, flags) = match self {
             Outcome::Done => (Settled::Done, 0),
+            Outcome::Completed => (Settled::Done, COMPLETED),
             Outcome::Kept => (Settled::Done, KEPT),
             Outcome::Returned => (Settled::Returned, 0),
             Outcome::Refused { is_denied_to_all: false } => (Settled::Returned, REFUSED),
@@ -123,6 +146,7 @@ impl Outcome {
     /// The number and outcome of a delivery, from the fields of a [`PeerMsg::GroupSettled`].
     pub const fn decode(delivery: u64, outcome: Settled) -> (u64, Outcome) {
         let outcome = match outcome {
+            Settled::Done if delivery & COMPLETED != 0 => Outcome::Completed,
             Settled::Done if delivery & KEPT == 0 => Outcome::Done,
             Settled::Done => Outcome::Kept,
             Settled::Returned if delivery & REFUSED == 0 => Outcome::Returned,

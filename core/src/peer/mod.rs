@@ -87,7 +87,7 @@ pub struct GroupJoin {
     /// The revision of the session's record. Of two joins, the one with the later revision has the session's
     /// current location.
     pub since: Seq,
-    /// The log positions of the QoS 2 group messages that it has started but not finished.
+    /// The log positions of the QoS 2 group messages that it has started, and that their groups may not have stored as finished.
     pub holds: Vec<(Partition, Seq)>,
     /// Returned in [`PeerMsg::Joined`].
     pub token: u64,
@@ -273,6 +273,15 @@ pub enum PeerMsg {
         member: MemberRef,
         /// Whether the message was delivered or returned.
         outcome: Settled,
+    },
+    /// A group's stored cursor shows these QoS 2 deliveries as finished. Only a member that has asked for it gets this.
+    GroupStored {
+        /// The group.
+        group: GroupRef,
+        /// The member that has completed them.
+        member: MemberRef,
+        /// Their numbers, ascending.
+        numbers: Vec<u64>,
     },
     /// Quota accounting for a tenant that is spread over the shards.
     Quota(Box<QuotaMsg>),

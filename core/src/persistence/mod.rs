@@ -336,7 +336,7 @@ fn cursor_record(cx: &mut Context, id: SessionId) -> Option<CursorRecord> {
                 pos: entry.pos.or(unlogged)?,
                 qos: entry.qos,
                 retain: entry.retain,
-                released: matches!(entry.stage, Stage::Releasing | Stage::Released),
+                released: matches!(entry.stage, Stage::Releasing | Stage::Released | Stage::Completed),
                 apart: entry.source != Source::Log,
                 sub_ids: entry.sub_ids.to_vec(),
                 name: retained_topic_of(entry),
@@ -491,7 +491,7 @@ fn cursor_reached(cx: &mut Context, id: SessionId, version: u64) {
                         cx.put_ack(conn, AckKind::PubRel, packet_id, Reason::SUCCESS);
                     }
                 }
-                Stage::Sent | Stage::Released | Stage::Confirming | Stage::Received => {}
+                Stage::Sent | Stage::Released | Stage::Confirming | Stage::Received | Stage::Completed => {}
             }
         }
         index += 1;

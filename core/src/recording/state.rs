@@ -63,7 +63,7 @@ fields! {
     StoredReplay { filter, number, fence, after }
     Member { at, qos, progress, persistent, window, held, away_since, unreachable_since, since, holds, refused }
     Outstanding { queued, to, unsure }
-    Finished { base, unfinished }
+    Finished { base, unfinished, started }
     Waiting { left, to, reply }
     RemoteSession { owner, uid, revision, offline, seen }
     Connecting { conn, session, owes_event, present, admission, fallback, previous }
@@ -96,7 +96,7 @@ variants! {
 
     RequestKind { 0 Subscribe, 1 Unsubscribe }
     Due { 0 End, 1 Will, 2 Presence }
-    Stage { 0 Reserving, 1 Sent, 2 Releasing, 3 Released, 4 Confirming, 5 Received }
+    Stage { 0 Reserving, 1 Sent, 2 Releasing, 3 Released, 4 Confirming, 5 Received, 6 Completed }
 
     AckKind { 0 PubAck, 1 PubRec, 2 PubRel, 3 PubComp }
     AckState {
@@ -117,7 +117,7 @@ variants! {
     Followup {
         0 Read(session), 1 Store(session), 2 Moved(session), 3 Spill { session, message },
         4 Settled { group, delivery, session, done }, 5 Scan(session), 6 Tokens(tenant), 7 Receipt(receipt),
-        8 CommandDropped { session, command, reason }
+        8 CommandDropped { session, command, reason }, 9 Completions(session)
     }
     Work {
         0 Committed { batch, next }, 1 Offer { message }, 2 Job { message, pos, passed, targets, next }, 3 Resume { conn },

@@ -149,7 +149,8 @@ variants! {
         18 Quota(msg),
         19 SysReport { tenant, counters },
         20 GroupRequest { group, member },
-        21 RetainedLoad { tenant, filters, conn }
+        21 RetainedLoad { tenant, filters, conn },
+        22 GroupStored { group, member, numbers }
     }
     QuotaMsg {
         0 Request(request),

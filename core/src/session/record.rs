@@ -449,6 +449,8 @@ mod tests {
             base: at(3),
             unfinished: vec![started],
             rewinds,
+            started: [Seq(2), Seq(6)].into(),
+            roster: [SessionUid(9)].into(),
         };
         assert_eq!(GroupCursor::decode(&cursor.encode()), Some(cursor));
     }

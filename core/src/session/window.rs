@@ -27,6 +27,8 @@ pub(crate) enum Stage {
     /// PUBREC received, but an earlier QoS 2 command is `Confirming`, and PUBRELs keep their order [MQTT-4.6.0-4]. A cursor
     /// lists it as `Sent`.
     Received,
+    /// PUBCOMP received for a group's message, which the group has yet to store as finished. A cursor lists it as `Released`.
+    Completed,
 }
 
 /// One message in flight.

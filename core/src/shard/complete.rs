@@ -6,7 +6,7 @@ use crate::clients::Followup;
 use crate::codec::Reason;
 use crate::conn::handshake::AuthOutcome;
 use crate::conn::service::Decision;
-use crate::delivery::{offline, pages, previews, receipts, sharing};
+use crate::delivery::{completions, offline, pages, previews, receipts, sharing};
 use crate::effect::{Effect, LogEvent};
 use crate::ids::{OpId, SessionId, ShardIx};
 use crate::peer::delivery::{Bounce, Claim, Delivery, Outcome, Recall};
@@ -402,6 +402,7 @@ impl Shard {
                     self.receipts.store(&mut self.cx, receipt);
                 }
             }
+            Followup::Completions(session) => completions::review(&mut self.cx, session),
             Followup::Scan(session) => self.scans.wake(session),
             Followup::Tokens(tenant) => self.quotas.tokens_missed(&mut self.cx, tenant),
         }
@@ -456,6 +457,9 @@ impl Shard {
                 }
                 let (number, outcome) = Outcome::decode(delivery, outcome);
                 self.groups.settled(&mut self.cx, group, number, member, outcome);
+            }
+            PeerMsg::GroupStored { group, member, numbers } => {
+                completions::confirmed(&mut self.cx, group, member, &numbers)
             }
             PeerMsg::Remains { node, any: None } => self.report_remaining_sessions(from, node),
             PeerMsg::Remains { node, any: Some(any) } => self.remaining_sessions_reported(node, any),

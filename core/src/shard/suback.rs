@@ -447,6 +447,7 @@ impl Shard {
                 None if ok => self.groups.unsubscribe(&mut self.cx, member_ref, &filter, group),
                 None => {}
             }
+            crate::delivery::completions::memberships_changed(&mut self.cx.clients, member);
         }
         if let Some(ack_id) = ack_id {
             self.send_ack_if_ready(ack_id);

@@ -545,6 +545,7 @@ const fn is_group_message(msg: &PeerMsg) -> bool {
             | PeerMsg::GroupPresence { .. }
             | PeerMsg::GroupDeliver { .. }
             | PeerMsg::GroupSettled { .. }
+            | PeerMsg::GroupStored { .. }
             | PeerMsg::GroupRecall { .. }
             | PeerMsg::GroupRequest { .. }
     )

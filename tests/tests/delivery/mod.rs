@@ -16,4 +16,5 @@ pub mod origin;
 mod pipelining;
 mod protocol;
 mod receipts;
+mod shared_exactly_once;
 mod unfinished_exchanges;

@@ -5,7 +5,7 @@ use crate::message::QoS;
 use crate::session::rewinds::Rewinds;
 use crate::store::position::{Partition, Position, Seq};
 use alloc::boxed::Box;
-use alloc::collections::BTreeMap;
+use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 
 /// An outbound QoS 1 or 2 message whose exchange with the client has not finished.
@@ -102,6 +102,10 @@ pub(crate) struct GroupCursor {
     pub base: Position,
     pub unfinished: Vec<UnfinishedDelivery>,
     pub rewinds: Rewinds,
+    /// Messages that a member has started at QoS 2. They are not delivered again, whatever `base` and `unfinished` say.
+    pub started: BTreeSet<Seq>,
+    /// The members that may have started further messages at QoS 2.
+    pub roster: BTreeSet<SessionUid>,
 }
 
 impl GroupCursor {

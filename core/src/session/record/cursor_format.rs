@@ -11,7 +11,8 @@
 //! A group's `owner` is its restored ID or 0, and `released` marks the deliveries that a member has started.
 //!
 //! A group's cursor can end with optional fields of the form `tag u8 | length u32 | value`. Readers skip unknown tags, but
-//! release 0.1.3 rejects any field, so a cluster needs level 6 for them.
+//! release 0.1.3 rejects any field, so a cluster needs level 6 for them. Tag 2 holds the sequences of the started messages, and
+//! tag 3 the session IDs of the roster, each as a `u64`.
 
 use super::{CursorRecord, GroupCursor, Stamp, StoredInflight, StoredReplay, UnfinishedDelivery};
 use super::{FORMAT, FORMAT_PARTITIONS, FORMAT_REPLAYS, filter_or_cursor_format};
@@ -23,6 +24,7 @@ use crate::session::rewinds::Rewinds;
 use crate::store::position::{Partition, Position, Seq};
 use crate::time::Wall;
 use alloc::boxed::Box;
+use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 use bytes::Bytes;
 
@@ -30,6 +32,8 @@ const HISTORY_NUMBER: u64 = 0;
 const REWIND: &str = "rewind";
 const REWIND_HEAD: &str = "head";
 const TAG_REREAD: u8 = 1;
+const TAG_STARTED: u8 = 2;
+const TAG_ROSTER: u8 = 3;
 
 struct RawCursor {
     owner: SessionUid,
@@ -44,12 +48,26 @@ crate::field::fields! { RawCursor { owner, base, stamp, inflight, replays_upto, 
 crate::field::in_raw_form!(CursorRecord);
 
 crate::field::fields! {
-    GroupCursor { restored_uid, base, unfinished, rewinds }
+    GroupCursor { restored_uid, base, unfinished, rewinds, started, roster }
     UnfinishedDelivery { pos, qos, retain, is_started }
 }
 
 fn list_entry(name: &str, number: u64, position: &Position) -> StoredReplay {
     StoredReplay { filter: name.into(), number, fence: Some(position.clone()), after: "".into() }
+}
+
+/// Appends an optional field, unless it would be empty.
+fn put_numbers(out: &mut Out, tag: u8, numbers: impl Iterator<Item = u64>) {
+    let mut value = Out::default();
+    numbers.for_each(|number| value.u64(number));
+    if !value.0.is_empty() {
+        out.u8(tag);
+        out.bytes(&value.0);
+    }
+}
+
+fn take_numbers<T: Ord>(value: &[u8], wrap: impl Fn(u64) -> T) -> Option<BTreeSet<T>> {
+    value.chunks(size_of::<u64>()).map(|number| In(number).u64().map(&wrap)).collect()
 }
 
 impl CursorRecord {
@@ -84,6 +102,8 @@ impl GroupCursor {
             out.u8(TAG_REREAD);
             out.bytes(&value);
         }
+        put_numbers(&mut out, TAG_STARTED, self.started.iter().map(|seq| seq.0));
+        put_numbers(&mut out, TAG_ROSTER, self.roster.iter().map(|uid| uid.0));
         Bytes::from(out.0)
     }
 
@@ -91,13 +111,17 @@ impl GroupCursor {
         let mut input = In(raw);
         let cursor = RawCursor::decode(&mut input)?;
         let mut reread = Reread::default();
+        let (mut started, mut roster) = (BTreeSet::new(), BTreeSet::new());
         while let Some(tag) = input.u8() {
             let value = input.bytes()?;
-            if tag == TAG_REREAD {
-                reread = Reread::decode(value)?;
+            match tag {
+                TAG_REREAD => reread = Reread::decode(value)?,
+                TAG_STARTED => started = take_numbers(value, Seq)?,
+                TAG_ROSTER => roster = take_numbers(value, SessionUid)?,
+                _ => {}
             }
         }
-        Some(GroupCursor::from_raw(cursor, reread))
+        Some(GroupCursor { started, roster, ..GroupCursor::from_raw(cursor, reread) })
     }
 
     fn to_raw(&self) -> RawCursor {
@@ -138,6 +162,7 @@ impl GroupCursor {
             base: raw.base,
             unfinished: unfinished.collect(),
             rewinds: Rewinds::from_parts(ranges, head, reread),
+            ..GroupCursor::default()
         }
     }
 }
