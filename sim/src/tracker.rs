@@ -122,6 +122,20 @@ impl DeliveryTracker {
         self.worker_filters[client].clone()
     }
 
+    /// Whether a client has a persistent session that has been in this group at QoS 2 without ever leaving it. No failure may
+    /// repeat its QoS 2 messages, unless the configured durability lets a crash lose stored data.
+    #[must_use]
+    pub fn is_exactly_once_member(&self, client: usize, filter: &str) -> bool {
+        let session = &self.sessions[client];
+        let is_persistent =
+            session.expiry > 0 && !session.discarded_state && self.alive_now(client) == Known::Yes;
+        is_persistent
+            && !self.crash_may_lose_data
+            && filter.starts_with("$share/")
+            && session.subs.get(filter).is_some_and(|sub| sub.granted == 2 && !sub.leaving)
+            && !session.former.iter().any(|former| former == filter)
+    }
+
     /// Whether a group member's session may have ended during a QoS 2 delivery of this publication. Such a message must not
     /// go to another member, so the group may lose it.
     #[must_use]

@@ -6,7 +6,8 @@
 
 use super::{FinalState, Oracle};
 use crate::facts::{Delivery, Fact};
-use crate::tracker::DeliveryTracker;
+use crate::tracker::{DeliveryTracker, inner};
+use mast_core::topic::naive::naive_matches;
 
 /// Compares the number of copies of each message with the number that its subscriptions allow.
 #[derive(Debug, Default)]
@@ -67,7 +68,12 @@ fn check_delivery(delivery: &Delivery, tracker: &DeliveryTracker) -> Result<(), 
     // over its groups.
     let leader_may_change = tracker.clustered && tracker.is_near_store_failure(sent);
     let group_may_repeat = (crashed || leader_may_change) && session.has_shared(&delivery.topic);
-    if publication.qos == 2 && delivery.qos == 2 && !group_may_repeat && received.qos2 > allowed {
+    // Neither excuses a repeat at QoS 2 to a persistent member.
+    let mut groups =
+        session.ever_shared.iter().filter(|filter| naive_matches(inner(filter), &delivery.topic));
+    let qos2_may_repeat =
+        group_may_repeat && !groups.all(|filter| tracker.is_exactly_once_member(delivery.client, filter));
+    if publication.qos == 2 && delivery.qos == 2 && !qos2_may_repeat && received.qos2 > allowed {
         return violation("QoS 2 more than once");
     }
     // A subscription that has changed since may match a message that it did not match when the message was live.

@@ -1,5 +1,6 @@
 //! Checks shared subscriptions. Each message goes to exactly one member. A QoS 1 message may repeat only after a member left
-//! or a node died. No message is lost while a member's session exists.
+//! or a node died. A persistent member's QoS 2 message never repeats. No message is lost while a member's
+//! session exists.
 //!
 //! A group is identified by its tenant and its full `$share/name/filter`. Its members are the clients with the role
 //! `Worker`, which subscribe to nothing else. Each delivery is recorded under its group and checked for duplicates. At
@@ -24,6 +25,8 @@ struct Receivers {
     members: Vec<usize>,
     /// The number of deliveries at QoS 2 without the DUP flag.
     qos2: u32,
+    /// The client and session incarnation of each delivery at QoS 2, except the resends to the same client.
+    started_by: Vec<(usize, u32)>,
 }
 
 /// Tracks which members of each group received each message. Only clients with the role `Worker` count.
@@ -148,6 +151,24 @@ impl SharedGroups {
         // CONNECT is refused, the server keeps the session and resends later, and the client cannot recognize the
         // resend: it has `dup` but not `repeated`.
         receivers.qos2 += u32::from(delivery.qos == 2 && !delivery.dup);
+        let copies = 1 + tracker.interventions.backlogs.repeats(filter, publication);
+        // After a crash, even the first PUBLISH that a member gets can have the DUP flag.
+        let is_resend =
+            delivery.dup && receivers.started_by.iter().any(|(member, _)| *member == delivery.client);
+        if delivery.qos == 2 && !is_resend {
+            let is_still_member = |&&(member, incarnation): &&(usize, u32)| {
+                tracker.sessions[member].incarnation == incarnation
+                    && tracker.is_exactly_once_member(member, filter)
+            };
+            let earlier = receivers.started_by.iter().filter(is_still_member).count();
+            if earlier >= copies as usize && !publication.doubtful {
+                return Err(format!(
+                    "QoS 2 {uid} of a persistent member went to {:?} of {filter}",
+                    receivers.members
+                ));
+            }
+            receivers.started_by.push((delivery.client, tracker.sessions[delivery.client].incarnation));
+        }
         let sent = publication.sent_at.unwrap_or(0);
         let failed_auth = self.failed_auth.iter().any(|other| {
             tracker.clients[*other].tenant == spec.tenant && tracker.worker_filters(*other).contains(filter)
@@ -176,7 +197,6 @@ impl SharedGroups {
             && changed_at < sent
             && tracker.crashed_at.iter().all(|at| *at < sent)
             && publication.sends <= 1;
-        let copies = 1 + tracker.interventions.backlogs.repeats(filter, publication);
         if receivers.members.len() > copies as usize && undisturbed {
             return Err(format!("{uid} went to {:?} of {filter} without a cause", receivers.members));
         }
@@ -184,8 +204,8 @@ impl SharedGroups {
         // beginning.
         let may_restart = tracker.clustered && tracker.store_failed;
         let no_crash_or_restart = tracker.crashes == 0 && !may_restart;
-        // QoS 2 must not repeat even after a membership change. The exception is a `doubtful` publication: its
-        // publisher resent it in what may be a different session, where the broker treats it as a new message.
+        // Without a crash, QoS 2 must not repeat even if its receiver has left the group. The exception is a `doubtful`
+        // publication: its publisher resent it in what may be a different session, where the broker treats it as a new message.
         if receivers.qos2 > copies && publication.qos == 2 && !publication.doubtful && no_crash_or_restart {
             return Err(format!("QoS 2 {uid} went to {:?} of {filter}", receivers.members));
         }
