@@ -15,10 +15,16 @@ BAD_PASSWORD = 0x86
 OVERLAP_SECONDS = 100 * 86_400
 
 
-def await_disconnects(connections):
+def await_disconnects(connections, reason=ADMINISTRATIVE_ACTION):
     for connection in filter(None, connections):
         connection.wait_closed()
-        require(connection.reason == ADMINISTRATIVE_ACTION, "disconnected", f"with reason {connection.reason}")
+        require(connection.reason == reason, "disconnected", f"with reason {connection.reason}")
+
+
+def detach_users_of(world, passwords):
+    """Returns the connections that have logged in with one of these passwords."""
+    with world:
+        return [client.detach(is_abrupt=True) for client in world.clients.values() if client.password in passwords]
 
 
 @step("bans", routes=["PUT suspension", "DELETE suspension"], edge=[0, 1])
@@ -87,7 +93,9 @@ def rotate_password(world):
 @step("rotations", weight=1, routes=["DELETE users/{user}/rotation"])
 def end_rotation(world):
     only_if(len(world.tenant.passwords) == 2)
+    connections = detach_users_of(world, world.tenant.passwords[:1])
     world.api("DELETE", f"{USER}/rotation")
+    await_disconnects(connections, NOT_AUTHORIZED)
     world.tenant.former_passwords.append(world.tenant.passwords.pop(0))
     try_passwords(world, edge=1)
 
@@ -98,7 +106,9 @@ def set_password(world, to):
     tenant = world.tenant
     only_if(to == "new" or tenant.former_passwords)
     password = f"secret-{next(world.numbers)}" if to == "new" else tenant.former_passwords.pop()
+    connections = detach_users_of(world, tenant.passwords)
     world.api("PATCH", USER, {"hash": password_hash(password)})
+    await_disconnects(connections, NOT_AUTHORIZED)
     tenant.former_passwords += tenant.passwords
     tenant.passwords = [password]
     try_passwords(world, edge=1)

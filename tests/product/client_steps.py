@@ -18,6 +18,7 @@ from model import (
     Session,
     matches,
     plain_filter,
+    user_of,
 )
 from progress import pass_time
 from steps import only_if, step
@@ -108,6 +109,7 @@ def connect(world, client, session="resume", edge=0, take="all"):
             tenant.shown.add(client)
         state.edge = edge
         state.connected_at = instant()
+        state.password = world.password_of(client, edge) if user_of(client) == "user" else None
         state.credit = UNLIMITED if take == "all" else take
         connection = state.connection = mqtt.Connection((world.deployment.edge(edge).ip, 1883), state)
     packet = world.connect_packet(client, edge, clean_start=not is_resumed, expiry=0 if session == "clean" else 3600)

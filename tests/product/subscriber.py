@@ -18,6 +18,8 @@ class Client:
         self.connection = None
         self.edge = None
         self.connected_at = 0
+        # Of its latest login, if its user is the one whose password changes.
+        self.password = None
         self.credit = 0
         self.held = []
         self.unreleased = set()

@@ -167,11 +167,13 @@ class World:
 
         wait_while("API", refusal)
 
-    def connect_packet(self, client_id, edge, **options):
+    def password_of(self, client_id, edge):
         """During a rotation, the clients of the first edge use the old password."""
-        user = user_of(client_id)
-        password = self.tenant.passwords[-edge] if user == "user" else "secret"
-        return mqtt.connect_packet(client_id, user, password=password, **options)
+        return self.tenant.passwords[-edge] if user_of(client_id) == "user" else "secret"
+
+    def connect_packet(self, client_id, edge, **options):
+        password = self.password_of(client_id, edge)
+        return mqtt.connect_packet(client_id, user_of(client_id), password=password, **options)
 
     def check_login(self, packet, edge, expected):
         connection = mqtt.Connection((self.deployment.edge(edge).ip, 1883))

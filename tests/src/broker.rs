@@ -140,10 +140,16 @@ impl Broker {
 
     /// Starts a cluster of two edges, regardless of `MAST_TWO_EDGES`. Connections alternate between the edges.
     pub fn of_cluster(config: &str) -> Broker {
-        let mut broker = Broker::single_process();
-        broker.edges = Some(Edges::join(&mut broker));
+        let mut broker = Broker::prepared_cluster();
         broker.configure(config);
         broker.launch();
+        broker
+    }
+
+    /// Like [`Broker::of_cluster`], but neither configures nor starts it.
+    pub fn prepared_cluster() -> Broker {
+        let mut broker = Broker::single_process();
+        broker.edges = Some(Edges::join(&mut broker));
         broker
     }
 

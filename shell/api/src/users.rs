@@ -438,7 +438,7 @@ pub async fn read(
     Ok(json_with_etag(200, stored.revision, &view(&stored)))
 }
 
-/// Updates a user. Existing connections keep their permissions until they close.
+/// Updates a user. A connection ends if its login would now fail or give other permissions.
 #[utoipa::path(patch, path = "/api/v1/tenants/{tenant}/users/{user}", tag = "users", request_body = UserChange,
     params(("tenant" = String, Path, description = "The tenant"), ("user" = String, Path, description = "User name")),
     responses((status = 200, body = UserView), (status = "4XX", body = Problem)))]
@@ -490,7 +490,7 @@ pub async fn change(
     Ok(json_with_etag(200, view.revision, &view))
 }
 
-/// Deletes a user. The user can no longer log in; existing sessions remain until they end.
+/// Deletes a user. Its clients are disconnected, and their persistent sessions remain.
 #[utoipa::path(delete, path = "/api/v1/tenants/{tenant}/users/{user}", tag = "users",
     params(("tenant" = String, Path, description = "The tenant"), ("user" = String, Path, description = "User name")),
     responses((status = 204), (status = "4XX", body = Problem)))]

@@ -506,6 +506,8 @@ impl Engine for AllInOne {
         self.loops.push(task::spawn(declared::maintain(Arc::clone(&self.context.admin))));
         self.context.admin.connectors.start(&self.context.admin).await;
         self.loops.push(task::spawn(connectors::supervise(Arc::clone(&self.context.admin))));
+        let auth = Arc::clone(&self.acceptor.authenticator.state);
+        self.loops.push(task::spawn(logins::watch(auth, self.context.clock, self.mailboxes.clone())));
         for listener in self.bound_listeners.drain(..) {
             self.loops.extend(self.acceptor.listen(listener).map_err(|e| e.to_string())?);
         }

@@ -40,7 +40,7 @@ pub struct Arrival {
     pub transport: Transport,
     /// The authenticated client and its CONNECT.
     pub admission: Box<Admission>,
-    /// The configuration that the login rests on, if a reload can withdraw it.
+    /// What the login rests on. `None` for the broker's own clients.
     pub login_basis: Option<Arc<LoginBasis>>,
     /// Bytes that must be written first, such as the WebSocket response or TLS records.
     pub unwritten: Vec<u8>,
@@ -92,6 +92,8 @@ pub enum ShardMessage {
     Restored(Arc<[Restored]>),
     /// A new configuration.
     Reconfigure(Box<ShardConfig>),
+    /// Logins were withdrawn, and their connections have to end.
+    LoginsWithdrawn,
     /// An admin request, with the token for its response.
     AdminRequest(u64, AdminRequest),
     /// Memory is short: return freed memory to the system and, if `cut` is set, disconnect consumers.
@@ -126,6 +128,7 @@ impl ShardMessage {
             | ShardMessage::Decided(..)
             | ShardMessage::Restored(_)
             | ShardMessage::Reconfigure(..)
+            | ShardMessage::LoginsWithdrawn
             | ShardMessage::AdminRequest(..)
             | ShardMessage::ShedLoad { .. }
             | ShardMessage::Move(_)

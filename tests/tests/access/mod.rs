@@ -20,6 +20,7 @@ mod http_emqx_forms;
 mod identity;
 mod lockouts;
 mod logins;
+mod lost_logins;
 mod mosquitto_files;
 pub mod pki;
 mod private_topics;

@@ -44,7 +44,7 @@ fn exchange(user: &str, password: &str, start: impl FnOnce(&str) -> Client) -> (
     (client, last)
 }
 
-fn log_in(broker: &Broker, user: &str, password: &str) -> (Client, ReceivedPacket) {
+pub fn log_in(broker: &Broker, user: &str, password: &str) -> (Client, ReceivedPacket) {
     exchange(user, password, |first| {
         Connect::v5("").prop(METHOD).prop(Property::AuthData(first.as_bytes())).start_on(broker.tcp())
     })

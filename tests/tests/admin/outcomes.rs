@@ -18,7 +18,7 @@ fn each_change_is_reported_on_standard_error() {
         ("retained delete t", "deleted the retained message of t"),
         ("user create ann", "created the user ann"),
         ("user enable ann", "nothing changed"),
-        ("user set ann --groups a", "at its next login"),
+        ("user set ann --groups a", "updated the user ann"),
         ("user rotate ann --expires-in 1h", "3600 seconds"),
         ("limit set connections 5 --observe", "the limit connections is 5, and is only observed"),
         ("limit remove connections", "removed the limit"),
@@ -46,25 +46,17 @@ fn each_change_is_reported_on_standard_error() {
 }
 
 #[test]
-fn disabling_a_user_names_its_connected_clients_and_can_disconnect_them() {
+fn a_users_clients_are_disconnected_on_request_and_when_it_is_deleted() {
     let broker = Broker::start();
     sh(&broker, "for name in ann bob eve; do echo pw | mast user create $name; done");
     let [mut first, mut second, mut bob, mut eve] =
         [("a1", "ann"), ("a2", "ann"), ("b", "bob"), ("e", "eve")]
             .map(|(id, user)| Connect::v5(id).login(user, "pw").open(&broker));
-    assert_contains(
-        &sh(&broker, "mast user disable ann"),
-        &["2 clients are still connected", "--disconnect"],
-    );
-    first.ping();
     assert_contains(&sh(&broker, "mast session disconnect --user ann"), &["disconnected 2 clients"]);
-    assert_contains(
-        &sh(&broker, "mast user delete ann bob --disconnect"),
-        &["deleted 2 of 2 users", "disconnected 1 client"],
-    );
-    for client in [&mut first, &mut second, &mut bob] {
-        client.expect_end(0x98);
-    }
+    first.expect_end(0x98);
+    second.expect_end(0x98);
+    assert_contains(&sh(&broker, "mast user delete ann bob --disconnect"), &["deleted 2 of 2 users"]);
+    bob.expect_end(0x87);
     eve.ping();
 }
 

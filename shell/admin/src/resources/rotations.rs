@@ -62,6 +62,7 @@ impl Resource for RotationObject {
         for name in cause.changed::<Self>() {
             if let [tenant, user] = &name[..] {
                 admin.apply_rotation(tenant, user);
+                admin.control.auth.open_logins().check_again();
             }
         }
         Ok(())

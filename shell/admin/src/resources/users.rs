@@ -14,9 +14,7 @@ const MAX_INLINE_USERS: usize = 16;
 impl Resource for UserObject {
     async fn reconcile(admin: &Arc<Admin>, cause: Cause<'_>) -> Result<(), Problem> {
         // First, so that no client is taken for anonymous once the last user is gone.
-        if admin.control.auth.add_user_history(admin.user_history()) && cause != Cause::Startup {
-            admin.control.update_shards();
-        }
+        admin.control.auth.add_user_history(admin.user_history());
         let names = match cause == Cause::Startup {
             true => admin.state().users.keys().cloned().collect(),
             false => cause.changed::<UserObject>(),
@@ -30,7 +28,10 @@ impl Resource for UserObject {
                 .map_err(|_| Problem::slow())?;
         }
         let changed = cause.changed::<UserObject>();
-        crate::node::lockout::follow_users(admin, changed).await.map_err(|_| Problem::slow())
+        let followed = crate::node::lockout::follow_users(admin, changed).await;
+        // Last, because the end of a clean session would publish a delayed will that has yet to be discarded.
+        admin.control.auth.open_logins().check_again();
+        followed.map_err(|_| Problem::slow())
     }
 }
 

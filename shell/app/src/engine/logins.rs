@@ -9,8 +9,8 @@ use mast_core::conn::owner::{OwnerCheck, OwnerStatus};
 use mast_core::conn::service::{Decision, ServiceRequest};
 use mast_core::ids::{OpId, TenantId};
 use mast_mailbox::{Mailbox, ShardMessage};
-use mast_net::auth::Attempt;
 use mast_net::auth::login_basis::LoginBasis;
+use mast_net::auth::{Attempt, AuthState, open_logins};
 use mast_runtime::accept::authenticate::Authenticator;
 use mast_runtime::driver::TenantLogins;
 use std::sync::{Arc, Weak};
@@ -41,12 +41,18 @@ impl ShardLogins {
 }
 
 impl TenantLogins for ShardLogins {
-    fn reauthenticate(&self, op: OpId, tenant: Option<TenantId>, question: CredentialCheck) {
+    fn reauthenticate(
+        &self,
+        op: OpId,
+        tenant: Option<TenantId>,
+        basis: Option<Arc<LoginBasis>>,
+        question: CredentialCheck,
+    ) {
         let ShardLogins { authenticator, runtime, mailbox, clock, .. } = self.clone();
         runtime.spawn(async move {
             mailbox.push(ShardMessage::Auth(
                 op,
-                authenticator.reauthenticate(tenant, question, clock.now()).await,
+                authenticator.reauthenticate(tenant, basis, question, clock.now()).await,
             ));
         });
     }
@@ -90,10 +96,6 @@ impl TenantLogins for ShardLogins {
         self.admin().map_or(OwnerStatus::Protected, |admin| session_owners::status(&admin, check))
     }
 
-    fn reloads(&self) -> u64 {
-        self.authenticator.state.reloads()
-    }
-
     fn evictions(&self) -> u64 {
         self.authenticator.state.bans.evictions()
     }
@@ -103,10 +105,16 @@ impl TenantLogins for ShardLogins {
     }
 
     fn withdrawal(&self, basis: &LoginBasis) -> Option<&'static str> {
-        self.authenticator.state.withdrawal(basis)
+        self.authenticator.state.withdrawal(basis, self.clock.now().wall)
     }
 
     fn refused(&self, tenant: &str, attempt: Attempt) {
         self.authenticator.record_refusal(Some(tenant.to_owned()), attempt, self.clock.now());
     }
+}
+
+/// Has the shards close the connections whose login would now fail. Never returns.
+pub(super) async fn watch(auth: Arc<AuthState>, clock: Clock, shards: Vec<Arc<Mailbox>>) {
+    let close_withdrawn = move || shards.iter().for_each(|shard| shard.push(ShardMessage::LoginsWithdrawn));
+    open_logins::watch(auth, clock, close_withdrawn).await;
 }

@@ -17,7 +17,7 @@ use super::{
     database::DatabaseLogin,
     http::{HttpLogin, wire::AuthRequest},
     jwt::Token,
-    login_basis::FileLogin,
+    login_basis::{PasswordProof, Proof},
     login_rate::{LoginRates, Permit},
     refused::{LoginDiagnostics, Owner},
     scram::{self, Exchange},
@@ -161,14 +161,13 @@ impl ChainRunner {
     }
 
     /// Tries the listener's authenticators in order until one accepts or refuses the client. Records in `diagnostics` why
-    /// each of them did not accept it. Sets `file_login` if a password file has accepted the client.
+    /// each of them did not accept it.
     pub async fn decide(
         &self,
         auth: &AuthState,
         credentials: Credentials<'_>,
         now: Now,
         diagnostics: &mut LoginDiagnostics,
-        file_login: &mut Option<FileLogin>,
     ) -> Result<Identity, Denial> {
         let logins = auth.logins_at(credentials.circumstances.listener);
         let resolve = |name| {
@@ -182,7 +181,7 @@ impl ChainRunner {
         let user = user.map(|(tenant, name)| (tenant.or(user_tenant.as_deref()), name));
         let mut permit =
             self.rates.scoped_permit(credentials.source.map(|ip| (credentials.tenant, ip)), user, now);
-        let result = self.run_chain(auth, credentials, now, &mut permit, diagnostics, file_login).await;
+        let result = self.run_chain(auth, credentials, now, &mut permit, diagnostics).await;
         match result {
             // Successful logins and unchecked passwords do not count against the rate limit.
             Ok(_) | Err(Denial::Busy) => permit.give_back(),
@@ -207,7 +206,6 @@ impl ChainRunner {
         now: Now,
         permit: &mut Permit<'_>,
         diagnostics: &mut LoginDiagnostics,
-        file_login: &mut Option<FileLogin>,
     ) -> Result<Identity, Denial> {
         // Whether the client presented credentials that some authenticator handles. If none recognizes them, the client
         // is refused instead of being treated as anonymous.
@@ -242,10 +240,6 @@ impl ChainRunner {
                         verdict = self
                             .password(auth, logins.as_deref(), credentials, now, permit, diagnostics)
                             .await;
-                    }
-                    // These are the files that the password was checked against, even if a reload has replaced them since.
-                    if let (Some(Ok(_)), Some(logins), Some(name)) = (&verdict, &logins, credentials.user) {
-                        *file_login = FileLogin::find(logins, credentials.tenant, name);
                     }
                     // The database or a later authenticator may know a user of the same name in another tenant.
                     if let (Some(Err(Denial::BadUserNameOrPassword)), Some(Owner::Tenant(tenant)), None) =
@@ -429,14 +423,14 @@ impl ChainRunner {
         permit: &mut Permit<'_>,
         diagnostics: &mut LoginDiagnostics,
     ) -> Option<Result<User, Denial>> {
-        let (Some(logins), Some(user)) = (logins, credentials.user) else {
+        let (Some(logins), Some(name)) = (logins, credentials.user) else {
             diagnostics.record(
                 PASSWORD,
                 if credentials.user.is_none() { "no user name" } else { "there are no users" },
             );
             return None;
         };
-        let (tenant, user) = logins.resolve(credentials.tenant, user);
+        let (tenant, user) = logins.resolve(credentials.tenant, name);
         let Some(password) = credentials.password else {
             diagnostics.record(PASSWORD, "no password was sent");
             let credential = logins.find(tenant, user);
@@ -451,8 +445,12 @@ impl ChainRunner {
             address: credentials.source,
             is_final: credentials.chain.last() == Some(&Authenticator::Password),
         };
-        match attempt.verify(auth, logins, now.wall, permit).await {
-            Login::Accepted(tenant) => Some(Ok(auth.user(tenant.as_deref(), user))),
+        let (login, hash) = attempt.verify(auth, logins, now.wall, permit).await;
+        match login {
+            Login::Accepted(tenant) => {
+                let proof = PasswordProof::new(credentials.tenant, name, hash, Some(password));
+                Some(Ok(diagnostics.accept(Proof::Password(proof), auth.user(tenant.as_deref(), user))))
+            }
             Login::Refused(owner) => {
                 diagnostics.record(PASSWORD, "wrong password");
                 diagnostics.owner =
@@ -501,7 +499,8 @@ impl ChainRunner {
             return Err(Denial::BadUserNameOrPassword);
         };
         permit.give_back();
-        Ok((auth.user(tenant.as_deref(), &name), response))
+        let user = auth.user(tenant.as_deref(), &name);
+        Ok((diagnostics.accept(Proof::Password(exchange.into_proof()), user), response))
     }
 
     /// Returns `None` if the log line must be suppressed, or else the number suppressed since the last one.
@@ -563,9 +562,8 @@ mod tests {
     #[tokio::test]
     async fn a_user_name_is_trusted_only_if_its_password_is_correct() {
         let (auth, chains) = setup(Some(&passwords()));
-        let decide = async |g| {
-            chains.decide(&auth, g, Now::default(), &mut LoginDiagnostics::default(), &mut None).await
-        };
+        let decide =
+            async |g| chains.decide(&auth, g, Now::default(), &mut LoginDiagnostics::default()).await;
         let ann = Ok(Identity::User(User { name: "ann".into(), ..User::default() }));
         assert_eq!(decide(credentials(Some("ann"), Some(b"secret"), false)).await, ann);
         let bad = Err(Denial::BadUserNameOrPassword);
@@ -582,7 +580,7 @@ mod tests {
         let decide = async |mut g: Credentials<'static>| {
             // No password authenticator is in the chain.
             g.chain = &[Authenticator::Certificate];
-            chains.decide(&auth, g, Now::default(), &mut LoginDiagnostics::default(), &mut None).await
+            chains.decide(&auth, g, Now::default(), &mut LoginDiagnostics::default()).await
         };
         assert_eq!(decide(credentials(Some("admin"), Some(b"x"), true)).await, Ok(Identity::Anonymous));
         assert_eq!(decide(credentials(Some("admin"), Some(b"x"), false)).await, Err(Denial::NotAuthorized));
@@ -601,7 +599,6 @@ mod tests {
                     Credentials { chain, ..credentials },
                     Now::default(),
                     &mut LoginDiagnostics::default(),
-                    &mut None,
                 )
                 .await;
             result.map(|who| match who {
@@ -627,9 +624,8 @@ mod tests {
             let mut refused = 0;
             for _ in 0..12 {
                 let credentials = credentials(Some(user), Some(password), false);
-                let result = chains
-                    .decide(&auth, credentials, Now::default(), &mut LoginDiagnostics::default(), &mut None)
-                    .await;
+                let result =
+                    chains.decide(&auth, credentials, Now::default(), &mut LoginDiagnostics::default()).await;
                 refused += u32::from(result == Err(Denial::TooManyAttempts));
             }
             refused

@@ -2,6 +2,8 @@
 //! is `CODE.SECRET`. The admin layer knows the codes and stores the user. See docs/enrollment.md.
 
 use super::chain::{ChainRunner, Credentials, Denial, HASH_QUEUE_FULL, RATE_LIMITED, User};
+use super::hash::StoredHash;
+use super::login_basis::{PasswordProof, Proof};
 use super::refused::{LoginDiagnostics, Owner};
 use super::rotations::PasswordLogin;
 use super::verifier::NoRandom;
@@ -267,7 +269,8 @@ impl EnrollmentLogin<'_> {
             let user = User { name: serial.to_owned(), tenant: Some(tenant.clone()), ..User::default() };
             admits(user, diagnostics).map_err(|denial| Refusal { denial, why: "no user was created" })?;
             if registrar.enroll(&request, tenant, secret).await? {
-                return Ok((self.auth.user(Some(tenant.as_str()), serial), Outcome::Enrolled));
+                let hash = self.auth.verifier().logins().find(Some(tenant.as_str()), serial).hash;
+                return Ok((self.accept(tenant, hash, secret, diagnostics), Outcome::Enrolled));
             }
             verdict = registrar.look_up(&request);
         }
@@ -277,8 +280,8 @@ impl EnrollmentLogin<'_> {
                 if !self.auth.has_password_user(&tenant, serial) {
                     registrar.await_users().await?;
                 }
-                self.check_secret(&tenant, serial, secret).await?;
-                Ok((self.auth.user(Some(tenant.as_str()), serial), Outcome::Repeated))
+                let hash = self.check_secret(&tenant, serial, secret).await?;
+                Ok((self.accept(&tenant, hash, secret, diagnostics), Outcome::Repeated))
             }
             Verdict::Refused { tenant, why } => {
                 diagnostics.owner = tenant.map(Owner::Tenant);
@@ -286,6 +289,19 @@ impl EnrollmentLogin<'_> {
             }
             Verdict::New { .. } => Err(Refusal::unavailable("the enrollment was changed during the login")),
         }
+    }
+
+    /// From now on, the connection rests on the device's user, and not on the code.
+    fn accept(
+        &self,
+        tenant: &str,
+        hash: Option<Arc<StoredHash>>,
+        secret: &[u8],
+        diagnostics: &mut LoginDiagnostics,
+    ) -> User {
+        let serial = self.credentials.circumstances.client_id;
+        let proof = PasswordProof::new(Some(tenant), serial, hash, Some(secret));
+        diagnostics.accept(Proof::Password(proof), self.auth.user(Some(tenant), serial))
     }
 
     /// Looks the code up, within the limits on failed logins. An enrolled device is limited by its secret instead, so that
@@ -315,7 +331,13 @@ impl EnrollmentLogin<'_> {
         result
     }
 
-    async fn check_secret(&self, tenant: &str, serial: &str, secret: &[u8]) -> Result<(), Refusal> {
+    /// Returns the hash that has matched.
+    async fn check_secret(
+        &self,
+        tenant: &str,
+        serial: &str,
+        secret: &[u8],
+    ) -> Result<Option<Arc<StoredHash>>, Refusal> {
         let logins = self.auth.verifier().logins();
         let source = self.credentials.source.map(|ip| (self.credentials.tenant, ip));
         let mut permit = self.chains.rates.scoped_permit(source, Some((Some(tenant), serial)), self.now);
@@ -327,14 +349,14 @@ impl EnrollmentLogin<'_> {
             address: self.credentials.source,
             is_final: true,
         };
-        let login = attempt.verify(self.auth, &logins, self.now.wall, &mut permit).await;
+        let (login, hash) = attempt.verify(self.auth, &logins, self.now.wall, &mut permit).await;
         if matches!(login, Login::Accepted(_) | Login::Busy) {
             permit.give_back();
         } else {
             permit.fail();
         }
         match login {
-            Login::Accepted(Some(_)) => Ok(()),
+            Login::Accepted(Some(_)) => Ok(hash),
             // A user without a tenant is a namesake in the node's password file.
             Login::Accepted(None) | Login::Refused(_) | Login::Unknown => {
                 Err(Refusal::wrong("this serial number has enrolled with another secret"))

@@ -1,52 +1,159 @@
-//! The part of the configuration that a connection's login rests on. A reload that withdraws it ends the connection.
+//! What a connection's login rests on. The connection ends once that login would fail; see [`super::open_logins`].
 
+use super::chain::User;
 use super::hash::StoredHash;
-use super::logins::Logins;
-use std::sync::Arc;
+use mast_base::sync::lock;
+use mast_config::Listener;
+use std::fmt;
+use std::sync::{Arc, Mutex, OnceLock};
+use zeroize::Zeroizing;
 
-/// The line of a password file that has accepted a login.
-#[derive(Debug)]
-pub struct FileLogin {
-    /// The tenant whose file applies, if it has one.
-    tenant: Option<Box<str>>,
-    user: Box<str>,
-    hash: Arc<StoredHash>,
+/// The longest password that the API accepts.
+const MAX_KEPT_PASSWORD_BYTES: usize = 1024;
+
+/// Why a login would now fail.
+pub type Withdrawal = &'static str;
+/// A credential that is erased when its connection ends.
+pub(super) type Secret = Zeroizing<Vec<u8>>;
+
+/// A password that has matched a hash.
+#[derive(Clone)]
+pub struct PasswordProof {
+    /// The tenant in which the user was looked up, such as the listener's.
+    pub(super) tenant: Option<Box<str>>,
+    /// The user name of the login, with any `tenant:` prefix.
+    pub(super) name: Box<str>,
+    /// The hash that it has matched.
+    pub(super) hash: Option<Arc<StoredHash>>,
+    /// Only the password can show that a hash with a new salt is still its own. SCRAM does not reveal it.
+    pub(super) password: Option<Secret>,
 }
 
-impl FileLogin {
-    /// The line for a CONNECT's user name on a listener of `listener_tenant`. `None` for a stored or unknown user.
-    pub fn find(logins: &Logins, listener_tenant: Option<&str>, name: &str) -> Option<FileLogin> {
-        let (tenant, user) = logins.resolve(listener_tenant, name);
-        let credential = logins.find(tenant, user);
-        if !credential.known || (credential.owner.is_some() && !logins.has_file_of(&credential)) {
-            return None;
-        }
-        let tenant = credential.owner.as_deref().or(tenant).map(Box::from);
-        Some(FileLogin { tenant, user: user.into(), hash: credential.hash? })
+impl PasswordProof {
+    pub(super) fn new(
+        tenant: Option<&str>,
+        name: &str,
+        hash: Option<Arc<StoredHash>>,
+        password: Option<&[u8]>,
+    ) -> PasswordProof {
+        let password = password.filter(|password| password.len() <= MAX_KEPT_PASSWORD_BYTES);
+        let password = password.map(|password| Zeroizing::new(password.to_vec()));
+        PasswordProof { tenant: tenant.map(Box::from), name: name.into(), hash, password }
     }
 
-    /// Why the files in `logins` no longer have this line. Passwords are not kept, so any new hash counts as a new password.
-    pub(super) fn withdrawal(&self, logins: Option<&Logins>) -> Option<&'static str> {
-        let file = logins.and_then(|logins| logins.file_for(self.tenant.as_deref()));
-        match file.and_then(|file| file.find(&self.user)) {
-            None => Some("the user is no longer in the password file"),
-            Some(hash) if Arc::ptr_eq(hash, &self.hash) || hash.to_string() == self.hash.to_string() => None,
-            Some(_) => Some("the user's password has changed in the password file"),
-        }
+    pub(super) fn has_matched(&self, hash: &Arc<StoredHash>) -> bool {
+        self.hash.as_ref().is_some_and(|own| Arc::ptr_eq(own, hash) || own.to_string() == hash.to_string())
+    }
+
+    pub(super) fn with_hash(&self, hash: Arc<StoredHash>) -> PasswordProof {
+        PasswordProof { hash: Some(hash), ..self.clone() }
     }
 }
 
-/// An anonymous login, or one by a password file.
-#[derive(Debug)]
+/// How a client has proved who it is.
+pub enum Proof {
+    Anonymous,
+    /// A stored user, or one in a password file.
+    Password(PasswordProof),
+}
+
+/// An accepted credential, and the user that it stood for.
+pub struct Evidence {
+    pub(super) proof: Proof,
+    pub(super) user: User,
+}
+
+impl Evidence {
+    pub fn anonymous() -> Arc<Evidence> {
+        Arc::new(Evidence { proof: Proof::Anonymous, user: User::default() })
+    }
+}
+
+impl fmt::Debug for Evidence {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("Evidence")
+    }
+}
+
+/// Where a client has logged in.
+pub struct LoginPlace {
+    /// The settings with which the listener was opened.
+    pub listener: Arc<Listener>,
+    /// As the authenticators saw it.
+    pub client_id: Box<str>,
+}
+
+/// The login of one connection, or of all anonymous connections of a listener.
 pub struct LoginBasis {
-    pub listener: Arc<str>,
-    /// `None` if the client is anonymous.
-    pub file_login: Option<FileLogin>,
+    pub(super) place: LoginPlace,
+    evidence: Mutex<Arc<Evidence>>,
+    withdrawal: OnceLock<Withdrawal>,
 }
 
 impl LoginBasis {
+    pub(super) const fn new(place: LoginPlace, evidence: Arc<Evidence>) -> LoginBasis {
+        LoginBasis { place, evidence: Mutex::new(evidence), withdrawal: OnceLock::new() }
+    }
+
+    pub(super) fn evidence(&self) -> Arc<Evidence> {
+        Arc::clone(&lock(&self.evidence))
+    }
+
     /// `None` if the client is anonymous.
-    pub fn user(&self) -> Option<&str> {
-        self.file_login.as_ref().map(|login| &*login.user)
+    pub fn user(&self) -> Option<String> {
+        Some(self.evidence().user.name.clone()).filter(|name| !name.is_empty())
+    }
+
+    /// Set once the connection has to end.
+    pub fn withdrawal(&self) -> Option<Withdrawal> {
+        self.withdrawal.get().copied()
+    }
+
+    /// Replaces the evidence after a re-authentication.
+    pub(super) fn renew(&self, evidence: Arc<Evidence>) {
+        let mut current = lock(&self.evidence);
+        // Anonymous clients share their basis.
+        if !matches!(current.proof, Proof::Anonymous) {
+            *current = evidence;
+        }
+    }
+
+    /// Records the outcome of checking `checked` again, unless the client has re-authenticated since.
+    pub(super) fn settle(&self, checked: &Arc<Evidence>, outcome: Result<Proof, Withdrawal>) {
+        let mut current = lock(&self.evidence);
+        if !Arc::ptr_eq(&current, checked) {
+            return;
+        }
+        match outcome {
+            Ok(proof) => *current = Arc::new(Evidence { proof, user: checked.user.clone() }),
+            Err(cause) => {
+                self.withdrawal.get_or_init(|| cause);
+            }
+        }
+    }
+
+    /// Whether a credential that stood for `former` still gives this client the same access.
+    pub(super) fn check_access(&self, former: &User, current: &User) -> Result<(), Withdrawal> {
+        let own_tenant = self.place.listener.tenant.as_deref();
+        let is_same_tenant =
+            former.tenant.as_deref().or(own_tenant) == current.tenant.as_deref().or(own_tenant);
+        let pattern = current.client_id.as_ref();
+        if former.name != current.name || !is_same_tenant {
+            Err("the credential now belongs to another user or tenant")
+        } else if pattern
+            .is_some_and(|pattern| !mast_core::authz::glob_matches(pattern, &self.place.client_id))
+        {
+            Err("the user may no longer have this client ID")
+        } else if former.claims != current.claims {
+            Err("the user's permissions, groups or attributes have changed")
+        } else {
+            Ok(())
+        }
+    }
+}
+
+impl fmt::Debug for LoginBasis {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("LoginBasis")
     }
 }

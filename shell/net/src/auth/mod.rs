@@ -25,6 +25,7 @@ mod key_fetch;
 pub mod login_basis;
 pub mod login_rate;
 pub mod logins;
+pub mod open_logins;
 pub mod password_file;
 pub mod permissions;
 pub mod refused;

@@ -1,13 +1,15 @@
 //! A bounded in-memory history of refused logins, for troubleshooting: the client, its address and each authenticator's
 //! reason. Repeats of the same login are counted in one entry. Passwords and tokens are never recorded.
 
+use super::chain::User;
+use super::login_basis::{Evidence, Proof};
 use mast_core::codec::Reason;
 use mast_core::tenant::limits::Row;
 use mast_obs::activity::Happening;
 use std::{
     collections::{HashMap, VecDeque},
     net::IpAddr,
-    sync::{Mutex, PoisonError},
+    sync::{Arc, Mutex, PoisonError},
 };
 
 use mast_core::time::Wall;
@@ -60,6 +62,8 @@ pub struct LoginDiagnostics {
     pub reasons: Vec<RefusalReason>,
     /// The client's tenant, if it could be determined.
     pub owner: Option<Owner>,
+    /// Set by the authenticator that has accepted the login.
+    pub evidence: Option<Arc<Evidence>>,
 }
 
 /// The tenant that a refused client belongs to.
@@ -71,6 +75,12 @@ pub enum Owner {
 }
 
 impl LoginDiagnostics {
+    /// Records what the login of `user` rests on, and returns that user.
+    pub fn accept(&mut self, proof: Proof, user: User) -> User {
+        self.evidence = Some(Arc::new(Evidence { proof, user: user.clone() }));
+        user
+    }
+
     /// Records that the check `by` did not accept the login, and why.
     pub fn record(&mut self, by: &'static str, why: &'static str) {
         self.reasons.push(RefusalReason { by, why });

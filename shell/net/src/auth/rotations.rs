@@ -67,12 +67,19 @@ impl Rotations {
         }
     }
 
-    /// The previous credential of the user whose current one is `current`.
-    fn previous(&self, current: &Credential, user: &str, now: Wall) -> Option<Credential> {
-        let tenant = current.owner.as_deref()?;
+    /// The previous hash of the user whose credential in `logins` is `current`, and when it stops working.
+    pub(super) fn previous(
+        &self,
+        logins: &Logins,
+        current: &Credential,
+        user: &str,
+        now: Wall,
+    ) -> Option<(Arc<StoredHash>, Wall)> {
+        // A password file replaces its tenant's stored users.
+        let tenant = current.owner.as_deref().filter(|_| !logins.has_file_of(current))?;
         let tenants = lock(&self.0);
         let rotation = tenants.get(tenant)?.users.get(user).filter(|rotation| now < rotation.until)?;
-        Some(Credential { hash: Some(Arc::clone(&rotation.previous)), ..current.clone() })
+        Some((Arc::clone(&rotation.previous), rotation.until))
     }
 
     fn record(&self, tenant: &str, user: &str, client_id: &str, login: LatestLogin) {
@@ -114,21 +121,19 @@ pub(super) struct PasswordLogin<'a> {
 }
 
 impl PasswordLogin<'_> {
-    /// Checks the password against the user's hash and, during a rotation, its previous one.
+    /// Checks the password against the user's hash and, during a rotation, its previous one. Also returns the hash that
+    /// was checked last.
     pub async fn verify(
         self,
         auth: &AuthState,
         logins: &Logins,
         now: Wall,
         permit: &mut Permit<'_>,
-    ) -> Login {
+    ) -> (Login, Option<Arc<StoredHash>>) {
         let PasswordLogin { tenant, user, password, client_id, address, is_final } = self;
         let verifier = auth.verifier();
         let current = if is_final { logins.find_final(tenant, user) } else { logins.find(tenant, user) };
-        // A password file replaces its tenant's stored users.
-        let previous =
-            auth.rotations().previous(&current, user, now).filter(|previous| !logins.has_file_of(previous));
-        let Some(previous) = previous else {
+        let Some((previous, _)) = auth.rotations().previous(logins, &current, user, now) else {
             let result = verifier.verify(current.clone(), tenant, user, password, || permit.take()).await;
             if let Login::Accepted(Some(tenant)) = &result
                 && let Some(hash) = &current.hash
@@ -137,14 +142,16 @@ impl PasswordLogin<'_> {
             {
                 verifier.report_weak_login(&WeakLogin { tenant, user, password, hash });
             }
-            return result;
+            return (result, current.hash);
         };
+        let previous = Credential { hash: Some(previous), ..current.clone() };
         // Failures are not cached, so a fleet with the previous password would otherwise need a hash for each login.
         let is_known = verifier.has_accepted(&previous, user, password);
-        let mut result = Login::Unknown;
+        let (mut result, mut hash) = (Login::Unknown, None);
         for (credential, used_previous) in
             [(current, false), (previous, true)].into_iter().skip(is_known.into())
         {
+            hash.clone_from(&credential.hash);
             result = verifier.verify(credential, tenant, user, password, || permit.take()).await;
             if let Login::Accepted(Some(owner)) = &result {
                 auth.rotations().record(
@@ -158,6 +165,6 @@ impl PasswordLogin<'_> {
                 break;
             }
         }
-        result
+        (result, hash)
     }
 }

@@ -1,6 +1,7 @@
 //! SCRAM-SHA-256 (RFC 7677) as an MQTT 5 authentication method, without channel binding.
 
 use super::hash::{HashProblem, StoredHash};
+use super::login_basis::PasswordProof;
 use super::logins::Logins;
 use aws_lc_rs::{digest, hmac, pbkdf2, rand};
 use base64::Engine;
@@ -154,6 +155,8 @@ pub struct Exchange {
     pub user: String,
     /// The tenant of the user's password file.
     pub tenant: Option<Arc<str>>,
+    /// The tenant of the listener.
+    listener_tenant: Option<Box<str>>,
     /// The verifier, if the user has one.
     hash: Option<Arc<StoredHash>>,
 }
@@ -164,6 +167,7 @@ impl Exchange {
         let text = std::str::from_utf8(first).ok().filter(|text| text.len() <= MAX_MESSAGE_BYTES)?;
         let [_, "", name, ..] = Vec::from_iter(text.split(','))[..] else { return None };
         let login = name.strip_prefix("n=")?.replace("=2C", ",").replace("=3D", "=");
+        let listener_tenant = tenant.map(Box::from);
         let (tenant, user) = logins.resolve(tenant, &login);
         let credential = logins.find(tenant, user);
         let hash = credential.hash.filter(|hash| credential.known && hash.is_scram());
@@ -178,7 +182,21 @@ impl Exchange {
         let mut session = SASLServer::<Proven>::new(config).start_suggested(SCRAM_SHA256.mechanism).ok()?;
         let mut challenge = Vec::new();
         session.step(Some(first), &mut challenge).ok()?;
-        Some((Exchange { session, user: user.to_owned(), login, tenant: credential.owner, hash }, challenge))
+        Some((
+            Exchange {
+                session,
+                user: user.to_owned(),
+                login,
+                tenant: credential.owner,
+                listener_tenant,
+                hash,
+            },
+            challenge,
+        ))
+    }
+
+    pub(super) fn into_proof(self) -> PasswordProof {
+        PasswordProof::new(self.listener_tenant.as_deref(), &self.login, self.hash, None)
     }
 
     pub const fn has_verifier(&self) -> bool {

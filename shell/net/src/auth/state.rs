@@ -7,7 +7,6 @@ use mast_base::ticks::until_tick;
 use mast_obs::activity::ActivityLog;
 use std::{
     collections::BTreeMap,
-    sync::atomic::{AtomicU64, Ordering},
     sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, RwLock, RwLockReadGuard},
 };
 
@@ -31,8 +30,8 @@ use super::hash_pool::HashPool;
 use super::http::{HttpAuthError, HttpAuthenticator, HttpCounts};
 use super::jwt::{JwtVerifier, Token};
 use super::jwt_keys::JwtKeysError;
-use super::login_basis::LoginBasis;
 use super::logins::Logins;
+use super::open_logins::{LoginRules, OpenLogins};
 use super::password_file::{PasswordFile, PasswordFileError};
 use super::permissions::Permissions;
 use super::refused::RefusedLogins;
@@ -95,8 +94,7 @@ pub struct AuthState {
     /// The users of the listeners that have their own password file.
     listener_logins: ArcSwap<BTreeMap<String, Arc<Logins>>>,
     anonymous: RwLock<AnonymousAccess>,
-    /// The number of completed calls of [`AuthState::replace`], and of first users that ended anonymous access.
-    reloads: AtomicU64,
+    open_logins: OpenLogins,
     /// Whether the node or a tenant has a password file. The lock orders updates of `passwords`.
     has_files: Mutex<bool>,
     stored: Arc<StoredUsers>,
@@ -139,6 +137,7 @@ pub struct Checked {
     passwords: Option<Logins>,
     listener_logins: BTreeMap<String, Arc<Logins>>,
     anonymous: AnonymousAccess,
+    login_rules: LoginRules,
     tokens: Option<JwtVerifier>,
     http: Option<HttpAuthenticator>,
     database: Option<Database>,
@@ -184,6 +183,7 @@ impl Checked {
             passwords,
             listener_logins,
             anonymous: AnonymousAccess::new(config),
+            login_rules: LoginRules::of(config),
             tokens,
             http: HttpAuthenticator::new(&config.http_auth)?,
             database: Database::of_node(config),
@@ -263,7 +263,7 @@ impl AuthState {
             verifier: Arc::new(PasswordVerifier::with_pool(Logins::default(), checked.limits, hash_pool)?),
             listener_logins: ArcSwap::from_pointee(checked.listener_logins),
             anonymous: RwLock::new(checked.anonymous),
-            reloads: AtomicU64::new(0),
+            open_logins: OpenLogins::new(checked.login_rules),
             has_files: Mutex::default(),
             stored: Arc::default(),
             bound_ids: BoundIds::default(),
@@ -339,34 +339,24 @@ impl AuthState {
         self.bans.replace(BanSource::Configuration, checked.bans);
         self.permissions.store(Arc::new(checked.permissions));
         self.configured_logins.store(Arc::new(checked.configured_logins));
-        self.reloads.fetch_add(1, Ordering::Release);
+        self.open_logins.set_rules(checked.login_rules);
         Ok(())
     }
 
-    /// Increases after each reload, and when a first user ends anonymous access. Only then can [`AuthState::withdrawal`] change.
-    pub fn reloads(&self) -> u64 {
-        self.reloads.load(Ordering::Acquire)
-    }
-
-    /// Why the active configuration would no longer accept a login.
-    pub fn withdrawal(&self, basis: &LoginBasis) -> Option<&'static str> {
-        match &basis.file_login {
-            Some(login) => login.withdrawal(self.logins_at(&basis.listener).as_deref()),
-            None => self.anonymous().refusal(&basis.listener),
-        }
+    pub const fn open_logins(&self) -> &OpenLogins {
+        &self.open_logins
     }
 
     pub fn anonymous(&self) -> RwLockReadGuard<'_, AnonymousAccess> {
         self.anonymous.read().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Adds where stored users exist or have existed. Returns whether that withdraws anonymous logins.
-    pub fn add_user_history(&self, users: UserHistory) -> bool {
+    /// Adds where stored users exist or have existed. That can withdraw anonymous logins.
+    pub fn add_user_history(&self, users: UserHistory) {
         let has_ended = self.anonymous.write().unwrap_or_else(PoisonError::into_inner).add_users(users);
         if has_ended {
-            self.reloads.fetch_add(1, Ordering::Release);
+            self.open_logins.check_again();
         }
-        has_ended
     }
 
     /// The password verifier; `None` if there are no node or tenant password files and no stored users.
@@ -496,6 +486,7 @@ impl AuthState {
     /// Sets authenticator chains by listener name. They override the chains in the configuration.
     pub fn set_chains(&self, chains: BTreeMap<String, Vec<Authenticator>>) {
         self.from_admin.chains.store(Arc::new(chains));
+        self.open_logins.check_again();
     }
 
     /// The listener's current chain: the authenticators selected for it that are available, in order.
@@ -525,11 +516,15 @@ impl AuthState {
 
     /// Whether tenants' own authenticators of this kind apply on a listener. Its own password file excludes them.
     pub fn is_open_to_tenants(&self, listener: &Listener, kind: Authenticator) -> bool {
-        listener.password_file.is_none()
-            && match self.from_admin.chains.load().get(&listener.name) {
-                Some(chain) => chain.contains(&kind),
-                None => listener.automatic || listener.authenticators.contains(&kind),
-            }
+        listener.password_file.is_none() && self.is_selected(listener, kind)
+    }
+
+    /// Whether a listener's chain has this kind, even if no such authenticator is set up.
+    pub(super) fn is_selected(&self, listener: &Listener, kind: Authenticator) -> bool {
+        match self.from_admin.chains.load().get(&listener.name) {
+            Some(chain) => chain.contains(&kind),
+            None => listener.automatic || listener.authenticators.contains(&kind),
+        }
     }
 
     /// Counters of HTTP authentication results.

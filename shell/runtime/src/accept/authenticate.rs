@@ -16,7 +16,7 @@ use mast_core::tenant::registry::Registry;
 use mast_core::time::{Now, Wall};
 use mast_net::auth::certificate::{self, CertificateNames};
 use mast_net::auth::enrollment;
-use mast_net::auth::login_basis::FileLogin;
+use mast_net::auth::login_basis::{Evidence, LoginBasis};
 use mast_net::auth::refused::RefusalReason;
 use mast_net::auth::scram::{self, Exchange};
 use mast_net::auth::tenant_identity::TlsPeer;
@@ -50,8 +50,8 @@ pub struct ClientCertificate {
 pub(crate) struct LoginState {
     /// The SCRAM exchange in progress.
     exchange: Option<Box<Exchange>>,
-    /// Set if a password file has accepted the client.
-    pub file_login: Option<FileLogin>,
+    /// What the accepted login rests on, and its client ID.
+    pub accepted: Option<(Arc<Evidence>, Box<str>)>,
     /// The peer is in `auth.trusted_proxies`.
     pub is_from_http_proxy: bool,
     /// A web page has opened the WebSocket, and its origin is neither local nor in the listener's `origins`.
@@ -64,7 +64,7 @@ impl LoginState {
     pub const fn new(port: u16) -> LoginState {
         LoginState {
             exchange: None,
-            file_login: None,
+            accepted: None,
             is_from_http_proxy: false,
             is_from_foreign_page: false,
             port,
@@ -167,7 +167,7 @@ impl Authenticator {
         ip: Option<IpAddr>,
         now: Now,
     ) -> AuthOutcome {
-        let LoginState { exchange, file_login, is_from_http_proxy, is_from_foreign_page, port } = state;
+        let LoginState { exchange, accepted, is_from_http_proxy, is_from_foreign_page, port } = state;
         let origin = Origin { listener, tls, is_from_http_proxy: *is_from_http_proxy };
         let (mut diagnostics, chain) = (LoginDiagnostics::default(), self.state.chain(listener));
         let (client_id, user, mut response) = match credential_check {
@@ -181,17 +181,9 @@ impl Authenticator {
                 let login: Option<Box<str>> =
                     exchange.as_ref().map(|exchange| exchange.login.as_str().into());
                 let logins = self.state.logins_at(&listener.name).filter(|_| chain.contains(&Link::Password));
-                let step = ScramStep {
-                    logins: logins.clone(),
-                    tenant: listener.tenant.as_deref(),
-                    client_id: &client_id,
-                    data,
-                    ip,
-                };
+                let step =
+                    ScramStep { logins, tenant: listener.tenant.as_deref(), client_id: &client_id, data, ip };
                 let response = self.scram_step(step, exchange, now, &mut diagnostics);
-                if let (AuthOutcome::Accept { .. }, Some(logins), Some(name)) = (&response, &logins, &login) {
-                    *file_login = FileLogin::find(logins, listener.tenant.as_deref(), name);
-                }
                 (client_id, login, response)
             }
             CredentialCheck::Password { client_id, username, password, version, clean_start } => {
@@ -215,7 +207,7 @@ impl Authenticator {
                     },
                 };
                 let certified = || certificate_user(config, &chain, certificate, tls);
-                let response = self.login(given, origin, certified, now, &mut diagnostics, file_login).await;
+                let response = self.login(given, origin, certified, now, &mut diagnostics).await;
                 if let Some(why) = login_needed
                     && let Some(last) = diagnostics.reasons.last_mut().filter(|last| last.by == "anonymous")
                 {
@@ -251,6 +243,8 @@ impl Authenticator {
                 diagnostics.owner,
                 now,
             );
+        } else {
+            *accepted = diagnostics.evidence.map(|evidence| (evidence, client_id));
         }
         response
     }
@@ -344,7 +338,6 @@ impl Authenticator {
         certified: impl FnOnce() -> Result<Option<User>, Denial>,
         now: Now,
         diagnostics: &mut LoginDiagnostics,
-        file_login: &mut Option<FileLogin>,
     ) -> AuthOutcome {
         let (client_id, ip) = (given.circumstances.client_id, given.source);
         // Check bans first, so that a banned client costs no password hash. The claimed user name counts only if every
@@ -371,7 +364,7 @@ impl Authenticator {
             }
         };
         let given = Credentials { certificate: certified.as_ref(), ..given };
-        match self.decide(given, origin, now, diagnostics, file_login).await {
+        match self.decide(given, origin, now, diagnostics).await {
             Ok(Name::Anonymous) => self.identify(given.tenant, None, client_id, ip, now, diagnostics),
             Ok(Name::User(user)) => self.identify(given.tenant, Some(user), client_id, ip, now, diagnostics),
             Err(denial) => refuse(reason(denial)),
@@ -422,8 +415,26 @@ impl Authenticator {
     pub async fn reauthenticate(
         &self,
         tenant: Option<TenantId>,
+        basis: Option<Arc<LoginBasis>>,
         credential_check: CredentialCheck,
         now: Now,
+    ) -> AuthOutcome {
+        let mut diagnostics = LoginDiagnostics::default();
+        let response = self.renew(tenant, credential_check, now, &mut diagnostics).await;
+        if let (AuthOutcome::Accept { .. }, Some(basis), Some(evidence)) =
+            (&response, basis, diagnostics.evidence)
+        {
+            self.state.open_logins().renew(&basis, evidence);
+        }
+        response
+    }
+
+    async fn renew(
+        &self,
+        tenant: Option<TenantId>,
+        credential_check: CredentialCheck,
+        now: Now,
+        diagnostics: &mut LoginDiagnostics,
     ) -> AuthOutcome {
         let registry = self.registry.load_full();
         let tenant = tenant.and_then(|id| registry.name(id));
@@ -431,13 +442,12 @@ impl Authenticator {
             return refuse(Reason::BAD_AUTHENTICATION_METHOD);
         };
         if &*method == scram::METHOD {
-            return self.renew_scram(tenant, client_id, data, now);
+            return self.renew_scram(tenant, client_id, data, now, diagnostics);
         }
         if &*method != JWT {
             return refuse(Reason::BAD_AUTHENTICATION_METHOD);
         }
         // An invalid token closes the connection, so no rate limit is needed here.
-        let diagnostics = &mut LoginDiagnostics::default();
         match self.verify_token(true, data.as_deref().unwrap_or_default(), None, now, diagnostics).await {
             Some(Ok(user)) => self.identify(tenant, Some(user), &client_id, None, now, diagnostics),
             // A DISCONNECT cannot carry 0x88.

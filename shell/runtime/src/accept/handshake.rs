@@ -9,6 +9,7 @@ use crate::accept::failures::Failure;
 use crate::accept::handover::Handover;
 use crate::accept::socket::NewSocket;
 use crate::accept::{Accepted, Acceptor, ActiveConfig};
+use arc_swap::ArcSwapOption;
 use futures_util::future::poll_immediate;
 use mast_config::{Config, Listener};
 use mast_core::codec::{Reason, Violation};
@@ -16,7 +17,7 @@ use mast_core::conn::handshake::{Admission, AuthOutcome, CredentialCheck, Handsh
 use mast_core::rng::Rng;
 use mast_core::tenant::memory::OVER_SHARE;
 use mast_mailbox::{Arrival, FinalCheck, Permit};
-use mast_net::auth::login_basis::LoginBasis;
+use mast_net::auth::login_basis::{Evidence, LoginBasis, LoginPlace};
 use mast_net::auth::services::{ServiceConnection, ServiceLogin};
 use mast_net::auth::tenant_identity::TlsPeer;
 use mast_net::listen::admission::Admitted;
@@ -47,7 +48,7 @@ pub struct Handshaker {
     pub(super) opened: Arc<Listener>,
     pub(super) tls: Option<Arc<TlsListener>>,
     /// Shared by all its anonymous connections.
-    pub(super) anonymous: Arc<LoginBasis>,
+    pub(super) anonymous: ArcSwapOption<LoginBasis>,
 }
 
 /// A connection whose handshake is in progress.
@@ -388,13 +389,26 @@ impl Handshaker {
         Ok(())
     }
 
+    fn track(&self, evidence: Arc<Evidence>, client_id: Box<str>) -> Arc<LoginBasis> {
+        let place = LoginPlace { listener: Arc::clone(&self.opened), client_id };
+        self.acceptor.authenticator.state.open_logins().track(place, evidence)
+    }
+
+    /// A withdrawal is final, so a listener that allows anonymous clients again needs a new basis.
+    fn anonymous_basis(&self) -> Arc<LoginBasis> {
+        self.anonymous.load_full().filter(|basis| basis.withdrawal().is_none()).unwrap_or_else(|| {
+            let basis = self.track(Evidence::anonymous(), Box::default());
+            self.anonymous.store(Some(Arc::clone(&basis)));
+            basis
+        })
+    }
+
     fn hand_over(&self, pending: PendingConnection, admission: Box<Admission>) -> Result<(), HandshakeError> {
         let PendingConnection { socket, transport, peer, admitted, active, presented, login, .. } = pending;
         let login_basis = if admission.identity.principal.is_none() {
-            Some(Arc::clone(&self.anonymous))
+            Some(self.anonymous_basis())
         } else {
-            let listener = Arc::clone(&self.name);
-            login.file_login.map(|line| Arc::new(LoginBasis { listener, file_login: Some(line) }))
+            login.accepted.map(|(evidence, client_id)| self.track(evidence, client_id))
         };
         let client = ClientText::new(&admission.client_id, active.config.limits.max_log_text);
         let peer = format!("{peer} ({client})");

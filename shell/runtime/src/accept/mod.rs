@@ -17,13 +17,12 @@ mod tenant_login;
 use crate::accept::authenticate::Authenticator;
 use crate::accept::failures::Failures;
 use crate::accept::handshake::Handshaker;
-use arc_swap::ArcSwap;
+use arc_swap::{ArcSwap, ArcSwapOption};
 use mast_base::clock::Clock;
 use mast_base::task;
 use mast_config::{Config, Endpoint, Listener};
 use mast_core::conn::handshake::HandshakeConfig;
 use mast_mailbox::Mailbox;
-use mast_net::auth::login_basis::LoginBasis;
 use mast_net::listen::OpenListener;
 use mast_net::listen::admission::{Admission, Refusal};
 use mast_net::listen::bind::{self, Bound};
@@ -93,7 +92,6 @@ impl Acceptor {
             task::spawn(Arc::clone(tls).watch());
         }
         let name: Arc<str> = Arc::from(settings.name.as_str());
-        let anonymous = Arc::new(LoginBasis { listener: Arc::clone(&name), file_login: None });
         let shards = self.shards.iter().map(handover::Handover::new).collect();
         let handshaker = Arc::new(Handshaker {
             acceptor: Arc::clone(self),
@@ -101,7 +99,7 @@ impl Acceptor {
             shards,
             opened: Arc::new(settings),
             tls,
-            anonymous,
+            anonymous: ArcSwapOption::empty(),
         });
         let mut loops = Vec::new();
         match sockets {

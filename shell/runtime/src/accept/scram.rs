@@ -83,6 +83,7 @@ impl Authenticator {
         client_id: Box<str>,
         data: Option<Bytes>,
         now: Now,
+        diagnostics: &mut LoginDiagnostics,
     ) -> AuthOutcome {
         let mut renewals = self.renewals.0.lock().unwrap_or_else(PoisonError::into_inner);
         if renewals.len() == renewals.capacity() {
@@ -97,7 +98,7 @@ impl Authenticator {
             .map(|(exchange, _)| exchange);
         let logins = self.state.passwords().map(|verifier| verifier.logins());
         let step = ScramStep { logins, tenant, client_id: &key.1, data, ip: None };
-        let response = self.scram_step(step, &mut exchange, now, &mut LoginDiagnostics::default());
+        let response = self.scram_step(step, &mut exchange, now, diagnostics);
         renewals
             .extend(exchange.map(|exchange| (key, (exchange, now.mono.after_millis(RENEWAL_TIMEOUT_MS)))));
         response

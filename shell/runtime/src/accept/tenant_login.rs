@@ -6,7 +6,6 @@ use mast_core::codec::Reason;
 use mast_core::conn::handshake::AuthOutcome;
 use mast_core::time::Now;
 use mast_net::auth::http::tenant::TenantHttp;
-use mast_net::auth::login_basis::FileLogin;
 use mast_net::auth::tenant_identity::TlsPeer;
 use mast_net::auth::{ConnectionDetails, Credentials, Denial, Identity, LoginDiagnostics, User};
 use std::net::IpAddr;
@@ -41,7 +40,6 @@ impl Authenticator {
         origin: Origin<'_>,
         now: Now,
         diagnostics: &mut LoginDiagnostics,
-        file_login: &mut Option<FileLogin>,
     ) -> Result<Identity, Denial> {
         if origin.host_tenant().zip(given.tenant).is_some_and(|(host, fixed)| host != fixed) {
             diagnostics.record("host", "the host name belongs to another tenant than the listener");
@@ -100,7 +98,7 @@ impl Authenticator {
         }
         let qualified = self.qualified_user(given, origin);
         let given = Credentials { user: qualified.as_deref().or(given.user), ..given };
-        self.chains.decide(&self.state, given, now, diagnostics, file_login).await
+        self.chains.decide(&self.state, given, now, diagnostics).await
     }
 
     /// Whether the login's password should have been a token of a tenant's issuer. Such a client is not anonymous.

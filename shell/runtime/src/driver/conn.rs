@@ -74,7 +74,7 @@ pub(super) struct ConnIo {
     pub tenant: TenantId,
     pub version: mast_core::codec::Version,
     pub certificate: Option<Box<TrackedCertificate>>,
-    /// Set if a reload can withdraw its login.
+    /// `None` for the broker's own clients.
     pub login_basis: Option<Arc<LoginBasis>>,
     _permit: Option<Permit>,
 }

@@ -134,7 +134,8 @@ impl Driver {
             Effect::Read { op, read } => self.read(op, read),
             Effect::Auth { op, conn, credential_check } => {
                 let tenant = self.slot(conn).map(|io| io.tenant);
-                self.setup.logins.reauthenticate(op, tenant, credential_check);
+                let basis = self.slot(conn).and_then(|io| io.login_basis.clone());
+                self.setup.logins.reauthenticate(op, tenant, basis, credential_check);
             }
             Effect::Authorize { op, conn, request } => {
                 let tenant = self.slot(conn).map(|io| io.tenant);

@@ -117,8 +117,6 @@ pub(crate) struct Driver {
     setup: Arc<ShardSetup>,
     /// Executing an effect gave the shard another input, so it must be polled again.
     poll_again: bool,
-    /// The number of reloads that the connections' logins have been checked against.
-    checked_reloads: u64,
     /// The number of searches for banned clients that the waiting CONNECTs have been checked against.
     checked_evictions: u64,
     /// Reports the end of a drain.

@@ -1,4 +1,4 @@
-//! Closes a connection when its client certificate is revoked, a reload withdraws its login, or it is banned before its CONNACK.
+//! Closes a connection when its client certificate is revoked, its login is withdrawn, or it is banned before its CONNACK.
 
 use super::Driver;
 use super::conn::Closing;
@@ -13,7 +13,7 @@ use std::task::Waker;
 
 /// The tokens of admin requests start at 1, so the response to this one is discarded.
 const NO_RESPONSE: u64 = 0;
-/// A shard names at most this many of the clients that one reload disconnects.
+/// A shard names at most this many of the clients that it disconnects at once.
 const MAX_LOGGED_WITHDRAWALS: usize = 100;
 
 impl Driver {
@@ -32,7 +32,7 @@ impl Driver {
         self.close_as_unauthorized(id);
     }
 
-    /// Whether a reload has withdrawn a login on its way to the shard. Logs the cause.
+    /// Whether a login was withdrawn on its way to the shard. Logs the cause.
     pub(super) fn is_withdrawn(&self, basis: &LoginBasis, peer: &str) -> bool {
         let Some(cause) = self.setup.logins.withdrawal(basis) else {
             return false;
@@ -43,19 +43,13 @@ impl Driver {
         true
     }
 
-    /// Closes the connections whose login a reload has withdrawn. It does nothing unless there was one since the last call.
     pub(super) fn close_withdrawn_logins(&mut self) {
-        let logins = &self.setup.logins;
-        let reloads = logins.reloads();
-        if std::mem::replace(&mut self.checked_reloads, reloads) == reloads {
-            return;
-        }
         let mut withdrawn = Vec::new();
         for (idx, slot) in (0..).zip(&self.slots) {
             if let Some(io) = &slot.io
                 && io.closing == Closing::No
                 && let Some(basis) = &io.login_basis
-                && let Some(cause) = logins.withdrawal(basis)
+                && let Some(cause) = basis.withdrawal()
             {
                 if withdrawn.len() < MAX_LOGGED_WITHDRAWALS {
                     let peer = &io.peer;
@@ -66,7 +60,7 @@ impl Driver {
         }
         if withdrawn.len() > MAX_LOGGED_WITHDRAWALS {
             let count = withdrawn.len() - MAX_LOGGED_WITHDRAWALS;
-            mast_base::warn!(count, "disconnected further clients whose login the reload has withdrawn");
+            mast_base::warn!(count, "disconnected further clients whose login was withdrawn");
         }
         for id in withdrawn {
             self.close_as_unauthorized(id);

@@ -51,7 +51,13 @@ pub type RateLimitedLog = Box<dyn Fn(&'static str, &dyn Fn()) + Send + Sync>;
 /// Authentication services for connections whose tenant is known.
 pub trait TenantLogins: Send + Sync {
     /// Starts a re-authentication. The response arrives in the shard's mailbox.
-    fn reauthenticate(&self, op: OpId, tenant: Option<TenantId>, credential_check: CredentialCheck);
+    fn reauthenticate(
+        &self,
+        op: OpId,
+        tenant: Option<TenantId>,
+        basis: Option<Arc<LoginBasis>>,
+        credential_check: CredentialCheck,
+    );
     /// Asks the tenant's authorization service. Unless the decision arrives in the shard's mailbox in time, it has failed.
     fn authorize(
         &self,
@@ -72,13 +78,11 @@ pub trait TenantLogins: Send + Sync {
     fn is_listed(&self, identity: &mast_core::identity::Identity) -> bool;
     /// Looks up the user whose session another user's CONNECT would take over.
     fn owner_status(&self, check: &OwnerCheck) -> OwnerStatus;
-    /// The number of reloads so far. Each is followed by [`ShardMessage::Reconfigure`].
-    fn reloads(&self) -> u64;
     /// The number of searches for banned clients so far. Each sends requests to the shard.
     fn evictions(&self) -> u64;
     /// Whether a client has been banned since its login.
     fn is_banned(&self, applicant: &mast_core::conn::applicant::Applicant<'_>) -> bool;
-    /// Why the configuration would no longer accept a login.
+    /// Why a login would now fail.
     fn withdrawal(&self, basis: &LoginBasis) -> Option<&'static str>;
 }
 
@@ -224,7 +228,6 @@ async fn run_shard(
         store,
         setup: Arc::clone(&setup),
         poll_again: false,
-        checked_reloads: 0,
         checked_evictions: 0,
         drained: Some(drained_tx),
     };
@@ -481,8 +484,8 @@ fn handle_message(driver: &mut Driver, now: Now, node_message: ShardMessage) -> 
         ShardMessage::Reconfigure(config) => {
             driver.rounds.set_tenants(&config.tenancy.registry);
             driver.feed_batched(now, Input::Reconfigure(config));
-            driver.close_withdrawn_logins();
         }
+        ShardMessage::LoginsWithdrawn => driver.close_withdrawn_logins(),
         ShardMessage::AdminRequest(token, request) => {
             driver.refuse_banned_applicants(now);
             driver.feed_batched(now, Input::AdminRequest { token, request });

@@ -209,7 +209,7 @@ pub enum UserCommand {
         /// User names.
         #[arg(required = true)]
         names: Vec<String>,
-        /// Also disconnect their clients.
+        /// Has no effect: their clients are always disconnected.
         #[arg(long)]
         disconnect: bool,
     },
@@ -218,7 +218,7 @@ pub enum UserCommand {
         /// User names.
         #[arg(required = true)]
         names: Vec<String>,
-        /// Also disconnect their clients.
+        /// Has no effect: their clients are always disconnected.
         #[arg(long)]
         disconnect: bool,
     },

@@ -1,16 +1,14 @@
-//! The sessions of users. A connection outlives its user's password, so the commands that end logins say what remains.
+//! `mast session disconnect --user`.
 
 use super::http::escape;
 use super::report::counted;
-use super::{Failure, Job, confirm};
+use super::{Failure, Job};
 use mast_api::sessions::SessionView;
 use std::collections::BTreeSet;
-use std::io::IsTerminal;
 
 pub(super) struct UserSessions {
     path: String,
     connected: Vec<String>,
-    offline: usize,
 }
 
 impl UserSessions {
@@ -23,7 +21,7 @@ impl UserSessions {
         sessions.retain(|session| session.user.as_deref().is_some_and(|user| users.contains(user)));
         let connected = sessions.iter().filter(|session| session.connected);
         let connected = Vec::from_iter(connected.map(|session| session.client.clone()));
-        Ok(UserSessions { path, offline: sessions.len() - connected.len(), connected })
+        Ok(UserSessions { path, connected })
     }
 
     /// Returns how many clients it has disconnected.
@@ -44,26 +42,5 @@ impl UserSessions {
         }
         job.report(format!("disconnected {}", counted(count, "client")));
         Ok(count)
-    }
-
-    /// Says what remains of users that can no longer log in. In a terminal, it offers to disconnect their clients.
-    pub fn offer_to_disconnect(&self, job: &Job) -> Result<(), Failure> {
-        if self.offline > 0 {
-            job.report(format!(
-                "kept {}; `mast session delete` removes one",
-                counted(self.offline, "offline session")
-            ));
-        }
-        if self.connected.is_empty() {
-            return Ok(());
-        }
-        job.report(format!(
-            "{} still connected, and can publish and receive; use --disconnect, or `mast session disconnect --user NAME`",
-            if self.connected.len() == 1 { "1 client is".to_owned() } else { format!("{} clients are", self.connected.len()) }
-        ));
-        if std::io::stdin().is_terminal() && confirm("Disconnect now?").is_ok() {
-            self.disconnect(job)?;
-        }
-        Ok(())
     }
 }

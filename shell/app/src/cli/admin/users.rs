@@ -4,7 +4,6 @@ use super::args::{UserArgs, UserCommand, UserFields};
 use super::devices::get;
 use super::http::escape;
 use super::report::counted;
-use super::user_sessions::UserSessions;
 use super::{Failure, Job, read_password};
 use super::{given, parse, print, progress, show};
 use mast_api::configured::FileUser;
@@ -128,26 +127,10 @@ fn warn_about_file_users(job: &Job, base: &str, names: &[String]) {
     }
 }
 
-/// Disables or deletes users, and deals with their connected clients.
-fn lock_out(
-    job: &Job,
-    base: &str,
-    action: UserAction,
-    names: &[String],
-    disconnect: bool,
-) -> Result<(), Failure> {
+/// Disables or deletes users. The broker disconnects their clients.
+fn lock_out(job: &Job, base: &str, action: UserAction, names: &[String]) -> Result<(), Failure> {
     warn_about_file_users(job, base, names);
     change_all(job, base, action, names)?;
-    if disconnect {
-        UserSessions::find(job, base, names)?.disconnect(job)?;
-    } else if !job.json {
-        match UserSessions::find(job, base, names) {
-            Ok(sessions) => sessions.offer_to_disconnect(job)?,
-            Err(failure) => job.report(format!(
-                "connected clients stay connected, and could not be counted: {}",
-                failure.message
-            )),
-        }
     }
     Ok(())
 }
@@ -215,7 +198,7 @@ pub fn user(args: UserArgs) -> Result<(), Failure> {
         }
         UserCommand::Rotate { name, finish: true, .. } => job.remove(
             &format!("{}/rotation", at(&name)),
-            format!("the old password of {name} no longer works; connected clients stay connected"),
+            format!("the old password of {name} no longer works; the clients that used it are disconnected"),
         ),
         UserCommand::Rotate { name, expires_in, extend, .. } => {
             let password = if extend { None } else { Some(read_password()?) };
@@ -265,16 +248,13 @@ pub fn user(args: UserArgs) -> Result<(), Failure> {
                 change.attributes = Some(attributes);
                 job.client.revision = Some(revision);
             }
-            let sentence =
-                format!("updated the user {name}; a connected client is affected at its next login");
+            let sentence = format!(
+                "updated the user {name}; a client whose password or permissions have changed is disconnected"
+            );
             job.change("PATCH", &at(&name), &given(&change), sentence)
         }
         UserCommand::Enable { names } => change_all(&job, &base, UserAction::Enable, &names),
-        UserCommand::Disable { names, disconnect } => {
-            lock_out(&job, &base, UserAction::Disable, &names, disconnect)
-        }
-        UserCommand::Delete { names, disconnect } => {
-            lock_out(&job, &base, UserAction::Delete, &names, disconnect)
-        }
+        UserCommand::Disable { names, disconnect: _ } => lock_out(&job, &base, UserAction::Disable, &names),
+        UserCommand::Delete { names, disconnect: _ } => lock_out(&job, &base, UserAction::Delete, &names),
     }
 }

@@ -1,0 +1,79 @@
+//! The logins of open connections. Each is checked again when something that it may rest on changes, and is withdrawn if it
+//! would now fail or give other access. The shards then close its connection.
+
+mod recheck;
+mod standing;
+mod watcher;
+
+pub use watcher::watch;
+
+use super::login_basis::{Evidence, LoginBasis, LoginPlace, Withdrawal};
+use arc_swap::ArcSwap;
+use mast_base::sync::lock;
+use mast_config::{Config, Listener};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, Weak};
+
+/// The settings of the configuration file that open connections are checked against.
+pub(super) struct LoginRules {
+    listeners: Vec<Listener>,
+}
+
+impl LoginRules {
+    pub(super) fn of(config: &Config) -> LoginRules {
+        LoginRules { listeners: config.listeners.clone() }
+    }
+}
+
+/// Connects logins, changes and the shards with [`watch`].
+pub struct OpenLogins {
+    rules: ArcSwap<LoginRules>,
+    /// The logins since the watcher's last round.
+    new: Mutex<Vec<Weak<LoginBasis>>>,
+    /// Likewise, those that have re-authenticated.
+    renewed: Mutex<Vec<Weak<LoginBasis>>>,
+    has_changes: AtomicBool,
+    /// Whether a login was withdrawn since the shards were last notified.
+    has_withdrawals: AtomicBool,
+}
+
+impl OpenLogins {
+    pub(super) fn new(rules: LoginRules) -> OpenLogins {
+        OpenLogins {
+            rules: ArcSwap::from_pointee(rules),
+            new: Mutex::default(),
+            renewed: Mutex::default(),
+            has_changes: AtomicBool::new(false),
+            has_withdrawals: AtomicBool::new(false),
+        }
+    }
+
+    pub(super) fn set_rules(&self, rules: LoginRules) {
+        self.rules.store(Arc::new(rules));
+        self.check_again();
+    }
+
+    /// Watches a login until the result is dropped.
+    pub fn track(&self, place: LoginPlace, evidence: Arc<Evidence>) -> Arc<LoginBasis> {
+        let basis = Arc::new(LoginBasis::new(place, evidence));
+        lock(&self.new).push(Arc::downgrade(&basis));
+        basis
+    }
+
+    /// From now on, the connection rests on the credential with which it has re-authenticated.
+    pub fn renew(&self, basis: &Arc<LoginBasis>, evidence: Arc<Evidence>) {
+        basis.renew(evidence);
+        // That credential may have been withdrawn while it was being checked.
+        lock(&self.renewed).push(Arc::downgrade(basis));
+    }
+
+    /// Call it after applying a change that can make a login fail.
+    pub fn check_again(&self) {
+        self.has_changes.store(true, Ordering::Release);
+    }
+
+    fn withdraw(&self, basis: &LoginBasis, checked: &Arc<Evidence>, cause: Withdrawal) {
+        basis.settle(checked, Err(cause));
+        self.has_withdrawals.store(true, Ordering::Release);
+    }
+}
