@@ -2,8 +2,13 @@
 
 use super::{pki, scram};
 use crate::support::*;
-use mast_tests::{Api, Broker, Client, Connect};
-use serde_json::json;
+use mast_core::codec::{Auth, Packet, PacketType};
+use mast_tests::client::props_buf;
+use mast_tests::http::{Response, Server};
+use mast_tests::postgres::{PASSWORD, Postgres, USER};
+use mast_tests::{Api, Broker, Client, Connect, Property, Reason, certs, ws};
+use serde_json::{Value, json};
+use std::sync::{Arc, Mutex};
 
 const NOT_AUTHORIZED: u8 = 0x87;
 /// Cheap hashes keep the test quick. `hash PASSWORD [SALT]` prints one.
@@ -31,6 +36,12 @@ impl<'a> Fleet<'a> {
     fn add_login(&mut self, name: &'static str, user: &str, password: &str) {
         let broker = self.broker;
         self.add(name, |connect| connect.login(user, password).open(broker));
+    }
+
+    fn add_certificate(&mut self, name: &'static str, port: u16) {
+        let broker = self.broker;
+        let identity = pki::identity(broker, name);
+        self.add(name, |connect| connect.open_on(certs::connect(&identity, ws::tcp(broker.at(port)))));
     }
 
     /// Runs a script that can call `hash` and the functions for certificates.
@@ -106,16 +117,193 @@ fn password_files(fleet: &mut Fleet<'_>) {
     fleet.expect_lost(&["removed", "edited"]);
 }
 
-const FILES: &str = "for name in removed edited a-new-line; do echo $name:$(hash pw); done > users";
-const CONFIG: &str = "[node]\nshards = 8\n[tenant.default]\n[tenant.acme]\n[auth]\npassword_file = '{dir}/users'\n\
-    [listener.main]\nbind = ['{ip}']\nport = 1883\n\
-    [listener.open]\nbind = ['{ip}']\nport = 1884\nallow_anonymous = true\n";
+fn secret(name: &str) -> String {
+    format!("{name}-{JWT_SECRET}")
+}
+
+/// A key set with the secrets of these names.
+fn key_set(broker: &Broker, names: &[&str]) -> String {
+    let key = |name: &&str| json!({ "kty": "oct", "k": sh(broker, &format!("printf {} | base64 -w0", secret(name))) });
+    json!({ "keys": Vec::from_iter(names.iter().map(key)) }).to_string()
+}
+
+fn token(key: &str, claims: &Value) -> String {
+    jwt(secret(key).as_bytes(), claims)
+}
+
+fn tokens_of_the_node(fleet: &mut Fleet<'_>) {
+    let broker = fleet.broker;
+    let write_keys = |names: &[&str]| {
+        let next = broker.write("next.json", &key_set(broker, names));
+        std::fs::rename(next, broker.dir().join("keys.json")).expect("a rename");
+    };
+    write_keys(&["old", "new"]);
+    fleet.run("mast authenticator set jwt algorithms=HS256 jwks_file=$PWD/keys.json audience=mast,other");
+    let [old, new, other] = [("old", "mast"), ("new", "mast"), ("new", "other")]
+        .map(|(key, audience)| token(key, &json!({ "aud": audience })));
+    fleet.add_login("old-key", "ann", &old);
+    fleet.add_login("new-key", "ann", &new);
+    fleet.add_login("audience", "ann", &other);
+    fleet.add("renewed", |connect| {
+        let method = || Property::AuthMethod("JWT");
+        let mut client = connect.prop(method()).prop(Property::AuthData(old.as_bytes())).open(broker);
+        let props = props_buf(&[method(), Property::AuthData(new.as_bytes())]);
+        client.send(&Packet::Auth(Auth { reason: Reason::REAUTHENTICATE, props: props.as_props() }));
+        client.expect(PacketType::Auth);
+        client
+    });
+    write_keys(&["new"]);
+    fleet.expect_lost(&["old-key"]);
+    fleet.run("mast authenticator set jwt audience=mast");
+    fleet.expect_lost(&["audience"]);
+    fleet.run("mast authenticator off jwt");
+    fleet.expect_lost(&["new-key", "renewed"]);
+}
+
+fn tokens_of_a_tenant(fleet: &mut Fleet<'_>) {
+    let broker = fleet.broker;
+    let keys = Arc::new(Mutex::new(key_set(broker, &["old", "new"])));
+    let serve = |text: String| *keys.lock().expect("the keys") = text;
+    let served = Arc::clone(&keys);
+    let server = Server::start(move |_| Response::ok(served.lock().expect("the keys").clone()));
+    fleet.run(&format!(
+        "mast identity set -t acme jwt issuer=https://acme.test algorithms=HS256 audience=mast jwks_refresh=1s jwks_url={}",
+        server.url("/")
+    ));
+    for name in ["old", "new"] {
+        fleet.add_login(
+            name,
+            "acme:ann",
+            &token(name, &json!({ "iss": "https://acme.test", "aud": "mast" })),
+        );
+    }
+    serve(key_set(broker, &["new"]));
+    fleet.expect_lost(&["old"]);
+    serve("an outage".to_owned());
+    let before = server.seen().len();
+    broker.until("failed fetches", || server.seen().len() >= before + 2);
+    fleet.expect_lost(&[]);
+    fleet.run("mast identity delete -t acme jwt");
+    fleet.expect_lost(&["new"]);
+}
+
+fn certificates(fleet: &mut Fleet<'_>, config: &str) {
+    fleet.run("cat own.pem spare.pem > both.pem; mast identity set -t acme ca ca=@both.pem");
+    for (name, port) in
+        [("revoked", 8883), ("untrusted", 8883), ("unmapped", 8883), ("of-own", 8884), ("of-spare", 8884)]
+    {
+        fleet.add_certificate(name, port);
+    }
+    fleet.reload(
+        "crl ca 02 2021 0A > next.pem; mv next.pem crl.pem; cp ca.pem next.pem; mv next.pem trusted.pem",
+    );
+    fleet.run("mast identity set -t acme ca ca=@own.pem");
+    fleet.expect_lost(&["revoked", "untrusted", "of-spare"]);
+    fleet.broker.configure(&config.replace("user = '%cn'", "user = 'other-%cn'"));
+    fleet.reload("mast identity delete -t acme ca");
+    fleet.expect_lost(&["unmapped", "of-own"]);
+}
+
+fn host_names(fleet: &mut Fleet<'_>) {
+    let broker = fleet.broker;
+    fleet.run(
+        "mast identity set -t acme host name=acme.test; mast host approve acme.test -t acme
+         mast user create -t acme hosted --hash $(hash pw)",
+    );
+    fleet.add("hosted", |connect| {
+        let name = "acme.test".try_into().expect("a name");
+        let session = rustls::ClientConnection::new(pki::identity(broker, ""), name).expect("a client");
+        connect.login("hosted", "pw").open_on(rustls::StreamOwned::new(session, ws::tcp(broker.at(8884))))
+    });
+    fleet.run("mast identity delete -t acme host");
+    fleet.expect_lost(&["hosted"]);
+}
+
+fn http_services(fleet: &mut Fleet<'_>) {
+    let server = Server::start(|_| Response::ok(json!({ "result": "allow", "tenant": "default" })));
+    let url = server.url("/");
+    fleet.run(&format!("mast authenticator set http url={url}; mast identity set -t acme http url={url}"));
+    fleet.add_login("by-node", "asked", "pw");
+    fleet.add_login("by-tenant", "acme:asked", "pw");
+    fleet.run("mast identity delete -t acme http");
+    fleet.expect_lost(&["by-tenant"]);
+    fleet.run("mast authenticator off http");
+    fleet.expect_lost(&["by-node"]);
+}
+
+const QUERY: &str = "SELECT hash, acl FROM devices WHERE name = $1";
+
+fn rows(fleet: &mut Fleet<'_>, database: &mut Postgres) {
+    let (broker, api) = (fleet.broker, Api::bootstrap(fleet.broker));
+    let hash = |arguments: &str| sh(broker, &format!("{HASH}hash {arguments}")).trim().to_owned();
+    let names = ["a-new-row", "dropped", "limited", "reset"];
+    database.sql(&format!(
+        "CREATE TABLE devices AS SELECT unnest(ARRAY['{}']) AS name, '{}' AS hash, NULL::jsonb AS acl",
+        names.join("', '"),
+        hash("pw")
+    ));
+    let part = "/api/v1/tenants/acme/identity/postgres";
+    let settings = json!({ "url": database.url(), "username": USER, "password": PASSWORD, "query": QUERY });
+    api.put(part, &json!({ "settings": settings })).ok();
+    for name in names {
+        fleet.add_login(name, name, "pw");
+    }
+    fleet.add_login("tenant-dropped", "acme:dropped", "pw");
+    fleet.add_login("tenant-kept", "acme:a-new-row", "pw");
+
+    database.kill();
+    broker.until("a failed lookup", || api.get("/api/v1/alarms").text.contains("login_database"));
+    fleet.expect_lost(&[]);
+    database.launch();
+    database.sql(&format!(
+        r#"UPDATE devices SET hash = '{}' WHERE name = 'a-new-row'; UPDATE devices SET hash = '{}' WHERE name = 'reset';
+           UPDATE devices SET acl = '{{"pub": ["a"]}}' WHERE name = 'limited'; DELETE FROM devices WHERE name = 'dropped'"#,
+        hash("pw pepper"),
+        hash("new")
+    ));
+    fleet.expect_lost(&["dropped", "limited", "reset", "tenant-dropped"]);
+    api.delete(part).ok();
+    fleet.expect_lost(&["tenant-kept"]);
+}
+
+fn enrolled_devices_and_services(fleet: &mut Fleet<'_>) {
+    let broker = fleet.broker;
+    let create = |command: &str, field: &str| {
+        let created: Value =
+            serde_json::from_str(&Api::bootstrap(broker).run(&Vec::from_iter(command.split(' '))))
+                .expect("JSON");
+        created[field].as_str().expect("a text").to_owned()
+    };
+    let code = create("enrollment create kit -t acme --uses 2 --json", "code");
+    fleet.add_login("enrolled", "_enroll:kit", &format!("{code}.{JWT_SECRET}"));
+    let secret = create("service create backend --tenants acme --topics tele/# --json", "secret");
+    fleet.add_login("service", "_global:backend", &secret);
+    fleet.run("mast enrollment delete kit -t acme; mast service rotate backend");
+    fleet.expect_lost(&["service"]);
+    fleet.run("mast user delete -t acme enrolled-1 enrolled-2");
+    fleet.expect_lost(&["enrolled"]);
+}
+
+const FILES: &str = "for name in removed edited a-new-line; do echo $name:$(hash pw); done > users
+    for name in ca other own spare; do root $name $name; done; cat ca.pem other.pem > trusted.pem
+    leaf server ca 01 subjectAltName=DNS:localhost,DNS:acme.test; { crl ca 01 2020; crl other 01 2020; } > crl.pem
+    leaf revoked ca 0A; leaf unmapped ca 0B; leaf untrusted other 0C; leaf of-own own 0D; leaf of-spare spare 0E";
+/// Port 1884 is open to anonymous clients, 8883 has the operator's CAs, and 8884 belongs to acme.
+const CONFIG: &str = "[node]\nshards = 8\n[tenant.default]\n[tenant.acme]\n\
+    [auth]\npassword_file = '{dir}/users'\nrecheck_interval = '1h'\n\
+    [tls]\ncert = '{dir}/server.pem'\nkey = '{dir}/server.key'\n\
+    [[certificate]]\ncn = '*'\ntenant = 'default'\nuser = '%cn'\n\
+    [listener.main]\nbind = ['{ip}']\nport = 1883\nservices = true\n\
+    [listener.open]\nbind = ['{ip}']\nport = 1884\nallow_anonymous = true\n\
+    [listener.mutual]\nbind = ['{ip}']\nport = 8883\nsecure = true\n\
+    tls = { client_ca = '{dir}/trusted.pem', crl = '{dir}/crl.pem' }\n\
+    [listener.acme]\nbind = ['{ip}']\nport = 8884\nsecure = true\ntenant = 'acme'\n";
 
 fn anonymous_clients(fleet: &mut Fleet<'_>, config: &str) {
     let broker = fleet.broker;
     // The second time, the listener has been closed to them before.
     for _ in 0..2 {
-        fleet.add("anonymous", |connect| connect.open_on(mast_tests::ws::tcp(broker.at(1884))));
+        fleet.add("anonymous", |connect| connect.open_on(ws::tcp(broker.at(1884))));
         broker.configure(&config.replace("allow_anonymous = true", "allow_anonymous = false"));
         assert!(broker.reload());
         fleet.expect_lost(&["anonymous"]);
@@ -132,6 +320,24 @@ fn lose_every_login(mut broker: Broker) {
     stored_users(&mut fleet);
     password_files(&mut fleet);
     anonymous_clients(&mut fleet, CONFIG);
+    tokens_of_the_node(&mut fleet);
+    tokens_of_a_tenant(&mut fleet);
+    certificates(&mut fleet, CONFIG);
+    host_names(&mut fleet);
+    http_services(&mut fleet);
+    enrolled_devices_and_services(&mut fleet);
+
+    // Until here, no connection may have waited for the interval.
+    let mut database = Postgres::start();
+    broker.configure(&format!(
+        "{}[postgres_auth]\nurl = '{}'\nusername = '{USER}'\npassword = \"{PASSWORD}\"\nquery = '{QUERY}'",
+        CONFIG.replace("'1h'", "'1s'"),
+        database.url()
+    ));
+    assert!(broker.reload());
+    rows(&mut fleet, &mut database);
+    fleet.run("mast authenticator chain main certificate");
+    fleet.expect_lost(&["a-new-salt", "kept", "rotated", "a-new-line", "a-new-row"]);
 }
 
 #[test]

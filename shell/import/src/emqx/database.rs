@@ -125,7 +125,7 @@ impl Database {
         );
         plan.document.table(TABLE, source.place()).set("query", self.select(&acl));
         source.mark_reported();
-        let note = "a client's rules are now read when it logs in, and stay until it reconnects; a client with an invalid row, or with over 1,024 rules (`all` counts twice), is refused";
+        let note = "a client's rules are now read when it logs in and every auth.recheck_interval, and a change disconnects it; a client with an invalid row, or with over 1,024 rules (`all` counts twice), is refused";
         for note in [note, WIDER_FILTERS] {
             plan.report.add(Outcome::Changed, source.place(), "authorization source postgresql", note);
         }

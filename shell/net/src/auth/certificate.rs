@@ -121,13 +121,23 @@ fn user_of(rule: &CertificateRule, names: &CertificateNames) -> Option<User> {
     })
 }
 
-/// Applies the first matching rule. Returns `Ok(None)` if no rule matches.
-pub fn map(rules: &[CertificateRule], names: &CertificateNames) -> Result<Option<User>, Denial> {
-    map_issued(rules, names, &[])
+/// Like [`map_issued`]. If no rule matches, the field `from` holds the user name.
+pub(super) fn map_or_name(
+    rules: &[CertificateRule],
+    names: &CertificateNames,
+    issuers: &[Fingerprint],
+    from: UsernameFrom,
+) -> Result<Option<User>, Denial> {
+    if let Some(user) = map_issued(rules, names, issuers)? {
+        return Ok(Some(user));
+    }
+    let name = names.user_name(from).map_err(|_| Denial::NotAuthorized)?;
+    Ok(name.map(|name| User { name, ..User::default() }))
 }
 
-/// Like [`map`], for a certificate of the CA with the fingerprints `issuers`. If rules name that CA, only they apply, and
-/// one of them must match.
+/// Applies the first matching rule. Returns `Ok(None)` if no rule matches.
+///
+/// The certificate is of the CA with the fingerprints `issuers`. If rules name that CA, only they apply, and one of them must match.
 pub fn map_issued(
     rules: &[CertificateRule],
     names: &CertificateNames,
@@ -195,6 +205,10 @@ mod tests {
         let mut subject = vec![("CN", Some(cn.to_owned()))];
         subject.extend(o.iter().map(|o| ("O", Some((*o).to_owned()))));
         CertificateNames { sans: vec![format!("{cn}.example")], subject }
+    }
+
+    fn map(rules: &[CertificateRule], names: &CertificateNames) -> Result<Option<User>, Denial> {
+        map_issued(rules, names, &[])
     }
 
     #[test]

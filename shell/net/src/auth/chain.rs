@@ -17,7 +17,7 @@ use super::{
     database::DatabaseLogin,
     http::{HttpLogin, wire::AuthRequest},
     jwt::Token,
-    login_basis::{PasswordProof, Proof},
+    login_basis::{PasswordProof, Proof, TokenProof},
     login_rate::{LoginRates, Permit},
     refused::{LoginDiagnostics, Owner},
     scram::{self, Exchange},
@@ -319,6 +319,7 @@ impl ChainRunner {
             diagnostics.record(JWT, "it is not configured");
             return None;
         };
+        let version = tokens.version();
         let verdict = match tokens.verify_login(token, now.wall).await {
             Ok(verdict) => auth.unless_console_token(token, verdict),
             // Many clients stop reconnecting after "bad user name or password".
@@ -332,7 +333,11 @@ impl ChainRunner {
                 diagnostics.record(JWT, "the credential is not a token");
                 return None;
             }
-            Token::Accepted(user) => return Some(Ok(user)),
+            Token::Accepted(user) => {
+                return Some(Ok(
+                    diagnostics.accept(Proof::Token(TokenProof::new(None, token, version)), user)
+                ));
+            }
             Token::Refused(why) => super::jwt::with_remedy(why),
             Token::UnknownKey => "no matching signing key",
         };
@@ -411,7 +416,7 @@ impl ChainRunner {
             diagnostics.record(HTTP, "the server returned no tenant");
             return Some(Err(Denial::NotAuthorized));
         }
-        Some(Ok(user))
+        Some(Ok(diagnostics.accept(Proof::Http, user)))
     }
 
     async fn password(

@@ -70,6 +70,12 @@ impl RemoteJwks {
         self.failing.load(Ordering::Relaxed)
     }
 
+    /// Whether the set is empty only because no fetch has succeeded.
+    pub(super) fn is_unknown(&self) -> bool {
+        let has_succeeded = || self.last_fetch.try_lock().is_ok_and(|last| matches!(*last, Some((_, true))));
+        self.keys.load().is_empty() && !has_succeeded()
+    }
+
     /// Fetches the set if a refresh or retry is due.
     pub async fn keep_fresh(&self) {
         let mut last_fetch = self.last_fetch.lock().await;

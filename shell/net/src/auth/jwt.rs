@@ -22,7 +22,7 @@ use serde_json::Value;
 use super::{
     chain::User,
     http::{emqx, wire},
-    jwt_keys::{JwtKeys, JwtKeysError, Key},
+    jwt_keys::{JwtKeys, JwtKeysError, Key, checksum},
 };
 use mast_config::Jwt;
 
@@ -45,6 +45,7 @@ pub(super) fn with_remedy(why: &'static str) -> &'static str {
 /// Checks tokens.
 pub struct JwtVerifier {
     settings: Jwt,
+    settings_checksum: u64,
     algorithms: Vec<Algorithm>,
     keys: JwtKeys,
 }
@@ -97,13 +98,28 @@ impl<'de> Deserialize<'de> for Claims {
 impl JwtVerifier {
     /// Reads the keys.
     pub fn new(settings: &Jwt) -> Result<Self, JwtKeysError> {
-        let keys = JwtKeys::read(settings)?;
-        Ok(Self { settings: settings.clone(), algorithms: settings.algorithms(), keys })
+        JwtKeys::read(settings).map(|keys| Self::of(settings, keys))
     }
 
     /// A verifier with these keys, in place of those that `settings` name.
     pub(super) fn with_keys(settings: &Jwt, keys: Vec<Key>) -> Self {
-        Self { settings: settings.clone(), algorithms: settings.algorithms(), keys: JwtKeys::fixed(keys) }
+        Self::of(settings, JwtKeys::fixed(keys))
+    }
+
+    fn of(settings: &Jwt, keys: JwtKeys) -> Self {
+        let settings_checksum = checksum(format!("{settings:?}"));
+        Self { settings: settings.clone(), settings_checksum, algorithms: settings.algorithms(), keys }
+    }
+
+    /// Changes with the keys and the settings. Until then, an accepted token stays valid unless it expires.
+    pub(super) fn version(&self) -> u64 {
+        self.keys.checksum(self.settings_checksum)
+    }
+
+    /// Like [`JwtVerifier::verify`]. `None` if the token may need a key of a JWKS URL that has not been fetched yet.
+    pub(super) fn verify_if_keys_known(&self, token: &[u8], now: Wall) -> Option<Token> {
+        let is_unknown = self.keys.url().is_some_and(|set| set.is_unknown());
+        Some(self.verify(token, now)).filter(|verdict| !(is_unknown && verdict.may_need_new_key()))
     }
 
     /// Whether the holder of `user`'s token may send this user name in CONNECT.

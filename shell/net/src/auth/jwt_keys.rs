@@ -7,6 +7,7 @@ use mast_base::user_file::pki::Pem;
 use mast_base::user_file::{self, Limit};
 use serde_json::Value;
 use std::{
+    hash::{BuildHasher, BuildHasherDefault, DefaultHasher, Hash},
     os::unix::fs::MetadataExt,
     path::{Path, PathBuf},
     sync::{Arc, Mutex, PoisonError},
@@ -46,13 +47,20 @@ pub(super) struct Key {
     /// The only algorithm that the key may be used with; `None` allows all in its family.
     algorithm: Option<Algorithm>,
     key: DecodingKey,
+    /// The [`checksum`] of the text that it was read from.
+    source: u64,
+}
+
+/// Detects that keys or settings have changed.
+pub(super) fn checksum(value: impl Hash) -> u64 {
+    BuildHasherDefault::<DefaultHasher>::default().hash_one(value)
 }
 
 impl Key {
     /// `None` if the secret is too short.
     pub(super) fn from_secret(secret: &[u8]) -> Option<Key> {
         let key = DecodingKey::from_secret(secret).ok().filter(|_| secret.len() >= MIN_SECRET_BYTES)?;
-        Some(Key { kid: None, algorithm: None, key })
+        Some(Key { kid: None, algorithm: None, key, source: checksum(secret) })
     }
 
     pub(super) fn from_pem(pem: &Pem) -> Option<Key> {
@@ -60,7 +68,7 @@ impl Key {
         let key = DecodingKey::from_rsa_pem(text)
             .or_else(|_| DecodingKey::from_ec_pem(text))
             .or_else(|_| DecodingKey::from_ed_pem(text));
-        Some(Key { kid: None, algorithm: None, key: key.ok()? })
+        Some(Key { kid: None, algorithm: None, key: key.ok()?, source: checksum(text) })
     }
 
     fn is_for(&self, algorithm: Algorithm, kid: Option<&str>) -> bool {
@@ -119,9 +127,20 @@ impl JwtKeys {
 
     /// The keys that may have signed a token.
     pub fn candidates(&self, algorithm: Algorithm, kid: Option<&str>) -> Vec<DecodingKey> {
-        let sets = [self.set.as_ref().map(JwksFile::current), self.url.as_ref().map(RemoteJwks::current)];
+        let sets = self.sets();
         let all = self.fixed.iter().chain(sets.iter().flatten().flat_map(|keys| keys.iter()));
         all.filter(|key| key.is_for(algorithm, kid)).map(|key| key.key.clone()).collect()
+    }
+
+    fn sets(&self) -> [Option<Arc<Vec<Key>>>; 2] {
+        [self.set.as_ref().map(JwksFile::current), self.url.as_ref().map(RemoteJwks::current)]
+    }
+
+    /// Extends the checksum `seed` with all keys.
+    pub(super) fn checksum(&self, seed: u64) -> u64 {
+        let sets = self.sets();
+        let all = self.fixed.iter().chain(sets.iter().flatten().flat_map(|keys| keys.iter()));
+        all.fold(seed, |sum, key| checksum((sum, key.source)))
     }
 }
 
@@ -202,7 +221,14 @@ fn secret(path: &Path, remarks: &mut Vec<String>) -> Result<Vec<Key>, JwtKeysErr
             path.display()
         ));
     }
-    let key = |secret| DecodingKey::from_secret(secret).map(|key| Key { kid: None, algorithm: None, key });
+    let key = |secret: &[u8]| {
+        DecodingKey::from_secret(secret).map(|key| Key {
+            kid: None,
+            algorithm: None,
+            key,
+            source: checksum(secret),
+        })
+    };
     [secret].into_iter().chain(usable).map(|secret| key(secret).map_err(|e| problem(path, e))).collect()
 }
 
@@ -289,6 +315,7 @@ fn normalize(jwk: &mut Value) -> Result<(), &'static str> {
 fn key_from_jwk(mut jwk: Value) -> Result<Key, &'static str> {
     const UNSUPPORTED: &str = "its kty, crv or alg is not supported, or it lacks a parameter such as n or e";
     normalize(&mut jwk)?;
+    let source = checksum(jwk.to_string());
     let jwk: Jwk = serde_json::from_value(jwk).map_err(|_| UNSUPPORTED)?;
     let common = &jwk.common;
     if matches!(common.public_key_use, Some(PublicKeyUse::Encryption | PublicKeyUse::Other(_))) {
@@ -304,5 +331,5 @@ fn key_from_jwk(mut jwk: Value) -> Result<Key, &'static str> {
     {
         return Err("its secret is shorter than 32 bytes");
     }
-    Ok(Key { kid: common.key_id.clone(), algorithm, key })
+    Ok(Key { kid: common.key_id.clone(), algorithm, key, source })
 }

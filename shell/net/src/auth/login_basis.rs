@@ -1,9 +1,12 @@
 //! What a connection's login rests on. The connection ends once that login would fail; see [`super::open_logins`].
 
+use super::certificate::CertificateNames;
 use super::chain::User;
 use super::hash::StoredHash;
+use crate::listen::tls::TlsListener;
 use mast_base::sync::lock;
 use mast_config::Listener;
+use mast_config::certificate_rule::Fingerprint;
 use std::fmt;
 use std::sync::{Arc, Mutex, OnceLock};
 use zeroize::Zeroizing;
@@ -50,11 +53,49 @@ impl PasswordProof {
     }
 }
 
+/// A password that has matched the hash in a database's row.
+pub struct RowProof {
+    pub(super) login: PasswordProof,
+    /// The tenant that the login has addressed, which is charged for the lookups.
+    pub(super) addressed: Option<Box<str>>,
+    /// Whether the database is that tenant's, and not the node's.
+    pub(super) is_tenants: bool,
+}
+
+/// A token that an issuer's keys have verified.
+#[derive(Clone)]
+pub struct TokenProof {
+    /// The tenant whose issuer it is. `None` for the node's.
+    pub(super) tenant: Option<Box<str>>,
+    pub(super) token: Secret,
+    /// The version of the keys and settings that have verified it.
+    pub(super) version: u64,
+}
+
+impl TokenProof {
+    pub(super) fn new(tenant: Option<&str>, token: &[u8], version: u64) -> TokenProof {
+        TokenProof { tenant: tenant.map(Box::from), token: Zeroizing::new(token.to_vec()), version }
+    }
+}
+
 /// How a client has proved who it is.
 pub enum Proof {
     Anonymous,
     /// A stored user, or one in a password file.
     Password(PasswordProof),
+    Row(RowProof),
+    Token(TokenProof),
+    /// A certificate that the listener or its proxy has verified. The TLS layer follows its CA and its revocation.
+    Certificate {
+        names: CertificateNames,
+        issuers: Vec<Fingerprint>,
+    },
+    /// Likewise, a certificate of the CA of the user's tenant.
+    TenantCertificate(CertificateNames),
+    /// The node's HTTP service has accepted the client. It is not asked again, because its credentials may be for one use.
+    Http,
+    /// Likewise, the service of the user's tenant.
+    TenantHttp,
 }
 
 /// An accepted credential, and the user that it stood for.
@@ -79,6 +120,9 @@ impl fmt::Debug for Evidence {
 pub struct LoginPlace {
     /// The settings with which the listener was opened.
     pub listener: Arc<Listener>,
+    pub tls: Option<Arc<TlsListener>>,
+    /// The tenant's host name that the client has asked for.
+    pub host: Option<Box<str>>,
     /// As the authenticators saw it.
     pub client_id: Box<str>,
 }

@@ -473,6 +473,7 @@ impl AuthState {
         }
         tokens.iter().flat_map(JwtVerifier::remarks).for_each(|remark| mast_base::warn!("{remark}"));
         self.from_admin.tokens.store(tokens.map(Arc::new));
+        self.open_logins.check_again();
     }
 
     /// Sets the HTTP authenticator from the admin API. It is used only if the configuration has none.
@@ -481,6 +482,7 @@ impl AuthState {
             http.counts = Arc::clone(&self.http_counts);
         }
         self.from_admin.http.store(http.map(Arc::new));
+        self.open_logins.check_again();
     }
 
     /// Sets authenticator chains by listener name. They override the chains in the configuration.

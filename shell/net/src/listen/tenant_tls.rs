@@ -177,7 +177,7 @@ impl ClientCa {
 pub(crate) struct CertifiedConnections(Arc<Connections>);
 
 impl CertifiedConnections {
-    /// Tracks the certificate of a session that `ca` accepted at `now`. `current` returns the tenant's CA, whose CRLs may
+    /// Tracks the certificate of a session that `ca` accepted at `now`. `current` returns the tenant's CA, which may
     /// have changed during the handshake.
     pub fn track(
         &self,
@@ -188,15 +188,15 @@ impl CertifiedConnections {
     ) -> Option<TrackedCertificate> {
         let tracked =
             self.0.track(session.peer_certificates()?.to_vec(), Arc::clone(&ca.authorities), unix_time(now));
-        if let Some(crls) = current().and_then(|ca| ca.crls.clone()) {
-            tracked.check(&crls);
+        if let Some(ca) = current() {
+            tracked.check(&ca.authorities, ca.crls.as_deref());
         }
         Some(tracked)
     }
 
-    /// Closes the connections that the CRLs of `ca` revoke. Call it where it may block.
+    /// Closes the connections that `ca` revokes or no longer trusts. Call it where it may block.
     pub fn close_revoked(&self, ca: &ClientCa) {
-        ca.crls.iter().for_each(|crls| self.0.check(crls));
+        self.0.check(&ca.authorities, ca.crls.as_deref());
     }
 
     pub fn is_empty(&self) -> bool {

@@ -92,7 +92,7 @@ impl Loaded {
 pub struct PreparedTls(Loaded);
 
 /// The TLS side of one listener. Handshakes use what was loaded last; connections stay open unless a CRL
-/// revokes their certificate.
+/// revokes their certificate or its CA is removed.
 pub struct TlsListener {
     loaded: ArcSwap<Loaded>,
     protocol: &'static [u8],
@@ -206,9 +206,9 @@ impl TlsListener {
         let chain = session.peer_certificates()?.to_vec();
         let authorities = Arc::clone(&self.loaded.load().clients.as_ref()?.authorities);
         let tracked = self.connections.track(chain, authorities, unix_time(now));
-        // CRLs that were loaded during the handshake have not seen this connection.
-        if let Some(crls) = self.crls() {
-            tracked.check(&crls);
+        // Files that were loaded during the handshake have not seen this connection.
+        if let Some(clients) = &self.loaded.load().clients {
+            tracked.check(&clients.authorities, clients.crls.as_deref());
         }
         Some(tracked)
     }
@@ -223,8 +223,8 @@ impl TlsListener {
             let step = task::spawn_blocking(move || {
                 if !reloaded {
                     listener.reload_if(Rotation::changed_now);
-                } else if let Some(crls) = listener.crls() {
-                    listener.connections.check(&crls);
+                } else if let Some(clients) = &listener.loaded.load_full().clients {
+                    listener.connections.check(&clients.authorities, clients.crls.as_deref());
                 }
             });
             if step.await.is_err_and(|error| error.is_cancelled()) {

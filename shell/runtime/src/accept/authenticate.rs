@@ -16,7 +16,7 @@ use mast_core::tenant::registry::Registry;
 use mast_core::time::{Now, Wall};
 use mast_net::auth::certificate::{self, CertificateNames};
 use mast_net::auth::enrollment;
-use mast_net::auth::login_basis::{Evidence, LoginBasis};
+use mast_net::auth::login_basis::{Evidence, LoginBasis, Proof};
 use mast_net::auth::refused::RefusalReason;
 use mast_net::auth::scram::{self, Exchange};
 use mast_net::auth::tenant_identity::TlsPeer;
@@ -335,7 +335,7 @@ impl Authenticator {
         &self,
         given: Credentials<'_>,
         origin: Origin<'_>,
-        certified: impl FnOnce() -> Result<Option<User>, Denial>,
+        certified: impl FnOnce() -> Result<Option<(User, Proof)>, Denial>,
         now: Now,
         diagnostics: &mut LoginDiagnostics,
     ) -> AuthOutcome {
@@ -353,8 +353,8 @@ impl Authenticator {
         if let Some(name) = given.user.and_then(|user| user.strip_prefix(enrollment::LOGIN_PREFIX)) {
             return Box::pin(self.enroll(name, given, origin, now, diagnostics)).await;
         }
-        let certified = match certified() {
-            Ok(user) => user,
+        let (certified, proof) = match certified() {
+            Ok(certified) => certified.unzip(),
             Err(denial) => {
                 diagnostics.record(
                     Link::Certificate.as_str(),
@@ -366,7 +366,14 @@ impl Authenticator {
         let given = Credentials { certificate: certified.as_ref(), ..given };
         match self.decide(given, origin, now, diagnostics).await {
             Ok(Name::Anonymous) => self.identify(given.tenant, None, client_id, ip, now, diagnostics),
-            Ok(Name::User(user)) => self.identify(given.tenant, Some(user), client_id, ip, now, diagnostics),
+            Ok(Name::User(user)) => {
+                // Every other authenticator records its own evidence.
+                let user = match proof {
+                    Some(proof) if diagnostics.evidence.is_none() => diagnostics.accept(proof, user),
+                    Some(_) | None => user,
+                };
+                self.identify(given.tenant, Some(user), client_id, ip, now, diagnostics)
+            }
             Err(denial) => refuse(reason(denial)),
         }
     }
@@ -624,14 +631,15 @@ fn certificate_user(
     chain: &[Link],
     certificate: Option<&ClientCertificate>,
     tls: Option<&TlsPeer>,
-) -> Result<Option<User>, Denial> {
+) -> Result<Option<(User, Proof)>, Denial> {
     let Some(certificate) = certificate.filter(|_| chain.contains(&Link::Certificate)) else {
         return Ok(None);
     };
     let issuers = tls.map_or(&[][..], TlsPeer::issuers);
     let by_rule = certificate::map_issued(&config.certificate_rules, &certificate.names, issuers)?;
     let by_name = || certificate.user.clone().map(|name| User { name, ..User::default() });
-    Ok(by_rule.or_else(by_name))
+    let proof = || Proof::Certificate { names: certificate.names.clone(), issuers: issuers.to_vec() };
+    Ok(by_rule.or_else(by_name).map(|user| (user, proof())))
 }
 
 /// The reason code of a denial.

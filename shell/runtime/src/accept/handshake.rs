@@ -389,26 +389,34 @@ impl Handshaker {
         Ok(())
     }
 
-    fn track(&self, evidence: Arc<Evidence>, client_id: Box<str>) -> Arc<LoginBasis> {
-        let place = LoginPlace { listener: Arc::clone(&self.opened), client_id };
+    fn track(&self, evidence: Arc<Evidence>, client_id: Box<str>, host: Option<&str>) -> Arc<LoginBasis> {
+        let place = LoginPlace {
+            listener: Arc::clone(&self.opened),
+            tls: self.tls.clone(),
+            host: host.map(Box::from),
+            client_id,
+        };
         self.acceptor.authenticator.state.open_logins().track(place, evidence)
     }
 
     /// A withdrawal is final, so a listener that allows anonymous clients again needs a new basis.
     fn anonymous_basis(&self) -> Arc<LoginBasis> {
         self.anonymous.load_full().filter(|basis| basis.withdrawal().is_none()).unwrap_or_else(|| {
-            let basis = self.track(Evidence::anonymous(), Box::default());
+            let basis = self.track(Evidence::anonymous(), Box::default(), None);
             self.anonymous.store(Some(Arc::clone(&basis)));
             basis
         })
     }
 
     fn hand_over(&self, pending: PendingConnection, admission: Box<Admission>) -> Result<(), HandshakeError> {
-        let PendingConnection { socket, transport, peer, admitted, active, presented, login, .. } = pending;
+        let PendingConnection {
+            socket, transport, peer, admitted, active, presented, login, tls_peer, ..
+        } = pending;
         let login_basis = if admission.identity.principal.is_none() {
             Some(self.anonymous_basis())
         } else {
-            login.accepted.map(|(evidence, client_id)| self.track(evidence, client_id))
+            let host = tls_peer.as_deref().and_then(TlsPeer::host);
+            login.accepted.map(|(evidence, client_id)| self.track(evidence, client_id, host))
         };
         let client = ClientText::new(&admission.client_id, active.config.limits.max_log_text);
         let peer = format!("{peer} ({client})");

@@ -6,6 +6,7 @@ use mast_core::codec::Reason;
 use mast_core::conn::handshake::AuthOutcome;
 use mast_core::time::Now;
 use mast_net::auth::http::tenant::TenantHttp;
+use mast_net::auth::login_basis::Proof;
 use mast_net::auth::tenant_identity::TlsPeer;
 use mast_net::auth::{ConnectionDetails, Credentials, Denial, Identity, LoginDiagnostics, User};
 use std::net::IpAddr;
@@ -48,7 +49,9 @@ impl Authenticator {
         if given.certificate.is_none() {
             if let Some(verdict) = origin.tls.and_then(TlsPeer::user) {
                 let why = "the certificate lacks a name that its mapping requires";
-                return verdict.map(Identity::User).inspect_err(|_| diagnostics.record("tenant ca", why));
+                let user = verdict.inspect_err(|_| diagnostics.record("tenant ca", why))?;
+                let names = origin.tls.and_then(TlsPeer::names).cloned().unwrap_or_default();
+                return Ok(Identity::User(diagnostics.accept(Proof::TenantCertificate(names), user)));
             }
             if let Some(token) = given.password
                 && let Some(owner) = self.issuing_tenant(origin.listener, token)

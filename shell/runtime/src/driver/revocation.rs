@@ -27,7 +27,7 @@ impl Driver {
         }
         let peer = io.peer.clone();
         (self.setup.log)("certificate revoked", &|| {
-            mast_base::warn!(%peer, "disconnected: the client certificate is revoked");
+            mast_base::warn!(%peer, "disconnected: the client certificate is revoked, or its CA was removed");
         });
         self.close_as_unauthorized(id);
     }

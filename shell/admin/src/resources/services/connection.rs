@@ -88,7 +88,7 @@ impl Basis {
         } else if !admin.control.config().accepts_services(&self.listener) {
             Err(revoked("the listener no longer accepts services"))
         } else if self.certificate.as_ref().is_some_and(|certificate| certificate.is_revoked()) {
-            Err(revoked("the client certificate is revoked"))
+            Err(revoked("the client certificate is revoked, or its CA was removed"))
         } else if admin.control.auth.bans.find(&candidate, admin.clock.now().wall).is_some() {
             Err(Violation::new(Reason::ADMINISTRATIVE_ACTION, "the client is banned", ""))
         } else if admin.edge.get().is_some_and(|edge| edge.is_draining()) {

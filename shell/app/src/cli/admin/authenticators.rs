@@ -79,8 +79,8 @@ pub fn run(args: AuthenticatorArgs) -> Result<(), Failure> {
             &at(name),
             &given(&NewAuthenticator { enabled: Some(on), on: None, settings: None }),
             format!(
-                "the authenticator {name} is {} for new logins; connected clients stay",
-                if on { "on" } else { "off" }
+                "the authenticator {name} is {}",
+                if on { "on" } else { "off; its clients are disconnected" }
             ),
         )
     };
@@ -97,7 +97,7 @@ pub fn run(args: AuthenticatorArgs) -> Result<(), Failure> {
                 if replace { "PUT" } else { "PATCH" },
                 &at(&name),
                 &given(&NewAuthenticator { enabled: None, on: None, settings: Some(values) }),
-                format!("set the authenticator {name} for new logins; connected clients stay"),
+                format!("set the authenticator {name}; clients that it no longer accepts are disconnected"),
             )
         }
         AuthenticatorCommand::Show { name } => {
@@ -106,7 +106,7 @@ pub fn run(args: AuthenticatorArgs) -> Result<(), Failure> {
         AuthenticatorCommand::On { name } => turn(&name, true),
         AuthenticatorCommand::Off { name } => turn(&name, false),
         AuthenticatorCommand::Remove { name } => {
-            job.remove(&at(&name), format!("removed the authenticator {name}; connected clients stay"))
+            job.remove(&at(&name), format!("removed the authenticator {name}; its clients are disconnected"))
         }
         AuthenticatorCommand::Chain { listener, authenticators } => {
             let path = format!("/api/v1/listeners/{}/authenticators", escape(&listener));

@@ -155,9 +155,10 @@ pub fn identity(args: IdentityArgs) -> Result<(), Failure> {
         IdentityCommand::Unlock(part) => {
             job.change("POST", &format!("{}/unlock", at(part)), &(), "unlocked these identity settings")
         }
-        IdentityCommand::Delete(part) => {
-            job.remove(&at(part), "deleted these identity settings; connected clients stay")
-        }
+        IdentityCommand::Delete(part) => job.remove(
+            &at(part),
+            "deleted these identity settings; clients that logged in with them are disconnected",
+        ),
     }
 }
 

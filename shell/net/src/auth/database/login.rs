@@ -3,12 +3,15 @@
 use super::row::{self, Row};
 use super::{Database, Owner};
 use crate::auth::chain::{ChainRunner, Credentials, Denial, HASH_QUEUE_FULL, RATE_LIMITED, User};
+use crate::auth::hash::StoredHash;
 use crate::auth::hash_pool::NO_TENANT;
+use crate::auth::login_basis::{PasswordProof, Proof, RowProof};
 use crate::auth::login_rate::Permit;
 use crate::auth::logins::Credential;
 use crate::auth::tenant_identity::RequestError;
 use crate::auth::{self, AuthState, Login, LoginDiagnostics};
-use mast_core::time::Now;
+use mast_base::shares::Shares;
+use mast_core::time::{Now, Wall};
 use std::sync::Arc;
 
 const POSTGRES: &str = "postgres";
@@ -30,26 +33,68 @@ impl DatabaseLogin<'_> {
         let found =
             self.database.find(auth.shares(), self.tenant.unwrap_or(NO_TENANT), name, client_id).await?;
         let Some(json) = found else { return Ok(None) };
-        let row = row::parse(&json, name, now.wall).map_err(RequestError::Failed)?;
-        if let (Some(row), Owner::Tenant(_)) = (&row, &self.database.owner) {
-            row.hash
-                .check_cost()
-                .map_err(|cost| RequestError::Failed(format!("the hash is too expensive: {cost}")))?;
+        self.database.parse(&json, name, now.wall).map_err(RequestError::Failed)
+    }
+
+    fn proof(&self, name: &str, hash: Option<Arc<StoredHash>>) -> Proof {
+        Proof::Row(RowProof {
+            login: PasswordProof::new(self.credentials.tenant, name, hash, self.credentials.password),
+            addressed: self.tenant.map(Box::from),
+            is_tenants: matches!(self.database.owner, Owner::Tenant(_)),
+        })
+    }
+}
+
+impl Database {
+    fn parse(&self, json: &str, name: &str, now: Wall) -> Result<Option<Row>, String> {
+        let row = row::parse(json, name, now)?;
+        if let (Some(row), Owner::Tenant(_)) = (&row, &self.owner) {
+            row.hash.check_cost().map_err(|cost| format!("the hash is too expensive: {cost}"))?;
         }
         Ok(row)
     }
 
     /// A tenant's database admits users only to that tenant, whatever the row says.
-    fn tenant_of(&self, user: &User) -> Option<String> {
-        match &self.database.owner {
-            Owner::Node { default_tenant } => user
-                .tenant
-                .as_deref()
-                .or(self.credentials.tenant)
-                .or(default_tenant.as_deref())
-                .map(str::to_owned),
-            Owner::Tenant(_) => self.tenant.map(str::to_owned),
+    fn tenant_of(
+        &self,
+        user: &User,
+        listener_tenant: Option<&str>,
+        addressed: Option<&str>,
+    ) -> Option<String> {
+        match &self.owner {
+            Owner::Node { default_tenant } => {
+                user.tenant.as_deref().or(listener_tenant).or(default_tenant.as_deref()).map(str::to_owned)
+            }
+            Owner::Tenant(_) => addressed.map(str::to_owned),
         }
+    }
+
+    /// Raises the alarm, and returns its cause.
+    fn record_failure(&self, error: &RequestError) -> String {
+        let cause = format!("{:.300}", error.to_string().replace(char::is_control, " "));
+        self.failure.store(Some(Arc::new(cause.clone())));
+        cause
+    }
+
+    /// The hash and the user that a connected client's row has now. `None` if no login could use that row.
+    pub(in crate::auth) async fn read_again(
+        &self,
+        shares: &Arc<Shares>,
+        proof: &RowProof,
+        client_id: &str,
+        now: Wall,
+    ) -> Result<Option<(StoredHash, User)>, RequestError> {
+        let (login, addressed) = (&proof.login, proof.addressed.as_deref());
+        let found = self.find(shares, addressed.unwrap_or(NO_TENANT), &login.name, client_id).await;
+        match &found {
+            Ok(_) => self.failure.store(None),
+            Err(RequestError::Busy) => {}
+            Err(error) => drop(self.record_failure(error)),
+        }
+        let row = found?.and_then(|json| self.parse(&json, &login.name, now).ok().flatten());
+        Ok(row.map(|Row { hash, user }| {
+            (hash, User { tenant: self.tenant_of(&user, login.tenant.as_deref(), addressed), ..user })
+        }))
     }
 }
 
@@ -100,7 +145,7 @@ impl ChainRunner {
                 return Some(Err(Denial::Busy));
             }
             Err(error) => {
-                let cause = format!("{:.300}", error.to_string().replace(char::is_control, " "));
+                let cause = database.record_failure(&error);
                 let (limit, tenant, advice) = match database.owner {
                     Owner::Node { .. } => ("the login database", None, "the lookup failed; see the log"),
                     Owner::Tenant(_) => (
@@ -112,7 +157,6 @@ impl ChainRunner {
                 if let Some(held_back) = self.may_log(limit, now) {
                     mast_base::warn!(tenant, cause, held_back, "failed to look a user up in PostgreSQL");
                 }
-                database.failure.store(Some(Arc::new(cause)));
                 diagnostics.record(POSTGRES, advice);
                 return Some(Err(Denial::Unavailable));
             }
@@ -120,7 +164,7 @@ impl ChainRunner {
         database.failure.store(None);
         let (credential, user) = match row {
             Some(Row { hash, user }) => {
-                let tenant = login.tenant_of(&user);
+                let tenant = database.tenant_of(&user, login.credentials.tenant, login.tenant);
                 let hash = Some(Arc::new(hash));
                 database.decoy.store(hash.clone());
                 let credential = Credential { owner: tenant.as_deref().map(Arc::from), hash, known: true };
@@ -134,10 +178,13 @@ impl ChainRunner {
                 return None;
             }
         };
+        let hash = credential.hash.clone();
         let checked =
             auth.verifier().verify(credential, login.tenant, name, password, || permit.take()).await;
         let (why, denial) = match checked {
-            Login::Accepted(_) => return user.map(Ok),
+            Login::Accepted(_) => {
+                return user.map(|user| Ok(diagnostics.accept(login.proof(name, hash), user)));
+            }
             Login::Refused(owner) => {
                 diagnostics.owner = Some(
                     owner.map_or(auth::Owner::Default, |tenant| auth::Owner::Tenant(tenant.to_string())),

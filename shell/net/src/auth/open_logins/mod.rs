@@ -1,6 +1,7 @@
 //! The logins of open connections. Each is checked again when something that it may rest on changes, and is withdrawn if it
 //! would now fail or give other access. The shards then close its connection.
 
+mod issuers;
 mod recheck;
 mod standing;
 mod watcher;
@@ -10,18 +11,27 @@ pub use watcher::watch;
 use super::login_basis::{Evidence, LoginBasis, LoginPlace, Withdrawal};
 use arc_swap::ArcSwap;
 use mast_base::sync::lock;
+use mast_config::certificate_rule::CertificateRule;
 use mast_config::{Config, Listener};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, Weak};
+use std::time::Duration;
 
 /// The settings of the configuration file that open connections are checked against.
 pub(super) struct LoginRules {
     listeners: Vec<Listener>,
+    certificate_rules: Vec<CertificateRule>,
+    /// How often the rows of login databases are read again.
+    recheck_interval: Duration,
 }
 
 impl LoginRules {
     pub(super) fn of(config: &Config) -> LoginRules {
-        LoginRules { listeners: config.listeners.clone() }
+        LoginRules {
+            listeners: config.listeners.clone(),
+            certificate_rules: config.certificate_rules.clone(),
+            recheck_interval: config.auth.recheck_interval,
+        }
     }
 }
 

@@ -1,9 +1,14 @@
 //! The checks that take time. A tenant's logins are checked one at a time, so that they leave room for new ones.
 
+use super::issuers::TokenIssuer;
 use super::standing::{Hashes, PASSWORD_CHANGED, Standing};
 use crate::auth::AuthState;
+use crate::auth::chain::User;
 use crate::auth::hash::StoredHash;
-use crate::auth::login_basis::{Evidence, LoginBasis, PasswordProof, Proof, Secret, Withdrawal};
+use crate::auth::jwt::Token;
+use crate::auth::login_basis::{
+    Evidence, LoginBasis, PasswordProof, Proof, RowProof, Secret, TokenProof, Withdrawal,
+};
 use mast_base::clock::Clock;
 use mast_core::time::Wall;
 use std::collections::VecDeque;
@@ -11,6 +16,8 @@ use std::sync::{Arc, Weak};
 
 /// The clients of one user are checked in a row, and have only a few different passwords.
 const REMEMBERED_RESULTS: usize = 8;
+/// After this many failed lookups in a row, the database counts as down until the next interval.
+const MAX_FAILED_LOOKUPS: u32 = 10;
 
 /// One run over some of a tenant's logins.
 pub(super) struct Recheck {
@@ -19,11 +26,12 @@ pub(super) struct Recheck {
     tenant: String,
     /// The latest hashes and passwords, and whether they have matched.
     results: VecDeque<(String, Secret, bool)>,
+    failed_lookups: u32,
 }
 
 impl Recheck {
     pub(super) const fn new(auth: Arc<AuthState>, tenant: String) -> Recheck {
-        Recheck { auth, tenant, results: VecDeque::new() }
+        Recheck { auth, tenant, results: VecDeque::new(), failed_lookups: 0 }
     }
 
     pub(super) async fn run(mut self, mut logins: Vec<Weak<LoginBasis>>, clock: Clock) {
@@ -35,6 +43,9 @@ impl Recheck {
                 Ok(Some(proof)) => basis.settle(&evidence, Ok(proof)),
                 Ok(None) => {}
                 Err(cause) => self.auth.open_logins().withdraw(&basis, &evidence, cause),
+            }
+            if self.failed_lookups == MAX_FAILED_LOOKUPS {
+                return;
             }
             tokio::task::yield_now().await;
         }
@@ -52,7 +63,67 @@ impl Recheck {
                 let hashes = self.auth.hashes(basis, proof, &evidence.user, now)?;
                 Ok(self.check_password(proof, hashes).await?.map(Proof::Password))
             }
-            Proof::Anonymous => Ok(None),
+            Proof::Row(proof) => Ok(self.check_row(basis, proof, &evidence.user, now).await?.map(Proof::Row)),
+            Proof::Token(proof) => Ok(self.check_token(basis, proof, &evidence.user, now)?.map(Proof::Token)),
+            Proof::Anonymous
+            | Proof::Certificate { .. }
+            | Proof::TenantCertificate(_)
+            | Proof::Http
+            | Proof::TenantHttp => Ok(None),
+        }
+    }
+
+    /// A database that cannot be asked disconnects nobody.
+    async fn check_row(
+        &mut self,
+        basis: &LoginBasis,
+        proof: &RowProof,
+        user: &User,
+        now: Wall,
+    ) -> Result<Option<RowProof>, Withdrawal> {
+        let database = self.auth.database_of(basis, proof)?;
+        let Ok(row) = database.read_again(self.auth.shares(), proof, &basis.place.client_id, now).await
+        else {
+            self.failed_lookups += 1;
+            return Ok(None);
+        };
+        self.failed_lookups = 0;
+        let (hash, current) = row.ok_or("the user's row is gone, has expired or is invalid")?;
+        basis.check_access(user, &current)?;
+        let login =
+            self.check_password(&proof.login, Hashes { current: Arc::new(hash), previous: None }).await?;
+        Ok(login.map(|login| RowProof {
+            login,
+            addressed: proof.addressed.clone(),
+            is_tenants: proof.is_tenants,
+        }))
+    }
+
+    /// Neither does a key set that cannot be fetched.
+    fn check_token(
+        &self,
+        basis: &LoginBasis,
+        proof: &TokenProof,
+        user: &User,
+        now: Wall,
+    ) -> Result<Option<TokenProof>, Withdrawal> {
+        let issuer = TokenIssuer::find(&self.auth, proof.tenant.as_deref())?;
+        let version = issuer.version();
+        if version == proof.version {
+            return Ok(None);
+        }
+        match issuer.verify(&proof.token, now) {
+            None => Ok(None),
+            Some(Token::Accepted(mut current)) => {
+                if let Some(tenant) = proof.tenant.as_deref() {
+                    current.tenant = Some(tenant.to_owned());
+                }
+                basis.check_access(user, &current)?;
+                Ok(Some(TokenProof { version, ..proof.clone() }))
+            }
+            Some(Token::NotMine | Token::Refused(_) | Token::UnknownKey) => {
+                Err("the token is no longer valid under its issuer's keys and settings")
+            }
         }
     }
 

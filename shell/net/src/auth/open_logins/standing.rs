@@ -1,15 +1,31 @@
 //! Decides whether a login still holds, as far as lookups in memory can tell.
 
+use super::issuers::TokenIssuer;
 use crate::auth::AuthState;
+use crate::auth::certificate::{self, CertificateNames};
 use crate::auth::chain::User;
+use crate::auth::database::Database;
 use crate::auth::hash::StoredHash;
-use crate::auth::login_basis::{Evidence, LoginBasis, PasswordProof, Proof, Withdrawal};
-use mast_config::{Authenticator, Listener};
+use crate::auth::login_basis::{Evidence, LoginBasis, PasswordProof, Proof, RowProof, Withdrawal};
+use crate::auth::tenant_identity::Prepared;
+use mast_config::tenant_identity::Part;
+use mast_config::{Authenticator, Listener, UsernameFrom};
 use mast_core::time::Wall;
 use std::sync::Arc;
 
 pub(super) const PASSWORD_CHANGED: Withdrawal = "the user's password has changed";
 const USER_GONE: Withdrawal = "the user was deleted or disabled, or is no longer in the password file";
+const NO_MAPPING: Withdrawal = "the client certificate no longer maps to a user";
+const NO_HTTP: Withdrawal = "the HTTP authenticator was removed";
+
+/// The field of a client's certificate that holds its user name on this listener.
+fn username_from(basis: &LoginBasis, listener: &Listener) -> Result<UsernameFrom, Withdrawal> {
+    if listener.proxy_identity {
+        return Ok(UsernameFrom::Cn);
+    }
+    let tls = basis.place.tls.as_ref().filter(|tls| tls.verifies_clients());
+    tls.map(|tls| tls.username_from()).ok_or("the listener no longer verifies client certificates")
+}
 
 /// A login that is not known to have failed.
 pub(super) enum Standing {
@@ -18,6 +34,10 @@ pub(super) enum Standing {
     ValidUntil(Wall),
     /// Its password has to be checked against a new hash.
     NewHash,
+    /// Its token has to be verified again if its issuer's keys or settings have changed.
+    Token,
+    /// Only its database knows.
+    Row,
 }
 
 /// The hashes that a user's password may match.
@@ -66,6 +86,17 @@ impl AuthState {
         if is_active && tenants.is_some_and(|(fixed, own)| fixed != own) {
             return Err("the listener now belongs to another tenant");
         }
+        let (user, own_tenant) = (&evidence.user, evidence.user.tenant.as_deref().unwrap_or_default());
+        // A user without a tenant has been admitted to its host name's.
+        let is_own = |tenant: String| user.tenant.is_none() || tenant == own_tenant;
+        if basis
+            .place
+            .host
+            .as_ref()
+            .is_some_and(|host| !self.identities().host_tenant(host).is_some_and(is_own))
+        {
+            return Err("the tenant no longer has this host name");
+        }
         match &evidence.proof {
             Proof::Anonymous if configured.is_some_and(|listener| !listener.allow_anonymous) => {
                 Err("the listener no longer allows anonymous clients")
@@ -73,9 +104,55 @@ impl AuthState {
             Proof::Anonymous => Ok(Standing::Valid),
             Proof::Password(proof) => {
                 require(Authenticator::Password)?;
-                self.hashes(basis, proof, &evidence.user, now)?.standing(proof)
+                self.hashes(basis, proof, user, now)?.standing(proof)
+            }
+            Proof::Row(proof) => {
+                require(Authenticator::Password)?;
+                self.database_of(basis, proof).map(|_| Standing::Row)
+            }
+            Proof::Token(proof) => {
+                require(Authenticator::Jwt)?;
+                TokenIssuer::find(self, proof.tenant.as_deref()).map(|_| Standing::Token)
+            }
+            Proof::Certificate { names, issuers } => {
+                require(Authenticator::Certificate)?;
+                let from = username_from(basis, if is_active { listener } else { opened })?;
+                let current = certificate::map_or_name(&rules.certificate_rules, names, issuers, from);
+                basis.check_access(user, &current.ok().flatten().ok_or(NO_MAPPING)?).map(|()| Standing::Valid)
+            }
+            Proof::TenantCertificate(names) => {
+                require(Authenticator::Certificate)?;
+                basis.check_access(user, &self.certified_user(own_tenant, names)?).map(|()| Standing::Valid)
+            }
+            Proof::Http => {
+                require(Authenticator::Http)?;
+                self.http().map(|_| Standing::Valid).ok_or(NO_HTTP)
+            }
+            Proof::TenantHttp => {
+                require(Authenticator::Http)?;
+                self.identities().http(own_tenant).map(|_| Standing::Valid).ok_or(NO_HTTP)
             }
         }
+    }
+
+    fn certified_user(&self, tenant: &str, names: &CertificateNames) -> Result<User, Withdrawal> {
+        let Some(Prepared::Ca(ca)) = self.identities().get(tenant, Part::Ca) else {
+            return Err("the tenant's CA was removed");
+        };
+        let user = ca.user(names).ok().flatten().ok_or(NO_MAPPING)?;
+        Ok(User { tenant: Some(tenant.to_owned()), ..user })
+    }
+
+    pub(super) fn database_of(
+        &self,
+        basis: &LoginBasis,
+        proof: &RowProof,
+    ) -> Result<Arc<Database>, Withdrawal> {
+        let database = match &proof.addressed {
+            Some(tenant) if proof.is_tenants => self.identities().database(tenant),
+            Some(_) | None => self.database_at(&basis.place.listener.name),
+        };
+        database.ok_or("the login database was removed")
     }
 
     /// Looks the user up as a new login would.

@@ -1,4 +1,4 @@
-//! A tenant's token issuer. Its key set is fetched only when a token needs it, so an idle tenant causes no requests.
+//! A tenant's token issuer. Its key set is fetched only for a login or an open connection, so an idle tenant causes no requests.
 
 use super::{Egress, Endpoint, RequestError};
 use crate::auth::jwt::{self, JwtVerifier, Token};
@@ -197,6 +197,32 @@ impl Issuer {
                 ),
             }
         }
+    }
+
+    /// Whether its key set is older than `jwks_refresh`, and is not being fetched.
+    pub(crate) fn is_refresh_due(&self) -> bool {
+        self.endpoint.is_some()
+            && self.keys.load().attempted.is_none_or(|at| at.elapsed() >= self.settings.jwks_refresh)
+            && self.fetching.try_lock().is_ok()
+    }
+
+    pub(crate) async fn keep_fresh(&self) {
+        if let Some(endpoint) = &self.endpoint {
+            self.refresh(endpoint, self.settings.jwks_refresh).await;
+        }
+    }
+
+    /// See [`JwtVerifier::version`].
+    pub(crate) fn version(&self) -> u64 {
+        self.keys.load().verifier.version()
+    }
+
+    /// Fetches nothing. `None` if the token may need a key of a set that has not been fetched yet.
+    pub(crate) fn verify_if_keys_known(&self, token: &[u8], now: Wall) -> Option<Token> {
+        let keys = self.keys.load();
+        let has_succeeded = keys.attempted.is_some() && keys.failure.is_none();
+        let is_unknown = self.endpoint.is_some() && keys.fetched.is_empty() && !has_succeeded;
+        Some(keys.verifier.verify(token, now)).filter(|verdict| !(is_unknown && verdict.may_need_new_key()))
     }
 
     /// Verifies a token. The error is why the key that it may need cannot be fetched.

@@ -6,6 +6,7 @@ use crate::auth::chain::{ChainRunner, ConnectionDetails, Credentials, Denial, Us
 use crate::auth::http::tenant::TenantHttp;
 use crate::auth::http::wire::{AuthRequest, Verdict};
 use crate::auth::jwt::{self, Token};
+use crate::auth::login_basis::{Proof, TokenProof};
 use crate::auth::{AuthState, LoginDiagnostics, Owner};
 use mast_core::time::Now;
 use std::net::IpAddr;
@@ -47,9 +48,13 @@ impl ChainRunner {
             return None;
         }
         diagnostics.owner = Some(Owner::Tenant(tenant.clone()));
+        let version = issuer.version();
         let verdict = issuer.verify(token, now.wall).await;
         let why = match verdict.map(|verdict| auth.unless_console_token(token, verdict)) {
-            Ok(Token::Accepted(user)) => return Some(Ok(User { tenant: Some(tenant), ..user })),
+            Ok(Token::Accepted(user)) => {
+                let proof = Proof::Token(TokenProof::new(Some(&tenant), token, version));
+                return Some(Ok(diagnostics.accept(proof, User { tenant: Some(tenant), ..user })));
+            }
             Ok(Token::Refused(why)) => jwt::with_remedy(why),
             Ok(Token::UnknownKey | Token::NotMine) => "no matching signing key",
             Err(cause) => {
@@ -94,7 +99,8 @@ impl ChainRunner {
         let (why, denial) = match verdict {
             Ok(Some(Verdict::Allow(user))) => {
                 permit.give_back();
-                return Some(Ok(User { tenant: Some(tenant.to_owned()), ..*user }));
+                let user = User { tenant: Some(tenant.to_owned()), ..*user };
+                return Some(Ok(diagnostics.accept(Proof::TenantHttp, user)));
             }
             Ok(Some(Verdict::Deny)) => ("denied by the tenant's server", Some(Denial::BadUserNameOrPassword)),
             Ok(Some(Verdict::Ignore)) => ("the tenant's server does not know this client", None),

@@ -48,12 +48,8 @@ impl TenantCa {
     }
 
     /// The user of a verified certificate, still without a tenant. `None` if nothing maps it.
-    fn user(&self, names: &CertificateNames) -> Result<Option<User>, Denial> {
-        if let Some(user) = certificate::map(&self.rules, names)? {
-            return Ok(Some(user));
-        }
-        let name = names.user_name(self.username_from).map_err(|_| Denial::NotAuthorized)?;
-        Ok(name.map(|name| User { name, ..User::default() }))
+    pub(super) fn user(&self, names: &CertificateNames) -> Result<Option<User>, Denial> {
+        certificate::map_or_name(&self.rules, names, &[], self.username_from)
     }
 }
 
@@ -173,8 +169,8 @@ impl TenantIdentities {
         Egress::new(tenant, Arc::clone(&self.requests), resolver)
     }
 
-    /// Activates one part, or removes it with `None`. A CA's CRLs close the connections that they revoke, so call it
-    /// where it may block.
+    /// Activates one part, or removes it with `None`. A CA closes the connections that it revokes or no longer trusts, so
+    /// call it where it may block.
     pub fn set(&self, name: &str, part: Part, prepared: Option<Prepared>) {
         let mut directory = self.write();
         let Directory { tenants, hosts, issuers } = &mut *directory;
@@ -265,6 +261,11 @@ impl TenantIdentities {
     /// The tenant whose issuer a token names.
     pub fn issuing_tenant(&self, token: &[u8]) -> Option<String> {
         self.issuer_of(token).map(|(tenant, _)| tenant)
+    }
+
+    /// The tenant that has this approved host name.
+    pub(super) fn host_tenant(&self, host: &str) -> Option<String> {
+        self.read().hosts.get(host).cloned()
     }
 
     pub fn has_issuer(&self, tenant: &str) -> bool {

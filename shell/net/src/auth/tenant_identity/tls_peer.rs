@@ -25,6 +25,8 @@ struct ChosenCa {
 #[derive(Default)]
 pub struct TlsPeer {
     host_tenant: Option<String>,
+    /// That tenant's host name.
+    host: Option<Box<str>>,
     ca: Option<ChosenCa>,
     issuers: Vec<Fingerprint>,
 }
@@ -44,6 +46,7 @@ impl TlsPeer {
             return TenantTls::default();
         }
         self.host_tenant = server_name.and_then(|name| directory.hosts.get(&host_name(name))).cloned();
+        self.host = server_name.filter(|_| self.host_tenant.is_some()).map(|name| host_name(name).into());
         let name = self.host_tenant.as_ref().or(listener.tenant.as_ref());
         let name = name.filter(|name| listener.tenant.as_ref().is_none_or(|fixed| fixed == *name));
         let Some((name, tenant)) = name.and_then(|name| directory.tenants.get_key_value(name)) else {
@@ -101,9 +104,19 @@ impl TlsPeer {
         self.host_tenant.as_deref()
     }
 
+    /// The host name of [`TlsPeer::host_tenant`].
+    pub fn host(&self) -> Option<&str> {
+        self.host.as_deref()
+    }
+
+    /// The names that the tenant's CA certified.
+    pub fn names(&self) -> Option<&CertificateNames> {
+        self.ca.as_ref()?.names.as_ref()
+    }
+
     /// The common name that the tenant's CA certified.
     pub fn common_name(&self) -> Option<&str> {
-        self.ca.as_ref()?.names.as_ref()?.cn().ok()
+        self.names()?.cn().ok()
     }
 
     /// The user that the tenant's CA certified. `None` without a certificate or a mapping for it.

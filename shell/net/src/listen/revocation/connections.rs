@@ -1,4 +1,4 @@
-//! The client certificates of a listener's open connections, so that a new CRL can close them.
+//! The client certificates of a listener's open connections, so that a new CRL or the removal of a CA can close them.
 
 use super::{Authorities, CrlSet};
 use futures_util::task::AtomicWaker;
@@ -13,8 +13,7 @@ use std::task::Waker;
 
 struct Peer {
     chain: Vec<CertificateDer<'static>>,
-    /// The CAs and the time of the handshake: a certificate can still be revoked after it has expired, or after its CA
-    /// has left `client_ca`.
+    /// The CAs and the time of the handshake: a certificate can still be revoked after it has expired.
     authorities: Arc<Authorities>,
     accepted: UnixTime,
     revoked: AtomicBool,
@@ -22,8 +21,10 @@ struct Peer {
 }
 
 impl Peer {
-    fn check(&self, crls: &CrlSet) {
-        if self.authorities.has_revoked(&self.chain, self.accepted, crls) {
+    fn check(&self, trusted: &Authorities, crls: Option<&CrlSet>) {
+        let is_revoked =
+            crls.is_some_and(|crls| self.authorities.has_revoked(&self.chain, self.accepted, crls));
+        if is_revoked || !trusted.still_trust(&self.authorities, &self.chain, self.accepted) {
             self.revoked.store(true, Ordering::Release);
             self.task.wake();
         }
@@ -55,10 +56,11 @@ impl Connections {
         lock(&self.open).is_empty()
     }
 
-    /// Marks and wakes the connections that `crls` revoke. It parses every chain, so call it where it may block.
-    pub fn check(&self, crls: &CrlSet) {
+    /// Marks and wakes the connections that `crls` revoke, or whose CA is no longer `trusted`. It parses every chain, so call
+    /// it where it may block.
+    pub fn check(&self, trusted: &Authorities, crls: Option<&CrlSet>) {
         let peers = Vec::from_iter(lock(&self.open).values().cloned());
-        peers.iter().for_each(|peer| peer.check(crls));
+        peers.iter().for_each(|peer| peer.check(trusted, crls));
     }
 }
 
@@ -70,8 +72,8 @@ pub struct TrackedCertificate {
 }
 
 impl TrackedCertificate {
-    pub(in crate::listen) fn check(&self, crls: &CrlSet) {
-        self.peer.check(crls);
+    pub(in crate::listen) fn check(&self, trusted: &Authorities, crls: Option<&CrlSet>) {
+        self.peer.check(trusted, crls);
     }
 
     /// The fingerprints of the CA that issued it. This verifies the chain again.
@@ -79,6 +81,7 @@ impl TrackedCertificate {
         self.peer.authorities.fingerprints(&self.peer.chain, self.peer.accepted)
     }
 
+    /// Also true if its CA is no longer trusted.
     pub fn is_revoked(&self) -> bool {
         self.peer.revoked.load(Ordering::Acquire)
     }

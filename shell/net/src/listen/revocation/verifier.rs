@@ -82,6 +82,19 @@ impl Authorities {
         Some(same_key.map(|authority| authority.fingerprint).collect())
     }
 
+    /// Whether these CAs would have accepted a chain that `former` accepted at `time`.
+    pub(super) fn still_trust(
+        &self,
+        former: &Authorities,
+        chain: &[CertificateDer<'_>],
+        time: UnixTime,
+    ) -> bool {
+        let is_kept = |old: &Authority| self.all.iter().any(|new| new.fingerprint == old.fingerprint);
+        std::ptr::eq(self, former)
+            || former.all.iter().all(is_kept)
+            || self.fingerprints(chain, time).is_some()
+    }
+
     /// The CAs that have signed a certificate directly.
     fn issuers(&self, certificate: &X509Certificate<'_>) -> impl Iterator<Item = usize> {
         let (signed, signature) = (certificate.tbs_certificate.as_ref(), &certificate.signature_value.data);
