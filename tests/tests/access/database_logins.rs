@@ -104,6 +104,23 @@ fn an_outage_is_not_a_wrong_password_and_uses_up_no_attempts() {
 }
 
 #[test]
+fn a_login_over_the_rate_limit_sends_no_query_unless_it_was_accepted_before() {
+    const OVER_THE_LIMIT: u8 = 0x9F;
+    let database = with_devices();
+    // The query fails for the client ID `probe`, so 0x88 shows that it was sent.
+    let query =
+        "SELECT hash FROM devices WHERE name = $1 AND 1 / (CASE $2 WHEN 'probe' THEN 0 ELSE 1 END) = 1";
+    let broker =
+        Broker::with(&format!("{}[limits]\nlogin_rate_per_user = 1", section(&database.url(), query)));
+    let probe = |password: &str| Connect::v5("probe").login("dev1", password).attempt(&broker).1.reason();
+    assert_eq!([device(&broker, 1), probe("wrong")], [0, UNAVAILABLE]);
+    broker.until("a refusal without a query", || {
+        login(&broker, "dev1", "wrong") == OVER_THE_LIMIT && probe("wrong") == OVER_THE_LIMIT
+    });
+    assert_eq!(device(&broker, 1), 0);
+}
+
+#[test]
 fn a_burst_logs_in_through_a_pooler_and_leaves_its_session_unchanged() {
     let mut database = with_devices();
     let url = database.start_pooler();

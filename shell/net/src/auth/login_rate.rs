@@ -120,6 +120,16 @@ impl Permit<'_> {
         self.taken
     }
 
+    /// Whether [`Permit::take`] would succeed. A burst of valid logins could use up the limit if each held its permit while it waits.
+    pub(super) fn is_available(&mut self) -> bool {
+        if self.taken {
+            return true;
+        }
+        let is_available = self.take();
+        self.release();
+        is_available
+    }
+
     /// The time of the CONNECT plus the whole seconds that the login has waited.
     fn current_time(&self) -> Duration {
         self.now + Duration::from_secs(self.created.elapsed().as_secs())
@@ -136,8 +146,12 @@ impl Permit<'_> {
     }
 
     /// Returns the permit, so that the login does not count as a failure.
-    pub fn give_back(self) {
-        if !self.taken {
+    pub fn give_back(mut self) {
+        self.release();
+    }
+
+    fn release(&mut self) {
+        if !std::mem::take(&mut self.taken) {
             return;
         }
         let mut buckets = lock(&self.rates.buckets);

@@ -94,6 +94,15 @@ impl<V: Clone> SuccessCache<V> {
         self.order.entry(tenant.to_owned()).or_default().push_back(digest);
     }
 
+    /// Removes an entry that was put for `tenant`.
+    pub(super) fn remove(&mut self, tenant: &str, digest: &Digest) {
+        if self.by_digest.remove(digest).is_some()
+            && let Some(own) = self.order.get_mut(tenant)
+        {
+            own.retain(|other| other != digest);
+        }
+    }
+
     /// The number of entries, including expired ones.
     pub fn len(&self) -> usize {
         self.by_digest.len()

@@ -100,6 +100,8 @@ type WeakLoginObserver = Arc<dyn Fn(&WeakLogin<'_>) + Send + Sync>;
 struct Checks {
     observer: Option<WeakLoginObserver>,
     successes: SuccessCache<()>,
+    /// The logins that a database has accepted. Unlike `successes`, they can be found without the user's hash.
+    database_logins: SuccessCache<()>,
     /// Running and queued checks. Each channel reports whether the password is correct.
     in_progress: HashMap<Digest, watch::Sender<Option<bool>>>,
 }
@@ -186,10 +188,16 @@ impl PasswordVerifier {
         pool: HashPool,
     ) -> Result<Self, NoRandom> {
         let successes = SuccessCache::new(limits.cache_ttl, limits.cache_entries)?;
+        let database_logins = SuccessCache::new(limits.cache_ttl, limits.cache_entries)?;
         Ok(Self {
             logins: ArcSwap::from_pointee(logins),
             pool,
-            checks: Mutex::new(Checks { observer: None, successes, in_progress: HashMap::new() }),
+            checks: Mutex::new(Checks {
+                observer: None,
+                successes,
+                database_logins,
+                in_progress: HashMap::new(),
+            }),
             counts: VerifierCounts::default(),
         })
     }
@@ -254,6 +262,22 @@ impl PasswordVerifier {
     pub(super) fn has_accepted(&self, credential: &Credential, user: &str, password: &[u8]) -> bool {
         let checks = self.checks();
         checks.successes.had(&checks.digest(credential, user, password))
+    }
+
+    /// Whether a database has accepted this login, which addresses `tenant`, the last time.
+    pub(super) fn is_known_database_login(&self, tenant: &str, user: &str, password: &[u8]) -> bool {
+        let logins = &self.checks().database_logins;
+        logins.had(&logins.digest([tenant.as_bytes(), user.as_bytes(), password]))
+    }
+
+    pub(super) fn record_database_login(&self, tenant: &str, user: &str, password: &[u8], is_accepted: bool) {
+        let logins = &mut self.checks().database_logins;
+        let digest = logins.digest([tenant.as_bytes(), user.as_bytes(), password]);
+        if is_accepted {
+            logins.put_for(tenant, digest, (), Instant::now(), None);
+        } else {
+            logins.remove(tenant, &digest);
+        }
     }
 
     /// Looks for a cached result or an identical check in progress, and otherwise starts a new check.

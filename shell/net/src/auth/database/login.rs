@@ -10,7 +10,7 @@ use crate::auth::login_rate::Permit;
 use crate::auth::logins::Credential;
 use crate::auth::tenant_identity::RequestError;
 use crate::auth::{self, AuthState, Login, LoginDiagnostics};
-use mast_base::shares::Shares;
+use mast_base::shares::{Shares, Turn};
 use mast_core::time::{Now, Wall};
 use std::sync::Arc;
 
@@ -28,10 +28,8 @@ pub(in crate::auth) struct DatabaseLogin<'a> {
 }
 
 impl DatabaseLogin<'_> {
-    async fn row(&self, auth: &AuthState, name: &str, now: Now) -> Result<Option<Row>, RequestError> {
-        let client_id = self.credentials.circumstances.client_id;
-        let found =
-            self.database.find(auth.shares(), self.tenant.unwrap_or(NO_TENANT), name, client_id).await?;
+    async fn row(&self, turn: Turn, name: &str, now: Now) -> Result<Option<Row>, RequestError> {
+        let found = self.database.find(turn, name, self.credentials.circumstances.client_id).await?;
         let Some(json) = found else { return Ok(None) };
         self.database.parse(&json, name, now.wall).map_err(RequestError::Failed)
     }
@@ -85,7 +83,8 @@ impl Database {
         now: Wall,
     ) -> Result<Option<(StoredHash, User)>, RequestError> {
         let (login, addressed) = (&proof.login, proof.addressed.as_deref());
-        let found = self.find(shares, addressed.unwrap_or(NO_TENANT), &login.name, client_id).await;
+        let turn = self.turn(shares, addressed.unwrap_or(NO_TENANT)).await?;
+        let found = self.find(turn, &login.name, client_id).await;
         match &found {
             Ok(_) => self.failure.store(None),
             Err(RequestError::Busy) => {}
@@ -138,7 +137,19 @@ impl ChainRunner {
             return None;
         };
         let database = login.database;
-        let row = match login.row(auth, name, now).await {
+        let (verifier, addressed) = (auth.verifier(), login.tenant.unwrap_or(NO_TENANT));
+        let row = match database.turn(auth.shares(), addressed).await {
+            // This follows the wait, so that earlier failures count. Guesses do not lock out a client that has logged in before.
+            Ok(_)
+                if !permit.is_available() && !verifier.is_known_database_login(addressed, name, password) =>
+            {
+                diagnostics.record(POSTGRES, RATE_LIMITED);
+                return Some(Err(Denial::TooManyAttempts));
+            }
+            Ok(turn) => login.row(turn, name, now).await,
+            Err(error) => Err(error),
+        };
+        let row = match row {
             Ok(row) => row,
             Err(error @ RequestError::Busy) => {
                 diagnostics.record(POSTGRES, error.cause());
@@ -174,13 +185,16 @@ impl ChainRunner {
                 (Credential { hash: database.decoy.load_full(), ..Credential::default() }, None)
             }
             None => {
+                verifier.record_database_login(addressed, name, password, false);
                 diagnostics.record(POSTGRES, NO_USER);
                 return None;
             }
         };
         let hash = credential.hash.clone();
-        let checked =
-            auth.verifier().verify(credential, login.tenant, name, password, || permit.take()).await;
+        let checked = verifier.verify(credential, login.tenant, name, password, || permit.take()).await;
+        if checked != Login::Busy {
+            verifier.record_database_login(addressed, name, password, matches!(checked, Login::Accepted(_)));
+        }
         let (why, denial) = match checked {
             Login::Accepted(_) => {
                 return user.map(|user| Ok(diagnostics.accept(login.proof(name, hash), user)));

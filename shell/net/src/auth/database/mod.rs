@@ -15,7 +15,7 @@ use crate::egress::reach::Reach;
 use crate::listen::outbound::{Exceptions, HostCheck, tls_config_with};
 use arc_swap::ArcSwapOption;
 use client::Client;
-use mast_base::shares::{Charge, Shares, Turns};
+use mast_base::shares::{Charge, Shares, Turn, Turns};
 use mast_base::sync::lock;
 use mast_base::task;
 use mast_base::user_file::pki::Pem;
@@ -153,14 +153,8 @@ impl Database {
         }
     }
 
-    /// The user's row as JSON. The time is charged to `tenant`.
-    async fn find(
-        &self,
-        shares: &Arc<Shares>,
-        tenant: &str,
-        user: &str,
-        client_id: &str,
-    ) -> Result<Option<String>, RequestError> {
+    /// Waits until `tenant` may send a query. It is charged for the time that it holds the turn.
+    async fn turn(&self, shares: &Arc<Shares>, tenant: &str) -> Result<Turn, RequestError> {
         let PostgresAuth { max_connections, timeout, .. } = self.settings;
         let turns = self.turns.get_or_init(|| {
             let reserved = match self.owner {
@@ -170,7 +164,12 @@ impl Database {
             Turns::unlisted(shares, "postgres_auth", max_connections, max_connections - reserved)
         });
         let turn = self.responses.wait(timeout, turns.wait(tenant)).await;
-        let _turn = turn.ok_or(RequestError::TimedOut)?.map_err(|_| RequestError::Busy)?;
+        turn.ok_or(RequestError::TimedOut)?.map_err(|_| RequestError::Busy)
+    }
+
+    /// The user's row as JSON.
+    async fn find(&self, _turn: Turn, user: &str, client_id: &str) -> Result<Option<String>, RequestError> {
+        let timeout = self.settings.timeout;
         let idle = lock(&self.idle).pop();
         if let Some(connection) = idle {
             match tokio::time::timeout(timeout, self.query(connection, user, client_id)).await {
