@@ -105,9 +105,6 @@ test("names a mistyped topic, and disconnects the clients of a disabled user", a
   await ui.open("Users");
   await ui.press("Edit");
   await ui.dialog.getByLabel("Enabled").uncheck();
-  await ui.submit();
-  await expect(ui.dialog).toContainText("1 client is still connected");
-  expect(pump.connected).toBe(true);
   await ui.save();
   await expect.poll(() => pump.connected).toBe(false);
 });

@@ -29,8 +29,7 @@ test("onboards a batch in three steps, then disables and deletes some", async ({
   await expect(page.getByText("200 in total")).toBeVisible();
   await page.getByLabel("Select pump-1001").check();
   await ui.press("Disable selected");
-  await ui.submit();
-  await ui.dismiss("1 client is still connected");
+  await ui.save();
   await expect(ui.row("Disabled")).toHaveText([/pump-1001/]);
   await expect(broker.connect({ username, password, clientId: username })).rejects.toThrow();
 
@@ -39,8 +38,6 @@ test("onboards a batch in three steps, then disables and deletes some", async ({
   await ui.press("Select all pages");
   await expect(page.getByText("200 selected")).toBeVisible();
   await ui.press("Delete selected");
-  await ui.submit();
-  await expect(ui.dialog).toContainText("1 client is still connected");
   await ui.save();
   await expect(page.getByText("No stored user matches.")).toBeVisible();
   expect(await broker.api("GET", "/tenants/default/users?limit=1")).toMatchObject({ total: 200 });

@@ -50,7 +50,7 @@ export const PARTS: Part[] = [
     name: "ca",
     label: "Client CA",
     purpose: "Accepts your client certificates under your host name",
-    consequence: "Its certificates can no longer log in. Open connections stay.",
+    consequence: "Its certificates can no longer log in. Their connections are closed.",
     common: [
       { name: "ca", label: "CA certificates", input: "block", required: true, help: "PEM, at most 16." },
       {
@@ -78,7 +78,7 @@ export const PARTS: Part[] = [
     name: "jwt",
     label: "Token issuer",
     purpose: "Accepts your JSON web tokens as the password",
-    consequence: "Its tokens can no longer log in. Open connections stay until their token expires.",
+    consequence: "Its tokens can no longer log in. Their connections are closed.",
     common: [
       { name: "issuer", label: "Issuer", required: true, help: "The iss claim of its tokens." },
       { name: "algorithms", label: "Algorithms", input: "words", required: true, help: "Example: RS256, ES256" },
@@ -105,7 +105,7 @@ export const PARTS: Part[] = [
     name: "postgres",
     label: "PostgreSQL logins",
     purpose: "Looks password hashes up in your database",
-    consequence: "Its users can no longer log in. Open connections stay.",
+    consequence: "Its users can no longer log in. Their connections are closed.",
     common: [
       { name: "url", label: "URL", required: true, help: "The operator must allow this destination." },
       { name: "username", label: "Database user", required: true },
@@ -124,7 +124,7 @@ export const PARTS: Part[] = [
     name: "http",
     label: "HTTP authenticator",
     purpose: "Asks your server about each login",
-    consequence: "Its users can no longer log in. Open connections stay.",
+    consequence: "Its users can no longer log in. Their connections are closed.",
     ...HTTP_KEYS,
   },
   {

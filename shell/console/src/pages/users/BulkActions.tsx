@@ -9,7 +9,6 @@ import { DialogButton, FormDialog } from "../../ui/dialog";
 import { formatCount } from "../../ui/format";
 import { Note } from "../../ui/Page";
 import { useCloseSignal } from "../../ui/useCloseSignal";
-import { stillConnectedDialog } from "./stillConnected";
 
 type Action = Schemas["UserAction"];
 
@@ -18,7 +17,7 @@ const NAMES_SHOWN = 5;
 const ACTIONS: { action: Action; verb: string; effect: string }[] = [
   { action: "enable", verb: "Enable", effect: "They can log in again." },
   { action: "disable", verb: "Disable", effect: "They cannot log in until you enable them." },
-  { action: "delete", verb: "Delete", effect: "They can no longer log in. Existing sessions remain until they end." },
+  { action: "delete", verb: "Delete", effect: "Their clients are disconnected. Persistent sessions remain." },
 ];
 
 type FormProps = (typeof ACTIONS)[number] & { names: string[]; onChanged: (names: string[]) => void };
@@ -36,7 +35,6 @@ function BulkForm({ action, verb, effect, names, onChanged }: FormProps) {
       setDone(start + part.length);
       onChanged(part);
     }
-    return action === "enable" ? null : stillConnectedDialog(tenant, names);
   }
 
   const total = formatCount(names.length);

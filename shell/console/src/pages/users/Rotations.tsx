@@ -42,7 +42,7 @@ function RotationTable({ listing, locked }: { listing: Listing; locked?: boolean
             subject={`the rotation for ${user}`}
             submit={() => api.DELETE("/tenants/{tenant}/users/{user}/rotation", { params: { path: { tenant, user } } })}
           >
-            The old password stops working now. Open connections stay.
+            The old password stops working now, and its clients are disconnected.
             {(isPartial || countOld(user) > 0) && (
               <Warning>Clients that still use it: {describeOld(user)}. Their next login will be refused.</Warning>
             )}

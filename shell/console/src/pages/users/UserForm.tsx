@@ -5,7 +5,6 @@ import { FormDialog } from "../../ui/dialog";
 import { toLines, type FormValues } from "../../ui/form";
 import { formatPairs } from "../../ui/format";
 import { NativeSelect, Textarea, TextInput } from "../../ui/inputs";
-import { stillConnectedDialog } from "./stillConnected";
 
 /** Edits `user`, or creates one. */
 export function UserForm({ user }: { user?: Schemas["UserView"] }) {
@@ -25,12 +24,11 @@ export function UserForm({ user }: { user?: Schemas["UserView"] }) {
         body: { ...fields, name: form.text("name"), client_id: form.optional("client_id") },
       });
     }
-    await api.PATCH("/tenants/{tenant}/users/{user}", {
+    return api.PATCH("/tenants/{tenant}/users/{user}", {
       params: { path: { tenant, user: user.name } },
       headers: ifMatch(user),
       body: { ...fields, client_id: form.text("client_id") },
     });
-    return fields.enabled ? null : stillConnectedDialog(tenant, [user.name]);
   }
   // The API cannot unset a client type.
   const types = [{ value: "", label: "Default", disabled: Boolean(user?.client_type) }, "device", "application"];

@@ -18,7 +18,6 @@ import { ImportForm } from "./ImportForm";
 import { OnboardForm } from "./OnboardForm";
 import { RotationForm, ROTATIONS_TAB } from "./RotationForm";
 import { Rotations, useRotations } from "./Rotations";
-import { stillConnectedDialog } from "./stillConnected";
 import { UserForm } from "./UserForm";
 
 function UserList({ locked }: { locked?: boolean }) {
@@ -96,10 +95,9 @@ function UserList({ locked }: { locked?: boolean }) {
                       headers: ifMatch(user),
                     })
                     .then(() => deselect([user.name]))
-                    .then(() => stillConnectedDialog(tenant, [user.name]))
                 }
               >
-                The user can no longer log in. Existing sessions remain until they end.
+                Its clients are disconnected. Persistent sessions remain.
               </ConfirmButton>
             </>
           )
@@ -121,7 +119,7 @@ export function Users() {
   return (
     <Page
       title="Users"
-      summary={`MQTT clients log in as ${tenant}:NAME. Changes apply from the next login.`}
+      summary={`MQTT clients log in as ${tenant}:NAME. Changes also apply to connected clients.`}
       actions={
         locked ? (
           <Locked />
