@@ -98,10 +98,7 @@ impl AuthState {
             return Err("the tenant no longer has this host name");
         }
         match &evidence.proof {
-            Proof::Anonymous if configured.is_some_and(|listener| !listener.allow_anonymous) => {
-                Err("the listener no longer allows anonymous clients")
-            }
-            Proof::Anonymous => Ok(Standing::Valid),
+            Proof::Anonymous => self.anonymous().refusal(&opened.name).map_or(Ok(Standing::Valid), Err),
             Proof::Password(proof) => {
                 require(Authenticator::Password)?;
                 self.hashes(basis, proof, user, now)?.standing(proof)
