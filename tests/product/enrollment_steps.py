@@ -13,6 +13,7 @@ from waiting import TIMEOUT, require, wait_while
 from world import TENANT, World
 
 RIVALS = 4
+SECRET = "0123456789abcdef"
 WRONG = 0x86
 # The store is unavailable, or the refused devices have used up the rate of failed logins.
 TRANSIENT = (0x88, 0x9F)
@@ -94,8 +95,8 @@ def enroll_once(world: World, kill: str | int, delete: int, edge: int) -> None:
     """Different serial numbers have the same one-time code."""
     name = f"kit-{next(world.numbers)}"
     path = f"{TENANT}/enrollments/{name}"
-    code = world.api("POST", f"{TENANT}/enrollments", {"name": name, "uses": 1}, edge=edge)["code"]
-    devices = [Device(f"SN-{name}-{at}", f"_enroll:{name}", f"{code}.secret{at}", at) for at in range(RIVALS)]
+    code = world.api("POST", f"{TENANT}/enrollments", {"name": name}, edge=edge)["code"]
+    devices = [Device(f"SN-{name}-{at}", f"_enroll:{name}", f"{code}.{SECRET}{at}", at) for at in range(RIVALS)]
     winner = race(world, devices, kill)
     check_used_once(world, path, 1 - edge)
     if delete:
@@ -121,8 +122,8 @@ def enroll_from_factory(world: World, kill: str | int, edge: int) -> None:
     serial = f"SN-{name}"
     code = world.api("POST", "/enrollments", {"name": name}, edge=edge)["code"]
     world.api("PUT", f"{path}/assignments/{serial}", {"tenant": "acme"}, edge=edge)
-    devices = [Device(serial, f"_enroll:{name}", f"{code}.secret{at}", at) for at in range(RIVALS - 1)]
-    winner = race(world, [*devices, Device(f"{serial}-unassigned", f"_enroll:{name}", f"{code}.secret", 1)], kill)
+    devices = [Device(serial, f"_enroll:{name}", f"{code}.{SECRET}{at}", at) for at in range(RIVALS - 1)]
+    winner = race(world, [*devices, Device(f"{serial}-unassigned", f"_enroll:{name}", f"{code}.{SECRET}", 1)], kill)
     require(winner.serial == serial, "enrollment", "an unassigned serial number has enrolled")
     check_used_once(world, path, 1 - edge)
     world.api("DELETE", f"{path}/assignments/{serial}", edge=edge)

@@ -55,7 +55,7 @@ pub struct NewEnrollment {
     pub name: String,
     #[serde(default)]
     pub description: String,
-    /// The most devices that it enrolls. If absent, any number.
+    /// The most devices that it enrolls. Default: 1, or for a factory code each assigned serial number.
     #[schema(minimum = 1)]
     pub uses: Option<u64>,
     /// The code's lifetime, in seconds. If absent, it never expires.
@@ -149,9 +149,7 @@ pub(super) fn check(caller: &Caller, enrollment: &EnrollmentObject) -> Result<()
         return Err(Problem::invalid(message, "choose another name").at("name"));
     }
     if enrollment.uses == Some(0) {
-        return Err(
-            Problem::invalid("uses must be at least 1", "omit it for any number of devices").at("uses")
-        );
+        return Err(Problem::invalid("uses must be at least 1", "send the number of devices").at("uses"));
     }
     check_description(&enrollment.description)?;
     users::check_groups(&enrollment.groups)?;
@@ -207,12 +205,13 @@ async fn create(caller: Caller, tenant: Option<String>, new: NewEnrollment) -> R
     }
     let code = generate_code(tenant.as_deref()).map_err(|_| Problem::no_random())?;
     let created = caller.admin.now();
+    let uses = new.uses.or(EnrollmentObject::default_uses(tenant.as_deref()));
     let enrollment = EnrollmentObject {
         tenant,
         name: new.name,
         description: new.description,
         digest: digest_of(&code),
-        uses: new.uses,
+        uses,
         used: 0,
         expires: new.expires_in.map(|secs| created + 1000 * secs),
         groups: new.groups,

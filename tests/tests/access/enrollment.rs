@@ -7,6 +7,9 @@ use mast_tests::{Api, Broker, Connect};
 use serde_json::{Value, json};
 
 const WRONG: u8 = 0x86;
+const SECRET: &str = "0123456789abcdef";
+const OTHER: &str = "another-device-secret";
+const DOTTED: &str = "a.secret.with.dots";
 const NO_USERS: [&str; 0] = [];
 
 /// An enrollment's name and code.
@@ -49,34 +52,51 @@ fn a_one_time_code_gives_one_device_its_own_login() {
         let namesake = Code::create(&broker, "-t globex kit");
         assert_eq!(login(&broker, "nobody", "pw"), WRONG, "an enrollment counts as an authenticator");
 
-        let (_device, connack) = kit.login(Connect::v5("SN1"), "own.secret").attempt(&broker);
+        let (_device, connack) = kit.login(Connect::v5("SN1"), DOTTED).attempt(&broker);
         assert_eq!(connack.reason(), 0);
         assert_eq!(Vec::from_iter(connack.props().user_properties()), [("mast-login", "acme:SN1")]);
-        assert_eq!(kit.enroll(&broker, "SN1", "own.secret"), 0);
-        assert_eq!(kit.enroll(&broker, "SN1", "another"), WRONG);
-        assert_eq!(kit.enroll(&broker, "SN2", "own.secret"), WRONG);
-        assert_eq!(namesake.enroll(&broker, "SN2", "secret"), 0);
+        assert_eq!(kit.enroll(&broker, "SN1", DOTTED), 0);
+        assert_eq!(kit.enroll(&broker, "SN1", OTHER), WRONG);
+        assert_eq!(kit.enroll(&broker, "SN2", DOTTED), WRONG);
+        assert_eq!(namesake.enroll(&broker, "SN2", SECRET), 0);
         for (result, count) in [("enrolled", 2.0), ("repeated", 1.0), ("refused", 2.0)] {
             assert_eq!(broker.metric(&format!("mast_enrollments_total{{result=\"{result}\"}}")), count);
         }
 
         broker.restart();
-        assert_eq!(own_login(&broker, "SN1", "acme:SN1", "own.secret"), 0);
-        assert_eq!(own_login(&broker, "SN2", "acme:SN1", "own.secret"), 0x85);
-        assert_eq!(kit.enroll(&broker, "SN3", "secret"), WRONG);
+        assert_eq!(own_login(&broker, "SN1", "acme:SN1", DOTTED), 0);
+        assert_eq!(own_login(&broker, "SN2", "acme:SN1", DOTTED), 0x85);
+        assert_eq!(kit.enroll(&broker, "SN3", SECRET), WRONG);
         assert_eq!(users(&broker, "acme"), ["SN1"]);
         assert_eq!(users(&broker, "globex"), ["SN2"]);
         let shown = sh(&broker, "mast enrollment show kit -t acme; mast user show SN1 -t acme");
         assert_contains(&shown, &["state: used", "used: 1", "groups: sensors"]);
 
         sh(&broker, "mast enrollment delete kit -t acme");
-        kit.login(Connect::v311("SN1"), "own.secret").open(&broker).ping();
+        kit.login(Connect::v311("SN1"), DOTTED).open(&broker).ping();
         let audit = Api::bootstrap(&broker).get("/api/v1/audit").text;
         assert_contains(&audit, &["enrollment/acme/kit", "user/acme/SN1", "_enroll:kit"]);
         assert!(!audit.contains("digest") && !audit.contains(&kit.text) && !broker.log().contains(&kit.text));
-        sh(&broker, &format!("! grep -rqa -e {} -e own.secret {}", kit.text, broker.data_dir().display()));
+        sh(&broker, &format!("! grep -rqa -e {} -e {DOTTED} {}", kit.text, broker.data_dir().display()));
         sh(&broker, "mast user disable SN1 -t acme");
-        assert_eq!(kit.enroll(&broker, "SN1", "own.secret"), WRONG);
+        assert_eq!(kit.enroll(&broker, "SN1", DOTTED), WRONG);
+    }
+}
+
+#[test]
+fn a_tenants_code_has_one_use_by_default() {
+    let broker = Broker::start();
+    let of_command = Code::create(&broker, "-t default command");
+    let created =
+        Api::bootstrap(&broker).post("/api/v1/tenants/default/enrollments", &json!({ "name": "api" })).ok();
+    let of_api = Code { name: "api".to_owned(), text: created["code"].as_str().expect("a code").to_owned() };
+    let of_file = Code { name: "file".to_owned(), text: format!("acme-{}", "7".repeat(32)) };
+    sh(&broker, "mkdir -p git/tenants");
+    broker.write("git/tenants/acme.toml", "[enrollment.file]\nsecret = { env = 'CODE' }\n");
+    sh(&broker, &format!("CODE={} mast apply -f git", of_file.text));
+    for code in [of_command, of_api, of_file] {
+        let reasons = [1, 2].map(|number| code.enroll(&broker, &format!("{}-{number}", code.name), SECRET));
+        assert_eq!(reasons, [0, WRONG], "{}", code.name);
     }
 }
 
@@ -85,7 +105,7 @@ fn a_factory_code_enrolls_each_assigned_serial_number_once() {
     for broker in node_and_cluster("") {
         sh(&broker, "mast tenant create acme; mast tenant create globex");
         let factory = Code::create(&broker, "factory");
-        assert_eq!(factory.enroll(&broker, "SN1", "secret"), WRONG);
+        assert_eq!(factory.enroll(&broker, "SN1", SECRET), WRONG);
         sh(
             &broker,
             "mast enrollment assign factory SN1 -t acme; mast enrollment assign factory SN2 -t globex",
@@ -93,17 +113,17 @@ fn a_factory_code_enrolls_each_assigned_serial_number_once() {
         assert_contains(&sh(&broker, "mast enrollment assign factory SN1 -t acme"), &["nothing changed"]);
         assert_contains(&sh_fails(&broker, "mast enrollment assign factory SN1 -t globex"), &["tenant acme"]);
         for _ in 0..2 {
-            assert_eq!(factory.enroll(&broker, "SN1", "secret"), 0);
+            assert_eq!(factory.enroll(&broker, "SN1", SECRET), 0);
         }
-        assert_eq!(own_login(&broker, "SN1", "acme:SN1", "secret"), 0);
+        assert_eq!(own_login(&broker, "SN1", "acme:SN1", SECRET), 0);
 
         sh(&broker, "mast user delete SN1 -t acme");
-        assert_eq!(factory.enroll(&broker, "SN1", "new"), WRONG);
+        assert_eq!(factory.enroll(&broker, "SN1", OTHER), WRONG);
         sh(&broker, "mast enrollment assign factory SN1 -t acme");
-        assert_eq!(factory.enroll(&broker, "SN1", "new"), 0);
+        assert_eq!(factory.enroll(&broker, "SN1", OTHER), 0);
 
         sh(&broker, "mast tenant delete globex --wait; mast tenant create globex");
-        assert_eq!(factory.enroll(&broker, "SN2", "secret"), WRONG);
+        assert_eq!(factory.enroll(&broker, "SN2", SECRET), WRONG);
         assert_eq!(
             Api::bootstrap(&broker).get("/api/v1/enrollments/factory/assignments").items("serial"),
             ["SN1"]
@@ -126,24 +146,26 @@ fn a_refused_device_creates_nothing() {
     let wrong = Code { name: kit.name.clone(), text: expired.text.clone() };
     let unknown = Code { name: "unknown".to_owned(), text: kit.text.clone() };
     for (code, serial, secret) in [
-        (&expired, "SN1", "pw"),
-        (&wrong, "SN1", "pw"),
-        (&unknown, "SN1", "pw"),
+        (&expired, "SN1", SECRET),
+        (&wrong, "SN1", SECRET),
+        (&unknown, "SN1", SECRET),
         (&kit, "SN1", ""),
-        (&kit, "ann", "pw"),
+        (&kit, "SN1", "1"),
+        (&kit, "SN1", &SECRET[1..]),
+        (&kit, "ann", SECRET),
     ] {
         let (_, connack) = code.login(Connect::v5(serial), secret).attempt(&broker);
         assert_eq!(connack.reason(), WRONG, "{} {serial}", code.name);
         assert!(connack.props().raw().is_empty(), "{connack:?}");
     }
     for serial in ["", "SN*", "a/b", "console:ann"] {
-        assert_eq!(kit.enroll(&broker, serial, "pw"), 0x85, "{serial}");
+        assert_eq!(kit.enroll(&broker, serial, SECRET), 0x85, "{serial}");
     }
-    assert_eq!(kit.enroll(&broker, "lost", "pw"), 0x8A);
+    assert_eq!(kit.enroll(&broker, "lost", SECRET), 0x8A);
     let side = std::net::TcpStream::connect(broker.at(1884)).expect("the listener");
-    assert_eq!(kit.login(Connect::v5("SN1"), "pw").attempt_on(side).1.reason(), 0x87);
+    assert_eq!(kit.login(Connect::v5("SN1"), SECRET).attempt_on(side).1.reason(), 0x87);
     sh(&broker, "mast tenant suspend acme");
-    assert_eq!(kit.enroll(&broker, "SN1", "pw"), 0x8A);
+    assert_eq!(kit.enroll(&broker, "SN1", SECRET), 0x8A);
     sh(&broker, "mast tenant resume acme");
     assert_eq!(users(&broker, "acme"), ["ann"]);
     assert_eq!(login(&broker, "acme:ann", "pw"), 0);
@@ -156,16 +178,16 @@ fn a_refused_device_creates_nothing() {
         Api::bootstrap(&broker).get("/api/v1/tenants/acme/enrollments").items("name"),
         ["brief", "kit"]
     );
-    assert_eq!(kit.enroll(&broker, "SN1", "pw"), 0);
+    assert_eq!(kit.enroll(&broker, "SN1", SECRET), 0);
 }
 
 #[test]
 fn guesses_are_limited_like_failed_logins() {
     let broker = Broker::with("[limits]\nlogin_rate_per_source = 1");
     let kit = Code::create(&broker, "-t default kit");
-    assert_eq!(kit.enroll(&broker, "SN1", "secret"), 0);
+    assert_eq!(kit.enroll(&broker, "SN1", SECRET), 0);
     let guess = Code { name: kit.name.clone(), text: "default-guess".to_owned() };
-    let mut reasons = (0..1000).map(|number| guess.enroll(&broker, &format!("guess{number}"), "secret"));
+    let mut reasons = (0..1000).map(|number| guess.enroll(&broker, &format!("guess{number}"), SECRET));
     assert_eq!(reasons.find(|reason| *reason != WRONG), Some(0x9F));
 }
 
@@ -181,7 +203,7 @@ fn a_device_enrolls_over_tls() {
     let kit = Code::create(&broker, "-t default kit");
     let tcp = std::net::TcpStream::connect(broker.at(8883)).expect("the listener");
     let stream = certs::connect(&certs::client_config(&authority.pem, None), tcp);
-    kit.login(Connect::v5("SN1"), "secret").open_on(stream).ping();
+    kit.login(Connect::v5("SN1"), SECRET).open_on(stream).ping();
     assert_eq!(users(&broker, "default"), ["SN1"]);
 }
 
@@ -197,7 +219,7 @@ fn racing_edges_enroll_exactly_as_many_devices_as_the_code_has_uses() {
             serials
                 .iter()
                 .zip(edges.iter().cycle())
-                .map(|(serial, node)| kit.login(Connect::v5(serial), "secret").start_on(node.tcp())),
+                .map(|(serial, node)| kit.login(Connect::v5(serial), SECRET).start_on(node.tcp())),
         );
         let mut accepted = 0;
         for (number, mut client) in clients.into_iter().enumerate() {
@@ -206,7 +228,7 @@ fn racing_edges_enroll_exactly_as_many_devices_as_the_code_has_uses() {
             if reason == 0 {
                 let serial = &serials[number];
                 assert_eq!(
-                    own_login(&edges[(number + 1) % 2], serial, &format!("default:{serial}"), "secret"),
+                    own_login(&edges[(number + 1) % 2], serial, &format!("default:{serial}"), SECRET),
                     0
                 );
                 enrolled.push(serial.clone());
@@ -220,7 +242,7 @@ fn racing_edges_enroll_exactly_as_many_devices_as_the_code_has_uses() {
     // An edge that cannot reach the store may have missed the code.
     servers.kill(0);
     let unknown = Code { name: "unknown".to_owned(), text: "default-code".to_owned() };
-    assert_eq!(unknown.enroll(&edges[1], "SN1", "secret"), 0x88);
+    assert_eq!(unknown.enroll(&edges[1], "SN1", SECRET), 0x88);
 }
 
 #[test]
@@ -237,15 +259,15 @@ fn apply_keeps_enrolled_users_and_use_counts() {
     };
     assert_contains(&sh_fails(&broker, &apply(&kit.text.replace("acme", "globex"), 1)), &["a code is acme-"]);
     assert!(!sh(&broker, &apply(&kit.text, 1)).contains(&kit.text));
-    assert_eq!(kit.enroll(&broker, "SN1", "secret"), 0);
+    assert_eq!(kit.enroll(&broker, "SN1", SECRET), 0);
     assert_eq!(sh(&broker, &apply(&kit.text, 1)), "No changes.\n");
     let exported = sh(&broker, "mast export out; cat out/tenants/acme.toml");
     assert!(!exported.contains("SN1") && !exported.contains("enrollment"), "{exported}");
 
     sh(&broker, &apply(&kit.text, 2));
-    assert_eq!(["SN2", "SN3"].map(|serial| kit.enroll(&broker, serial, "secret")), [0, WRONG]);
-    sh(&broker, "mast user delete SN2 -t acme; echo secret | mast user create SN2 -t acme");
-    assert_eq!(kit.enroll(&broker, "SN2", "secret"), WRONG);
+    assert_eq!(["SN2", "SN3"].map(|serial| kit.enroll(&broker, serial, SECRET)), [0, WRONG]);
+    sh(&broker, &format!("mast user delete SN2 -t acme; echo {SECRET} | mast user create SN2 -t acme"));
+    assert_eq!(kit.enroll(&broker, "SN2", SECRET), WRONG);
     sh(&broker, &apply(&kit.text, 2));
     assert_eq!(users(&broker, "acme"), ["SN1"]);
 }
@@ -257,12 +279,12 @@ fn a_backup_keeps_codes_use_counts_and_assignments() {
     let kit = Code::create(&broker, "-t acme kit --uses 1");
     let factory = Code::create(&broker, "factory");
     sh(&broker, "mast enrollment assign factory SN2 -t acme");
-    assert_eq!(kit.enroll(&broker, "SN1", "secret"), 0);
+    assert_eq!(kit.enroll(&broker, "SN1", SECRET), 0);
     sh(&broker, "mast backup acme.backup --tenant acme; mast tenant delete acme --wait");
-    assert_eq!(kit.enroll(&broker, "SN1", "secret"), WRONG);
+    assert_eq!(kit.enroll(&broker, "SN1", SECRET), WRONG);
     assert!(broker.terminate().success());
     sh(&broker, &format!("mast restore acme.backup --data-dir {} --force", broker.data_dir().display()));
     broker.launch();
-    assert_eq!(["SN1", "SN3"].map(|serial| kit.enroll(&broker, serial, "secret")), [0, WRONG]);
-    assert_eq!(factory.enroll(&broker, "SN2", "secret"), 0);
+    assert_eq!(["SN1", "SN3"].map(|serial| kit.enroll(&broker, serial, SECRET)), [0, WRONG]);
+    assert_eq!(factory.enroll(&broker, "SN2", SECRET), 0);
 }

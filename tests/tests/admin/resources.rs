@@ -55,7 +55,7 @@ fn case(kind: &str) -> Case {
                 tenant.status == 200 && tenant.json()["state"] == "serving"
             },
         ),
-        "enrollment" => owned("mast enrollment create kit -t acme > kit", |node, first| {
+        "enrollment" => owned("mast enrollment create kit -t acme --uses 2 > kit", |node, first| {
             api(node, first).get("/api/v1/tenants/acme/enrollments/kit").status == 200
         }),
         "serial" => {
@@ -64,11 +64,12 @@ fn case(kind: &str) -> Case {
             })
         }
         "enrolled" => owned(
-            r#"mast pub -h $HOST -i SN2 -u _enroll:kit -P "$(sed -n 's/^code: //p' kit).pw" -t t -m x"#,
+            r#"mast pub -h $HOST -i SN2 -u _enroll:kit -P "$(sed -n 's/^code: //p' kit).0123456789abcdef" -t t -m x"#,
             |node, first| {
                 let kit = std::fs::read_to_string(first.dir().join("kit")).expect("the file");
                 let code = kit.lines().find_map(|line| line.strip_prefix("code: ")).expect("a code");
-                Connect::v5("SN2").login("_enroll:kit", &format!("{code}.pw")).attempt(node).1.reason() == 0
+                let password = format!("{code}.0123456789abcdef");
+                Connect::v5("SN2").login("_enroll:kit", &password).attempt(node).1.reason() == 0
             },
         ),
         "rules" => owned("mast rule set rules -t acme", |node, _| probe(node).subscribe("secret", 0) == 0x87),

@@ -34,6 +34,11 @@ impl EnrollmentObject {
         [tenant.unwrap_or(FACTORY), name]
     }
 
+    /// The uses of a new code that names none. A factory code is limited by its assignments instead.
+    pub fn default_uses(tenant: Option<&str>) -> Option<u64> {
+        tenant.map(|_| 1)
+    }
+
     pub fn is_used_up(&self) -> bool {
         self.uses.is_some_and(|uses| self.used >= uses)
     }

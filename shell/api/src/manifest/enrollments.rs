@@ -13,6 +13,9 @@ use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use utoipa::ToSchema;
 
+/// Stands for a tenant's stored code without a limit, because an absent `uses` means one.
+const UNLIMITED_USES: u64 = 1_000_000_000;
+
 #[derive(Default, Serialize, Deserialize, ToSchema)]
 #[serde(default)]
 pub(super) struct EnrollmentKeys {
@@ -21,7 +24,7 @@ pub(super) struct EnrollmentKeys {
     secret: Option<String>,
     /// The code's SHA-256 digest in hexadecimal digits, instead of the code.
     digest: Option<String>,
-    /// The most devices that it enrolls. Default: any number.
+    /// The most devices that it enrolls. Default: 1, or for a factory code each assigned serial number.
     uses: Option<u64>,
     /// A time such as 2030-01-31T12:00:00Z.
     expires: Option<String>,
@@ -63,7 +66,7 @@ impl Declarable for EnrollmentObject {
             description: self.description.clone(),
             secret: None,
             digest: Some(self.digest.clone()),
-            uses: self.uses,
+            uses: self.uses.or(self.tenant.is_some().then_some(UNLIMITED_USES)),
             expires: self.expires.map(rfc3339),
             groups: self.groups.clone(),
             attributes: self.attributes.clone(),
@@ -75,12 +78,13 @@ impl Declarable for EnrollmentObject {
         let mut mistakes = Mistakes::default();
         let tenant = wanted.resource.tenant.clone();
         let digest = mistakes.check("", digest_from(tenant.as_deref(), keys.secret, keys.digest));
+        let uses = keys.uses.or(EnrollmentObject::default_uses(tenant.as_deref()));
         let enrollment = EnrollmentObject {
             tenant,
             name: wanted.name(),
             description: keys.description,
             digest: digest.unwrap_or_default(),
-            uses: keys.uses,
+            uses,
             used: 0,
             expires: mistakes.check("expires", super::policies::time_of(keys.expires)).flatten(),
             groups: keys.groups,

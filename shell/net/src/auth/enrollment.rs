@@ -28,6 +28,9 @@ pub const STORE_UNAVAILABLE: &str = "the store is unavailable";
 /// The length of a code's random part.
 const CODE_CHARACTERS: usize = 32;
 const MAX_SERIAL_BYTES: usize = 128;
+/// Applies only to new devices, so that an enrolled one can always repeat its login.
+const MIN_SECRET_BYTES: usize = 16;
+const SHORT_SECRET: &str = "the device's secret is shorter than 16 bytes";
 /// The longest password that the API accepts.
 const MAX_SECRET_BYTES: usize = 1024;
 
@@ -266,6 +269,9 @@ impl EnrollmentLogin<'_> {
         let mut verdict = self.check_code(registrar, &request).await?;
         if let Verdict::New { tenant } = &verdict {
             diagnostics.owner = Some(Owner::Tenant(tenant.clone()));
+            if secret.len() < MIN_SECRET_BYTES {
+                return Err(Refusal::wrong(SHORT_SECRET));
+            }
             let user = User { name: serial.to_owned(), tenant: Some(tenant.clone()), ..User::default() };
             admits(user, diagnostics).map_err(|denial| Refusal { denial, why: "no user was created" })?;
             if registrar.enroll(&request, tenant, secret).await? {

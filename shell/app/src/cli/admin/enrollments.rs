@@ -6,6 +6,7 @@ use super::report::counted;
 use super::{Job, given};
 use crate::cli::Failure;
 use clap::{Args, Subcommand};
+use mast_admin::objects::enrollments::EnrollmentObject;
 use mast_api::enrollments::{NewEnrollment, NewSerialAssignment, SerialAssignment};
 use std::collections::BTreeMap;
 
@@ -35,7 +36,7 @@ enum EnrollmentCommand {
     Create {
         /// Enrollment name. Devices log in as `_enroll:NAME`.
         name: String,
-        /// The most devices that it enrolls. Default: any number.
+        /// The most devices that it enrolls. Default: 1, or for a factory code each assigned serial number.
         #[arg(long, value_name = "COUNT")]
         uses: Option<u64>,
         /// Lifetime, in seconds or with units, such as 7d. Default: unlimited.
@@ -128,8 +129,9 @@ pub fn run(args: EnrollmentArgs) -> Result<(), Failure> {
         }
         EnrollmentCommand::Show { name } => job.get(&path_of(&name)),
         EnrollmentCommand::Create { name, uses, expires_in, groups, attribute, description } => {
+            let uses = uses.or(EnrollmentObject::default_uses(tenant.as_deref()));
             let devices =
-                uses.map_or_else(|| "any number of devices".to_owned(), |uses| counted(uses, "device"));
+                uses.map_or_else(|| "its assigned devices".to_owned(), |uses| counted(uses, "device"));
             let sentence = format!("created {} for {devices}; its code is shown only now", label(&name));
             let attributes = parse_attributes(&attribute)?;
             let body = NewEnrollment { name, description, uses, expires_in, groups, attributes };

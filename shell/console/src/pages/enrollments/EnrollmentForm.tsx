@@ -14,7 +14,7 @@ function Code({ created: { code, login, tenant } }: { created: Schemas["CreatedE
       Save this code now. It cannot be shown again.
       <CodeBlock>{code}</CodeBlock>
       <CopyButton value={code} />
-      A device generates and saves its own secret, and then connects over TLS with:
+      A device generates and saves a secret of 16 bytes or more, and then connects over TLS with:
       <Facts
         facts={{
           "User name": <Literal>{login}</Literal>,
@@ -50,7 +50,7 @@ export function EnrollmentForm({ tenant }: { tenant?: string }) {
           label="Maximum devices"
           type="number"
           min={1}
-          placeholder="Any number"
+          placeholder={tenant ? "1" : "All assigned"}
           defaultValue={tenant && 1}
         />
         <ExpiryField />
