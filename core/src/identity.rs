@@ -119,6 +119,7 @@ const MOUNT_POINT: &str = "\0mount_point";
 const DELETED_USER: &str = "\0deleted_user";
 const UNOWNED: &str = "\0unowned";
 const ENROLLMENT: &str = "\0enrollment";
+const ENROLLED: &str = "\0enrolled";
 const FILE_CONNECTOR: &str = "\0file-connector";
 const TENANT_CONNECTOR: &str = "\0tenant-connector";
 
@@ -131,6 +132,26 @@ pub enum ConnectorOwner {
     Operator,
     /// The tenant's admins.
     Tenant,
+}
+
+/// How a device that has created its own user got its name. Either kind may do only what a rule allows.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Enrolled {
+    /// The operator has assigned its serial number to the tenant.
+    Assigned,
+    /// The device has chosen its name, so no rule allows it anything by that name.
+    SelfNamed,
+}
+
+impl Enrolled {
+    /// The name and value of the attribute that carries it in [`Claims`].
+    #[must_use]
+    pub const fn attribute(self) -> (&'static str, &'static str) {
+        match self {
+            Enrolled::Assigned => (ENROLLED, "assigned"),
+            Enrolled::SelfNamed => (ENROLLED, ""),
+        }
+    }
 }
 
 /// Attributes of a client by name, for rules.
@@ -270,6 +291,23 @@ impl Claims {
 
     pub(crate) fn is_enrollment(&self) -> bool {
         self.attribute(ENROLLMENT).is_some()
+    }
+
+    /// Sets whether the user is an enrolled device.
+    #[must_use]
+    pub fn with_enrolled(self, enrolled: Option<Enrolled>) -> Claims {
+        self.with_attribute(ENROLLED, enrolled.map(|kind| kind.attribute().1))
+    }
+
+    /// `None` unless the user is an enrolled device.
+    #[must_use]
+    pub fn enrolled(&self) -> Option<Enrolled> {
+        let is_assigned = self.attribute(ENROLLED)? == Enrolled::Assigned.attribute().1;
+        Some(if is_assigned { Enrolled::Assigned } else { Enrolled::SelfNamed })
+    }
+
+    pub(crate) fn is_self_named(&self) -> bool {
+        self.enrolled() == Some(Enrolled::SelfNamed)
     }
 
     /// Marks the session of a connector with its owner.

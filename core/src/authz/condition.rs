@@ -11,6 +11,16 @@ fn is_tenant_connector(who: &Who<'_>) -> bool {
         || (who.user == Some(CONNECTOR_USER) && who.claims.is_tenant_connector())
 }
 
+/// Whether a pattern of user names or client IDs counts for a client. A device that has named itself could have taken any name,
+/// so only a pattern that does not select among names can allow it something.
+fn counts_for(pattern: &Template, who: &Who<'_>, denies: bool) -> bool {
+    denies
+        || !who.claims.is_self_named()
+        || pattern.plain() == Some("*")
+        || pattern.has_user()
+        || pattern.has_client_id()
+}
+
 impl Conditions {
     /// Whether all conditions hold. `denies` is set for a deny rule, in which a placeholder without a usable value
     /// matches anything.
@@ -43,7 +53,10 @@ impl Conditions {
             && is_tenant_connector(who)
             && !self.users.iter().any(|pattern| pattern.plain() == Some(TENANT_CONNECTOR_USER));
         let client_id = if is_hidden { "" } else { who.client_id };
-        self.client_ids.is_empty() || self.client_ids.iter().any(|p| p.matches_glob(who, denies, client_id))
+        let matches_id = |pattern: &Template| {
+            pattern.matches_glob(who, denies, client_id) && counts_for(pattern, who, denies)
+        };
+        self.client_ids.is_empty() || self.client_ids.iter().any(matches_id)
     }
 
     /// The empty pattern, and no other, matches clients without a user name.
@@ -55,7 +68,7 @@ impl Conditions {
                 pattern.matches_glob(who, denies, TENANT_CONNECTOR_USER)
                     || (denies && pattern.matches_glob(who, denies, CONNECTOR_USER))
             }
-            (Some(user), _) => pattern.matches_glob(who, denies, user),
+            (Some(user), _) => pattern.matches_glob(who, denies, user) && counts_for(pattern, who, denies),
         };
         self.users.is_empty() || self.users.iter().any(matches_user)
     }

@@ -129,8 +129,11 @@ impl Acl {
             None => Some(&self.anonymous),
             Some(user) => self.users.get(user),
         };
+        let is_self_named = who.claims.is_self_named();
         for index in own.into_iter().flatten() {
-            if let Some(rule) = self.rules.get(*index as usize) {
+            if let Some(rule) = self.rules.get(*index as usize)
+                && (rule.grant == Grant::Deny || !is_self_named)
+            {
                 out.push(resolved(rule, rule.filter.as_str().into(), layer, *index));
             }
         }

@@ -44,7 +44,7 @@ impl Policy<'_> {
     /// Resolves a client's rules. The session keeps the result until the rules change.
     #[must_use]
     pub fn resolve(&self, who: &Who<'_>) -> Principal {
-        if self.is_open() && !who.claims.has_rules() {
+        if self.is_open() && !who.claims.has_rules() && who.claims.enrolled().is_none() {
             return Principal::new(Vec::new(), Vec::new(), Verdict::OPEN);
         }
         let mut rules = Vec::new();

@@ -40,12 +40,13 @@ impl Rules {
         self.listeners.insert(listener.into(), acl);
     }
 
-    /// The policy for a client with these claims.
+    /// The policy for a client with these claims. No default allows an enrolled device anything.
     #[must_use]
     pub fn of_client(&self, tenant: TenantId, claims: &Claims) -> Policy<'_> {
         let policy = self.policy(tenant);
         let own = claims.listener().and_then(|listener| self.listeners.get(listener));
-        Policy { list: own.map(|acl| &**acl).or(policy.list), ..policy }
+        let allow_otherwise = policy.allow_otherwise && claims.enrolled().is_none();
+        Policy { list: own.map(|acl| &**acl).or(policy.list), allow_otherwise, ..policy }
     }
 
     /// Gives `tenant` ordered rules, which are evaluated before its ACL.

@@ -105,6 +105,7 @@ fn evaluate(caller: &Caller, tenant: &str, query: ExplainRequest) -> Result<Resp
     let pairs = |all: BTreeMap<String, String>| {
         Arc::new(all.into_iter().map(|(name, value)| (name.into(), value.into())).collect())
     };
+    let enrolled = own.enrolled();
     let claims = Claims {
         superuser: query.superuser.unwrap_or(own.superuser),
         attributes: query.attributes.map(pairs).or(own.attributes),
@@ -113,7 +114,8 @@ fn evaluate(caller: &Caller, tenant: &str, query: ExplainRequest) -> Result<Resp
             .filter(|_| query.groups.is_empty())
             .or_else(|| Some(query.groups.into_iter().map(Into::into).collect())),
         source: query.source.as_ref().map(address).transpose()?,
-    };
+    }
+    .with_enrolled(enrolled);
     let who = Who { tenant, user: query.user.as_deref(), client_id: &query.client_id, claims: &claims };
     let reader = caller.reader();
     let judged = caller.admin.control.judge(&who, &request, reader);

@@ -101,6 +101,62 @@ fn a_tenants_code_has_one_use_by_default() {
 }
 
 #[test]
+fn an_enrolled_device_gets_only_what_a_rule_allows() {
+    let by_default = Broker::with("[auth]\ndefault_access = 'allow'");
+    for mut broker in node_and_cluster("").into_iter().chain([by_default]) {
+        sh(&broker, "mast tenant create acme; echo pw | mast user create ann -t acme");
+        let kit = Code::create(&broker, "-t acme kit");
+        let mut device = kit.login(Connect::v5("SN1"), SECRET).open(&broker);
+        assert_eq!([device.subscribe("#", 1), device.publish("devices/SN2/state", "x", 1)], [0x87; 2]);
+        device.disconnect();
+
+        broker.restart();
+        let mut device = Connect::v5("SN1").login("acme:SN1", SECRET).open(&broker);
+        assert_eq!([device.subscribe("#", 1), device.publish("devices/SN1/state", "x", 1)], [0x87; 2]);
+        assert_eq!(Connect::v5("panel").login("acme:ann", "pw").open(&broker).subscribe("other", 1), 1);
+
+        broker.write("rules.json", r#"{"rules": [{"effect": "allow", "topics": ["devices/%u/#"]}]}"#);
+        sh(&broker, "mast rule set -t acme rules.json");
+        assert!(device.publish("devices/SN1/state", "x", 1) < 0x80);
+        assert_eq!(device.publish("devices/SN2/state", "x", 1), 0x87);
+        sh(&broker, "mast rule delete -t acme");
+        assert_eq!(device.publish("devices/SN1/state", "x", 1), 0x87);
+    }
+}
+
+#[test]
+fn only_an_assigned_name_gets_the_rules_for_that_name() {
+    let mut broker = Broker::prepared();
+    broker.write("acl", "user backend-1\ntopic of-file\nuser backend-2\ntopic of-file\n");
+    broker.configure("[auth]\nacl_file = '{dir}/acl'");
+    broker.launch();
+    let rules = json!({ "rules": [
+        { "effect": "deny", "topics": ["common/denied"], "users": ["backend-*"] },
+        { "effect": "allow", "topics": ["common/#"], "users": ["*"], "client_ids": ["%u"] },
+        { "effect": "allow", "topics": ["of-user"], "users": ["backend-1", "backend-2"] },
+        { "effect": "allow", "topics": ["of-pattern"], "users": ["backend-*"] },
+        { "effect": "allow", "topics": ["of-client"], "client_ids": ["backend-*"] },
+    ]});
+    Api::bootstrap(&broker).put("/api/v1/tenants/default/rules", &rules).ok();
+    let kit = Code::create(&broker, "-t default kit");
+    let factory = Code::create(&broker, "factory");
+    sh(&broker, "mast enrollment assign factory backend-2 -t default");
+    let allowed = |connect: Connect| {
+        let mut device = connect.open(&broker);
+        let mut topics = vec!["common/denied", "common/a", "of-user", "of-pattern", "of-client", "of-file"];
+        topics.retain(|topic| device.publish(topic, "x", 1) < 0x80);
+        topics
+    };
+    assert_eq!(allowed(kit.login(Connect::v5("backend-1"), SECRET)), ["common/a"]);
+    assert_eq!(
+        allowed(factory.login(Connect::v5("backend-2"), SECRET)),
+        ["common/a", "of-user", "of-pattern", "of-client", "of-file"]
+    );
+    sh(&broker, "mast enrollment unassign factory backend-2");
+    assert_eq!(allowed(Connect::v5("backend-2").login("default:backend-2", SECRET)), ["common/a"]);
+}
+
+#[test]
 fn a_factory_code_enrolls_each_assigned_serial_number_once() {
     for broker in node_and_cluster("") {
         sh(&broker, "mast tenant create acme; mast tenant create globex");

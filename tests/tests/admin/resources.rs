@@ -64,7 +64,8 @@ fn case(kind: &str) -> Case {
             })
         }
         "enrolled" => owned(
-            r#"mast pub -h $HOST -i SN2 -u _enroll:kit -P "$(sed -n 's/^code: //p' kit).0123456789abcdef" -t t -m x"#,
+            r#"mast rule set rules -t acme
+               mast pub -h $HOST -i SN2 -u _enroll:kit -P "$(sed -n 's/^code: //p' kit).0123456789abcdef" -t t -m x"#,
             |node, first| {
                 let kit = std::fs::read_to_string(first.dir().join("kit")).expect("the file");
                 let code = kit.lines().find_map(|line| line.strip_prefix("code: ")).expect("a code");

@@ -102,7 +102,6 @@ macro_rules! read_on_demand {
 }
 
 read_on_demand!(AuditObject, DropsObject, RecentDropsObject);
-read_on_demand!(SerialObject, EnrolledObject);
 read_on_demand!(BrandingObject, AlarmsObject);
 
 impl Resource for LimitObject {

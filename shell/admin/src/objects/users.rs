@@ -2,11 +2,12 @@
 
 use mast_base::model::client_type::ClientType;
 use mast_base::model::records::UserObject;
+use mast_core::identity::Enrolled;
 use mast_net::auth::StoredUser;
 use mast_net::auth::hash::StoredHash;
 
 /// The form that authentication uses. `None` if the user cannot log in.
-pub(crate) fn login_of(user: &UserObject) -> Option<StoredUser> {
+pub(crate) fn login_of(user: &UserObject, enrolled: Option<Enrolled>) -> Option<StoredUser> {
     if !user.enabled {
         return None;
     }
@@ -25,6 +26,7 @@ pub(crate) fn login_of(user: &UserObject) -> Option<StoredUser> {
             .clone()
             .into_iter()
             .chain(user.client_type.map(ClientType::attribute))
+            .chain(enrolled.map(Enrolled::attribute).map(|(name, value)| (name.to_owned(), value.to_owned())))
             .collect(),
         superuser: user.superuser,
         groups: user.groups.clone(),

@@ -4,6 +4,7 @@
 //! with the use counts. In a cluster, that commit's audit records make it fail if another edge has changed anything since
 //! the decision, so a use cannot be taken twice.
 
+use super::users::apply_users;
 use crate::changes::propagation;
 use crate::changes::reconcile::{Cause, Resource};
 use crate::objects::enrollments::{EnrolledObject, EnrollmentObject, SerialObject};
@@ -37,6 +38,27 @@ impl Resource for EnrollmentObject {
         let exist = !EnrollmentObject::table(&admin.state()).is_empty();
         admin.control.auth.set_has_enrollments(exist);
         Ok(())
+    }
+}
+
+/// A user's claims depend on this record, which a restore or another edge's feed can deliver apart from the user.
+impl Resource for EnrolledObject {
+    async fn reconcile(admin: &Arc<Admin>, cause: Cause<'_>) -> Result<(), Problem> {
+        apply_users(admin, cause.changed::<EnrolledObject>()).await
+    }
+}
+
+/// An assignment decides whether rules trust its device's name. A deleted one no longer tells its tenant.
+impl Resource for SerialObject {
+    async fn reconcile(admin: &Arc<Admin>, cause: Cause<'_>) -> Result<(), Problem> {
+        let mut users = Vec::new();
+        for key in cause.changed::<SerialObject>() {
+            let [_, serial] = &key[..] else { continue };
+            users.extend(
+                admin.catalog().namesakes(serial).map(|(_, tenant)| vec![tenant.to_owned(), serial.clone()]),
+            );
+        }
+        apply_users(admin, users).await
     }
 }
 

@@ -19,20 +19,23 @@ impl Resource for UserObject {
             true => admin.state().users.keys().cloned().collect(),
             false => cause.changed::<UserObject>(),
         };
-        if names.len() <= MAX_INLINE_USERS {
-            admin.apply_named_users(names);
-        } else {
-            let admin = Arc::clone(admin);
-            task::spawn_blocking(move || admin.apply_named_users(names))
-                .await
-                .map_err(|_| Problem::slow())?;
-        }
+        apply_users(admin, names).await?;
         let changed = cause.changed::<UserObject>();
         let followed = crate::node::lockout::follow_users(admin, changed).await;
         // Last, because the end of a clean session would publish a delayed will that has yet to be discarded.
         admin.control.auth.open_logins().check_again();
         followed.map_err(|_| Problem::slow())
     }
+}
+
+/// Each of `names` is a tenant and a user, which need not exist.
+pub(super) async fn apply_users(admin: &Arc<Admin>, names: Vec<Vec<String>>) -> Result<(), Problem> {
+    if names.len() <= MAX_INLINE_USERS {
+        admin.apply_named_users(names);
+        return Ok(());
+    }
+    let admin = Arc::clone(admin);
+    task::spawn_blocking(move || admin.apply_named_users(names)).await.map_err(|_| Problem::slow())
 }
 
 impl Admin {
@@ -43,7 +46,8 @@ impl Admin {
                 let state = self.state();
                 // A disabled user keeps its name, or enabling it would lock out the next holder.
                 let holder = self.catalog().namesakes(name).next().map(|(_, tenant)| tenant.to_owned());
-                (state.users.get(&key).and_then(|stored| login_of(&stored.value)), holder)
+                let enrolled = state.enrolled_as(tenant, name);
+                (state.users.get(&key).and_then(|stored| login_of(&stored.value, enrolled)), holder)
             };
             let pattern = self.state().users.get(&key).and_then(|stored| stored.value.client_id.clone());
             self.control.auth.bound_ids.set(tenant, name, pattern.as_deref());

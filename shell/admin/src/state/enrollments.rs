@@ -3,6 +3,7 @@
 use super::State;
 use crate::objects::enrollments::{EnrolledObject, EnrollmentObject, SerialObject};
 use mast_base::model::records::{Object, TenantObject, UserObject};
+use mast_core::identity::Enrolled;
 use mast_net::auth::enrollment::{Request, Verdict, WRONG_CODE};
 use std::collections::{BTreeMap, BTreeSet};
 use subtle::ConstantTimeEq;
@@ -35,6 +36,15 @@ impl State {
         }
         self.get::<SerialObject>(&[request.name.as_str(), request.serial.as_str()])
             .map(|stored| &stored.value)
+    }
+
+    /// `None` unless a device has created this user.
+    pub(crate) fn enrolled_as(&self, tenant: &str, user: &str) -> Option<Enrolled> {
+        let enrollment = &self.get::<EnrolledObject>(&[tenant, user])?.value.enrollment;
+        let assignment = self.get::<SerialObject>(&[enrollment.as_str(), user]).map(|stored| &stored.value);
+        let is_assigned =
+            assignment.is_some_and(|assignment| assignment.is_used && assignment.tenant == tenant);
+        Some(if is_assigned { Enrolled::Assigned } else { Enrolled::SelfNamed })
     }
 
     pub(crate) fn decide_enrollment(&self, request: &Request, now: u64) -> Verdict {

@@ -62,7 +62,7 @@ macro_rules! with_resource_kinds {
             }
             EnrolledObject {
                 table: enrolled,
-                stored: ResourceKind::new("enrolled").named_by_tenant(),
+                stored: ResourceKind::new("enrolled").named_by_tenant().restricting(),
             }
             RulesObject {
                 table: rules,

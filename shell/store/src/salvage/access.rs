@@ -164,7 +164,9 @@ impl Closing<'_> {
                 })?;
                 self.ban(Some(tenant.clone()), &kind);
             }
-            ("rules" | "assignment", [tenant]) => self.ban(Some(tenant.clone()), &kind),
+            ("rules" | "assignment", [tenant]) | ("enrolled", [tenant, _]) => {
+                self.ban(Some(tenant.clone()), &kind)
+            }
             ("ban", [id]) => self.ban(self.tenant_of_ban(id), &kind),
             (kind, _) if is_restricting(kind) => self.ban(None, kind),
             (

@@ -132,7 +132,10 @@ pub fn run(args: EnrollmentArgs) -> Result<(), Failure> {
             let uses = uses.or(EnrollmentObject::default_uses(tenant.as_deref()));
             let devices =
                 uses.map_or_else(|| "its assigned devices".to_owned(), |uses| counted(uses, "device"));
-            let sentence = format!("created {} for {devices}; its code is shown only now", label(&name));
+            let sentence = format!(
+                "created {} for {devices}; its code is shown only now, and a device gets only the topics that a rule allows",
+                label(&name)
+            );
             let attributes = parse_attributes(&attribute)?;
             let body = NewEnrollment { name, description, uses, expires_in, groups, attributes };
             job.change("POST", &base, &given(&body), sentence)
