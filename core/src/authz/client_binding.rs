@@ -3,6 +3,7 @@
 use super::ordered::{Effect, OrderedRule};
 use super::policy::Who;
 use super::template::Template;
+use crate::identity::Claims;
 use alloc::string::ToString;
 
 /// Whether a client ID pattern keeps a user from the IDs of others. A pattern with a wildcard never does, because a user name can
@@ -26,4 +27,14 @@ pub fn trusts_client_id(rule: &OrderedRule) -> bool {
 #[must_use]
 pub fn may_apply(rule: &OrderedRule, who: &Who<'_>) -> bool {
     rule.conditions.hold_for_identity(who, false)
+}
+
+/// Whether a rule can apply to any client of a tenant.
+#[must_use]
+pub fn may_apply_in(rule: &OrderedRule, tenant: &str) -> bool {
+    let claims = Claims::default();
+    let who = Who { tenant, user: None, client_id: "", claims: &claims };
+    let patterns = &rule.conditions.tenants;
+    // As in a deny rule, a placeholder without a value matches any text.
+    patterns.is_empty() || patterns.iter().any(|pattern| pattern.matches_glob(&who, true, tenant))
 }

@@ -2,7 +2,9 @@
 
 use super::Routes;
 use super::user_csv::{self, Digests, rejected};
-use super::users::{NewUser, check_credential, check_new, creation_time, hash_of, new_user, owned_by_file};
+use super::users::{
+    NewUser, bind_by_default, check_credential, check_new, creation_time, hash_of, new_user, owned_by_file,
+};
 use super::wire::{Caller, Names, json_response};
 use axum::body::Body;
 use axum::response::Response;
@@ -191,12 +193,13 @@ fn check(admin: &Admin, tenant: &str, body: Vec<u8>) -> Result<Checked, Problem>
     let fits = |count: usize| count <= BATCH_ROWS || count as u64 * MEMORY_PER_USER <= free;
     let mut corrected = BTreeSet::new();
     let mut without_password = 0;
+    let binds_new_users = client_binding::binds_new_users(admin, tenant);
     let mut digests = Digests::new(import.hash_format.as_deref())?;
     let ignored_columns = user_csv::parse(&import.csv, &mut digests, |line, user| {
         if !fits(users.len()) {
             return;
         }
-        let checked = user.and_then(|user| {
+        let checked = user.and_then(|mut user| {
             if import.generate_passwords != Some(true) {
                 check_new(&user)?;
             }
@@ -219,6 +222,8 @@ fn check(admin: &Admin, tenant: &str, body: Vec<u8>) -> Result<Checked, Problem>
                 };
                 *skipped.as_mut().ok_or_else(exists)? += 1;
                 return Ok(None);
+            } else if binds_new_users {
+                bind_by_default(&mut user)?;
             }
             check_credential(user.password.as_deref(), user.hash.as_deref()).map(|()| Some(user))
         });

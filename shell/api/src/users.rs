@@ -61,7 +61,8 @@ pub struct NewUser {
     /// A hash in password file format: argon2id, bcrypt, $7$, $6$, SCRAM-SHA-256, $sha256$, $sha512$, or the PBKDF2 of
     /// Django or mosquitto-go-auth. One that is too expensive to verify is refused.
     pub hash: Option<String>,
-    /// A pattern that the client ID must match: `*` is any text, and `%u` the user name.
+    /// A pattern that the client ID must match: `*` is any text, and `%u` the user name. Default: `%u` if a rule allows
+    /// topics by client ID, and otherwise any ID.
     pub client_id: Option<String>,
     pub client_type: Option<ClientType>,
     /// Values for the placeholders in rules. They must not contain `/`, `+` or `#`.
@@ -349,6 +350,20 @@ pub(super) fn check_profile(new: &NewUser) -> Result<(), Problem> {
     check_groups(&new.groups)
 }
 
+/// Gives a user without a client ID pattern its name as its only client ID. See [`client_binding::binds_new_users`].
+pub(super) fn bind_by_default(new: &mut NewUser) -> Result<(), Problem> {
+    if new.client_id.is_some() || new.superuser {
+        return Ok(());
+    }
+    if new.name.contains(['*', '%']) {
+        let message =
+            "a rule allows topics by client ID, so a user whose name contains * or % needs a client_id";
+        return Err(Problem::invalid(message, "send its client ID, or * for any").at("client_id"));
+    }
+    new.client_id = Some("%u".to_owned());
+    Ok(())
+}
+
 pub(super) fn creation_time(admin: &Admin, names: &std::collections::BTreeSet<&str>) -> u64 {
     // The oldest user holds a shared name, so a new one must be younger whatever this node's clock says.
     let catalog = admin.catalog();
@@ -390,6 +405,9 @@ pub async fn create(
         .requester()
         .change(|admin| async move {
             check_can_create(&caller, &tenant, &new.name)?;
+            if client_binding::binds_new_users(&admin, &tenant) {
+                bind_by_default(&mut new)?;
+            }
             let created = creation_time(&admin, &[&*new.name].into());
             let user = new_user(tenant, new, hash, created);
             store_user(&caller, &admin, user).await

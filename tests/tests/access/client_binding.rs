@@ -1,4 +1,5 @@
-//! A rule with `%c` confines only clients that cannot choose their client ID. Any other case draws a warning.
+//! A rule with `%c` confines only clients that cannot choose their client ID. Any other case needs a confirmation, or
+//! draws a warning.
 
 use crate::support::*;
 use mast_tests::{Api, Broker, Connect};
@@ -48,7 +49,7 @@ fn the_onboarding_recipe_and_the_example_rule_confine_a_device() {
 }
 
 #[test]
-fn setting_rules_warns_only_if_an_unbound_user_gets_topics_by_client_id() {
+fn setting_rules_asks_and_warns_only_if_an_unbound_user_gets_topics_by_client_id() {
     let (broker, api) = with_tenant();
     sh(&broker, "echo pw | mast user create -t acme free --groups apps");
     sh(&broker, "echo pw | mast user create -t acme bound --groups devices --client-id %u");
@@ -66,20 +67,59 @@ fn setting_rules_warns_only_if_an_unbound_user_gets_topics_by_client_id() {
         for (key, value) in changes.as_object().expect("an object") {
             rule[key] = value.clone();
         }
-        let put = if rule["effect"] == "deny" { Api::put_confirmed } else { Api::put };
+        let put = if is_expected || rule["effect"] == "deny" { Api::put_confirmed } else { Api::put };
         assert_eq!(warns(&put(&api, RULES, &json!({ "rules": [rule] })).ok()), is_expected, "{changes}");
+        sh(&broker, "mast rule delete -t acme");
     }
     broker.write("rules.json", &json!({ "rules": [by_client_id()] }).to_string());
+    assert_contains(&sh_fails(&broker, "mast rule set -t acme rules.json"), &[WARNING, "free", "--yes"]);
+    assert_eq!(api.get(RULES).ok()["revision"], 0);
+    sh(&broker, "mast rule set --yes -t acme rules.json");
+    // Only the first such rule asks.
     assert_contains(&sh(&broker, "mast rule set -t acme rules.json"), &[WARNING, "free"]);
     sh(&broker, "mast rule delete -t acme");
     assert_contains(&sh(&broker, "mast rule set --yes rules.json"), &[WARNING, "of the node"]);
 }
 
 #[test]
+fn a_plan_asks_before_it_gives_an_unbound_user_topics_by_client_id() {
+    let (broker, _) = with_tenant();
+    broker.write("rules.json", &json!({ "rules": [by_client_id()] }).to_string());
+    sh(
+        &broker,
+        "echo pw | mast user create -t acme free; mast plan create p; mast rule set rules.json --plan p",
+    );
+    assert_contains(&sh_fails(&broker, "mast tenant set acme --plan p"), &[WARNING, "free"]);
+    sh(&broker, "mast user delete -t acme free; mast tenant set acme --plan p");
+}
+
+#[test]
+fn under_a_rule_by_client_id_new_users_are_bound_by_default() {
+    let (broker, api) = with_tenant();
+    sh(&broker, "mast tenant create other; echo pw | mast user create -t acme earlier");
+    api.put_confirmed(RULES, &json!({ "rules": [by_client_id()] })).ok();
+    sh(&broker, "echo pw | mast user create -t acme created; echo pw | mast user create -t other elsewhere");
+    sh(&broker, "echo pw | mast user create -t acme root --superuser true");
+    sh(&broker, "printf 'name,password\\nimported,pw\\n' > users.csv; mast user import -t acme users.csv");
+    sh(&broker, "mast export files -t acme");
+    let add_user = r#"printf '\n[user.applied]\npassword = { env = "PW" }\n' >> files/tenants/acme.toml"#;
+    sh(&broker, &format!("{add_user}; PW=pw mast apply -f files"));
+    assert_eq!(sh(&broker, "PW=pw mast apply -f files"), "No changes.\n");
+    for user in ["created", "imported", "applied"] {
+        Connect::v5("victim").login(user, "pw").expect_refusal(&broker, 0x85);
+        Connect::v5(user).login(user, "pw").open(&broker).ping();
+    }
+    for user in ["earlier", "elsewhere", "root"] {
+        Connect::v5(&format!("any-{user}")).login(user, "pw").open(&broker).ping();
+    }
+    api.post(USERS, &json!({ "name": "a*", "password": "pw" })).is(422, "invalid");
+}
+
+#[test]
 fn creating_changing_or_importing_an_unbound_user_warns() {
     let (broker, api) = with_tenant();
     assert!(!warns(&api.put(RULES, &json!({ "rules": [by_client_id()] })).ok()));
-    assert_contains(&sh(&broker, "echo pw | mast user create -t acme d1"), &[WARNING]);
+    assert_contains(&sh(&broker, "echo pw | mast user create -t acme d1 --client-id '*'"), &[WARNING]);
     for (pattern, is_expected) in [
         ("%u", false),
         ("fixed", false),
@@ -93,8 +133,7 @@ fn creating_changing_or_importing_an_unbound_user_warns() {
         let response = api.patch(&format!("{USERS}/d1"), &json!({ "client_id": pattern })).ok();
         assert_eq!(warns(&response), is_expected, "{pattern}");
     }
-    let import =
-        "printf 'name\\nd2\\n' > users.csv; mast user import -t acme users.csv --generate-passwords out.csv";
+    let import = "printf 'name,client_id\\nd2,*\\n' > users.csv; mast user import -t acme users.csv --generate-passwords out.csv";
     assert_contains(&sh(&broker, import), &[WARNING, "d2"]);
 }
 
@@ -104,7 +143,8 @@ fn apply_warns_about_unbound_users() {
     sh(&broker, "echo pw | mast user create -t acme d1; mast export files -t acme");
     let add_rule =
         r#"printf '\n[[rule]]\neffect = "allow"\ntopics = ["devices/%%c/#"]\n' >> files/tenants/acme.toml"#;
-    assert_contains(&sh(&broker, &format!("{add_rule}; mast apply -f files")), &[WARNING, "d1"]);
+    assert_contains(&sh_fails(&broker, &format!("{add_rule}; mast apply -f files")), &[WARNING, "d1"]);
+    assert_contains(&sh(&broker, "mast apply -f files --yes"), &["warning: in tenant acme", WARNING]);
 }
 
 #[test]

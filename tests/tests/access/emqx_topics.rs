@@ -13,18 +13,13 @@ fn the_placeholders_of_emqx_work_in_rules_or_are_refused() {
     let api = Api::bootstrap(&broker);
     let user = json!({ "name": "ann", "hash": HASH, "attributes": { "site": "north" } });
     api.post("/api/v1/tenants/default/users", &user).ok();
-    let allow = |topics: &[&str]| {
-        api.put(
-            RULES,
-            &json!({ "rules": [{ "name": "own", "effect": "allow", "action": "all", "topics": topics }] }),
-        )
-    };
-    allow(&["${username}/#", "c/${clientid}", "s/${client_attrs.site}"]).ok();
+    let allowing = |topics: &[&str]| json!({ "rules": [{ "name": "own", "effect": "allow", "action": "all", "topics": topics }] });
+    api.put_confirmed(RULES, &allowing(&["${username}/#", "c/${clientid}", "s/${client_attrs.site}"])).ok();
     let mut ann = Connect::v5("pump").login("ann", "secret").open(&broker);
     assert_eq!(["ann/x", "c/pump", "s/north"].map(|filter| ann.subscribe(filter, 1)), [1; 3]);
     assert_eq!(["bob/x", "c/fan", "s/south"].map(|filter| ann.subscribe(filter, 1)), [0x87; 3]);
     for placeholder in ["${cert_common_name}", "${peerhost}", "${ username }"] {
-        let refused = allow(&[placeholder]);
+        let refused = api.put(RULES, &allowing(&[placeholder]));
         refused.is(422, "invalid");
         assert_contains(&refused.text, &[placeholder, "is not supported"]);
     }

@@ -223,7 +223,7 @@ fn table() -> Vec<Row> {
         row(
             "rules",
             RULES,
-            r#"echo '{"rules": [{"name": "r", "effect": "allow", "action": "publish", "topics": ["t/%c"], "users": [""],
+            r#"echo '{"rules": [{"name": "r", "effect": "allow", "action": "publish", "topics": ["t/%u/%c"], "users": [""],
                "client_ids": ["d*"], "groups": ["g"], "sources": ["10.0.0.0/8"], "attributes": {"a": "b"}, "qos": [1],
                "retain": false}]}' | mast rule set -t acme -"#,
             &[put()],

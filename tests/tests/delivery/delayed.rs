@@ -121,7 +121,7 @@ fn the_rules_for_the_real_topic_and_the_tenants_limit_apply() {
     let broker = Broker::with(&format!("{PREFIXES}[tenant.default.limits]\npersistent_sessions = 2"));
     let rules =
         json!({ "rules": [{ "name": "own", "effect": "allow", "action": "all", "topics": ["own/%c"] }] });
-    Api::bootstrap(&broker).put("/api/v1/tenants/default/rules", &rules).ok();
+    Api::bootstrap(&broker).put_confirmed("/api/v1/tenants/default/rules", &rules).ok();
     let mut app = broker.client("app");
     app.subscribe("own/app", 1);
     for topic in [

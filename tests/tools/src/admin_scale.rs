@@ -59,7 +59,7 @@ fn create_tenants(api: &Api, count: usize) {
 fn furnish_tenants(api: &Api, count: usize) {
     create_tenants(api, count);
     let rules =
-        json!({ "rules": [{ "name": "own", "effect": "allow", "action": "all", "topics": ["d/%c/#"] }] });
+        json!({ "rules": [{ "name": "own", "effect": "allow", "action": "all", "topics": ["d/%u/#"] }] });
     for n in 0..count {
         let (own, path) = (api.for_tenant(&format!("t{n}")), format!("/api/v1/tenants/t{n}"));
         own.post(&format!("{path}/users"), &json!({ "name": "device", "hash": HASH })).ok();

@@ -1,12 +1,14 @@
 //! Checks the active rules for `%c` against stored users and the other logins. See [`mast_net::auth::client_binding`].
 
 use crate::Admin;
+use crate::state::State;
 use mast_base::model::client_type::ClientType;
 use mast_base::model::records::UserObject;
 use mast_config::tenant_identity::Part;
 use mast_core::authz::client_binding::binds;
 use mast_core::identity::{Attributes, Claims};
 use mast_core::tenant::Tenancy;
+use mast_net::auth::AuthState;
 use mast_net::auth::client_binding::{ClientIdRules, MAX_WARNINGS, Unbound};
 use mast_net::auth::tenant_identity::Prepared;
 use std::sync::Arc;
@@ -24,9 +26,13 @@ fn if_unbound(user: &UserObject) -> Option<Unbound<'_>> {
     Some(Unbound::StoredUser { name: &user.name, claims })
 }
 
-fn warning_about_tenant(admin: &Admin, tenancy: &Tenancy, tenant: &str) -> Option<String> {
-    let rules = ClientIdRules::of(&admin.control.config(), &tenancy.registry, &tenancy.rules, tenant)?;
-    let auth = &admin.control.auth;
+/// Describes the first login of a tenant that can choose its client ID under one of `rules`.
+pub(crate) fn exposure(
+    rules: &ClientIdRules<'_>,
+    auth: &AuthState,
+    state: &State,
+    tenant: &str,
+) -> Option<String> {
     let own = [Part::Jwt, Part::Ca].map(|part| match auth.identities().get(tenant, part)? {
         Prepared::Jwt(issuer) => (!issuer.binds_client_id()).then_some(Unbound::Tokens),
         Prepared::Ca(ca) => ca.has_unbound_users().then_some(Unbound::Certificates),
@@ -34,11 +40,22 @@ fn warning_about_tenant(admin: &Admin, tenancy: &Tenancy, tenant: &str) -> Optio
     });
     let configured = auth.configured_logins();
     let tokens = auth.tokens();
-    let others = rules.warning(configured.of_tenant(tenant, tokens.as_deref()));
-    others.or_else(|| rules.warning(own.into_iter().flatten())).or_else(|| {
-        let state = admin.state();
-        rules.warning(state.of_tenant::<UserObject>(tenant).filter_map(|stored| if_unbound(&stored.value)))
+    let others = rules.exposure(configured.of_tenant(tenant, tokens.as_deref()));
+    others.or_else(|| rules.exposure(own.into_iter().flatten())).or_else(|| {
+        rules.exposure(state.of_tenant::<UserObject>(tenant).filter_map(|stored| if_unbound(&stored.value)))
     })
+}
+
+fn warning_about_tenant(admin: &Admin, tenancy: &Tenancy, tenant: &str) -> Option<String> {
+    let rules = ClientIdRules::of(&admin.control.config(), &tenancy.registry, &tenancy.rules, tenant)?;
+    let found = exposure(&rules, &admin.control.auth, &admin.state(), tenant)?;
+    Some(rules.warning_of(&found))
+}
+
+/// Whether a tenant's new users are bound to their names by default, because a rule allows topics by client ID.
+pub fn binds_new_users(admin: &Admin, tenant: &str) -> bool {
+    let tenancy = admin.control.active_tenancy();
+    ClientIdRules::of(&admin.control.config(), &tenancy.registry, &tenancy.rules, tenant).is_some()
 }
 
 /// The warnings about one tenant, or about all. It may visit all their users.

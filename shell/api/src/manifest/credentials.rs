@@ -6,6 +6,7 @@ use crate::wire::{Caller, check_description};
 use crate::{operators, tokens as routes, users};
 use mast_admin::Admin;
 use mast_admin::access::tokens;
+use mast_admin::node::client_binding;
 use mast_admin::objects::enrollments::EnrolledObject;
 use mast_base::model::client_type::ClientType;
 use mast_base::model::operators::{LoginSource, OperatorObject, Role};
@@ -93,7 +94,7 @@ impl Declarable for UserObject {
         users::owned_by_file(&caller.admin, &wanted.tenant(), caller.reader())?;
         let UserKeys { password, hash, client_id, client_type, attributes, groups, superuser, enabled } =
             wanted.typed()?;
-        let user = users::NewUser {
+        let mut user = users::NewUser {
             name: wanted.name(),
             password: None,
             hash: None,
@@ -104,6 +105,11 @@ impl Declarable for UserObject {
             superuser,
             enabled,
         };
+        // A user that can choose its client ID keeps that, so that an unchanged file locks nobody out.
+        let is_unbound = former.is_some_and(|former| former.client_id.is_none());
+        if !is_unbound && client_binding::binds_new_users(&caller.admin, &wanted.tenant()) {
+            mistakes.check("client_id", users::bind_by_default(&mut user));
+        }
         mistakes.check("client_id", users::check_profile(&user));
         let hash =
             mistakes.check("hash", hash_of(wanted, password, hash, former.map(|former| &*former.hash)).await);

@@ -5,8 +5,8 @@ use super::logins::Logins;
 use super::password_file::PasswordFile;
 use mast_config::certificate_rule::CertificateRule;
 use mast_config::{Config, UsernameFrom};
-use mast_core::authz::client_binding::{binds, may_apply, trusts_client_id};
-use mast_core::authz::{Acl, Conditions, OrderedRule, Who};
+use mast_core::authz::client_binding::{binds, may_apply, may_apply_in, trusts_client_id};
+use mast_core::authz::{Acl, Conditions, OrderedRule, RuleList, Who};
 use mast_core::identity::Claims;
 use mast_core::tenant::registry::Registry;
 use mast_core::tenant::rules::Rules;
@@ -155,7 +155,23 @@ struct Grant<'a> {
     rule: Option<&'a OrderedRule>,
 }
 
-impl Grant<'_> {
+impl<'a> Grant<'a> {
+    /// `own` are the lists of the tenant and its plan.
+    fn of_lists(tenant: &str, node: Option<&'a RuleList>, own: &[Option<&'a RuleList>]) -> Vec<Self> {
+        let mut grants = Vec::new();
+        for (list, owner_suffix) in
+            std::iter::once((node, " of the node")).chain(own.iter().map(|list| (*list, "")))
+        {
+            for rule in list.into_iter().flat_map(|list| list.rules()) {
+                if trusts_client_id(rule) && may_apply_in(rule, tenant) {
+                    let description = format!("rule \"{}\"{owner_suffix}", rule.name);
+                    grants.push(Grant { description, rule: Some(rule) });
+                }
+            }
+        }
+        grants
+    }
+
     fn of_acl(acl: Option<&Acl>, owner_suffix: &str) -> Option<Self> {
         let line = acl?.client_id_pattern()?.line;
         Some(Grant {
@@ -187,15 +203,7 @@ impl<'a> ClientIdRules<'a> {
     ) -> Option<ClientIdRules<'a>> {
         let id = registry.id(tenant)?;
         let policy = rules.of(id).unwrap_or_default();
-        let mut grants = Vec::new();
-        for (list, owner_suffix) in [(policy.node, " of the node"), (policy.tenant, "")] {
-            for rule in list.into_iter().flat_map(|list| list.rules()).filter(|rule| trusts_client_id(rule)) {
-                grants.push(Grant {
-                    description: format!("rule \"{}\"{owner_suffix}", rule.name),
-                    rule: Some(rule),
-                });
-            }
-        }
+        let mut grants = Grant::of_lists(tenant, policy.node, &[policy.tenant]);
         grants.extend(Grant::of_acl(policy.list, ""));
         for listener in &config.listeners {
             if listener.acl_file.is_some() && listener.tenant.as_deref().is_none_or(|own| own == tenant) {
@@ -207,8 +215,27 @@ impl<'a> ClientIdRules<'a> {
         (!grants.is_empty()).then_some(ClientIdRules { tenant, grants })
     }
 
-    /// The warning about the first of `logins` to which one of the rules applies.
+    /// Like [`ClientIdRules::of`], for lists that need not be active. `own` are those of the tenant and its plan.
+    pub fn of_lists(
+        tenant: &'a str,
+        node: Option<&'a RuleList>,
+        own: &[Option<&'a RuleList>],
+    ) -> Option<ClientIdRules<'a>> {
+        let grants = Grant::of_lists(tenant, node, own);
+        (!grants.is_empty()).then_some(ClientIdRules { tenant, grants })
+    }
+
+    /// Like [`ClientIdRules::exposure`], with the tenant's name.
     pub fn warning<'b>(&self, logins: impl Iterator<Item = Unbound<'b>>) -> Option<String> {
+        self.exposure(logins).map(|exposure| self.warning_of(&exposure))
+    }
+
+    pub fn warning_of(&self, exposure: &str) -> String {
+        format!("in tenant {}, {exposure}", self.tenant)
+    }
+
+    /// Describes the first of `logins` to which one of the rules applies.
+    pub fn exposure<'b>(&self, logins: impl Iterator<Item = Unbound<'b>>) -> Option<String> {
         let tenant = self.tenant;
         let comparisons: usize = self.grants.iter().map(Grant::comparisons).sum();
         for login in logins.take(MAX_COMPARISONS.div_ceil(comparisons)) {
@@ -217,7 +244,7 @@ impl<'a> ClientIdRules<'a> {
             if let Some(grant) = self.grants.iter().find(applies) {
                 let (clients, fix) = login.describe();
                 return Some(format!(
-                    "in tenant {tenant}, {} allows topics by client ID (%c), but {clients} can choose the client ID \
+                    "{} allows topics by client ID (%c), but {clients} can choose the client ID \
                      and so use another device's topics: replace %c with %u, or {fix}",
                     grant.description
                 ));

@@ -170,7 +170,7 @@ fn is_meant_to_remove_rules(before: View<'_>, after: View<'_>, tenant: &str) -> 
     gets_own_rules || without_rules.as_ref() == after.plan_of(tenant)
 }
 
-fn users_of(view: View<'_>, catalog: &Catalog, tenant: &str) -> Count {
+pub(super) fn users_of(view: View<'_>, catalog: &Catalog, tenant: &str) -> Count {
     let has_password_file =
         view.config.tenant_sections.get(tenant).is_some_and(|section| section.password_file.is_some());
     Count {
@@ -179,7 +179,7 @@ fn users_of(view: View<'_>, catalog: &Catalog, tenant: &str) -> Count {
     }
 }
 
-fn may_affect(before: View<'_>, after: View<'_>, tenant: &str) -> bool {
+pub(super) fn may_affect(before: View<'_>, after: View<'_>, tenant: &str) -> bool {
     after.changes::<RulesObject>(&[tenant])
         || before.plan_of(tenant).and_then(|plan| plan.rules.as_ref())
             != after.plan_of(tenant).and_then(|plan| plan.rules.as_ref())

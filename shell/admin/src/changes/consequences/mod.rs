@@ -5,6 +5,7 @@
 //! The stored objects before and after a batch give its *hazards*. A hazard is a consequence unless its count is zero.
 
 mod access;
+mod client_ids;
 pub mod counting;
 mod demotions;
 mod departures;
@@ -99,6 +100,7 @@ impl Admin {
         let before = View::current(&state, &config);
         let after = before.with(&proposal);
         let mut hazards = access::hazards(before, after, &self.catalog(), &tenants);
+        hazards.extend(client_ids::of_rules(before, after, &self.control.auth, &self.catalog(), &tenants));
         hazards.extend(retention::hazards(before, after, &tenants));
         Findings { hazards, warnings: departures::warnings(before, after, &tenants) }
     }

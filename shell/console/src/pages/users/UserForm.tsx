@@ -53,7 +53,7 @@ export function UserForm({ user }: { user?: Schemas["UserView"] }) {
         name="client_id"
         label="Client ID pattern"
         description="* matches any text and %u the user name."
-        placeholder="Any"
+        placeholder={user ? "Any" : "Any, or %u if a rule uses %c"}
         defaultValue={user?.client_id ?? ""}
       />
       <div className="columns">
