@@ -194,3 +194,17 @@ fn a_reload_and_a_start_warn_about_stored_users_under_a_configured_rule() {
     broker.until("the warning at the start", || broker.log().contains(WARNING));
     assert_contains(&sh(&broker, "mast reload"), &[WARNING, "d1"]);
 }
+
+#[test]
+fn accepting_the_acls_of_unbound_tokens_needs_a_confirmation() {
+    let (broker, _) = with_tenant();
+    broker.write("secret", JWT_SECRET);
+    let secret_file = broker.dir().join("secret");
+    let of_node = format!("mast authenticator set jwt secret_file={}", secret_file.display());
+    let of_tenant = format!("mast identity set -t acme jwt issuer=own secret={JWT_SECRET}");
+    for command in [of_node, of_tenant] {
+        let set = format!("{command} algorithms=HS256 audience=mast acl_claim=acl");
+        assert_contains(&sh_fails(&broker, &set), &["tenant acme", "without client_id_claim", "--yes"]);
+        sh(&broker, &format!("{set} client_id_claim=sub"));
+    }
+}

@@ -1,6 +1,6 @@
 //! JWTs, and ACLs that come with a credential.
 
-use crate::support::{JWT_SECRET, assert_contains, jwt, login, sh, start_after};
+use crate::support::{JWT_SECRET, assert_contains, jwt, login, sh, sh_fails, start_after};
 use base64::Engine as _;
 use mast_core::codec::{Auth, Packet, PacketType};
 use mast_tests::client::props_buf;
@@ -133,7 +133,8 @@ fn a_claim_binds_a_token_to_its_client_id() {
     let set_issuer = format!(
         "mast identity set -t acme jwt issuer=own algorithms=HS256 'audience=*' secret={JWT_SECRET} acl_claim=acl"
     );
-    assert_contains(&sh(&broker, &set_issuer), &["client_id_claim is not set"]);
+    assert_contains(&sh_fails(&broker, &set_issuer), &["without client_id_claim", "--yes"]);
+    assert_contains(&sh(&broker, &format!("{set_issuer} --yes")), &["client_id_claim is not set"]);
     assert!(
         !sh(&broker, "mast identity set -t acme jwt client_id_claim=sub")
             .contains("client_id_claim is not set")

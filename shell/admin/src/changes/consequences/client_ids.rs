@@ -5,16 +5,23 @@ use super::access::{may_affect, users_of};
 use super::counting::Probe;
 use super::view::View;
 use crate::node::client_binding;
-use crate::objects::kinds::RulesObject;
+use crate::objects::kinds::{AuthenticatorObject, IdentityObject, RulesObject};
 use crate::objects::rules::{NODE, RuleSpec, compile};
 use crate::state::catalog::Catalog;
 use mast_base::model::consequences::Effect;
 use mast_base::model::records::Object;
+use mast_config::given::Settings;
+use mast_config::tenant_identity::Part;
 use mast_core::authz::RuleList;
 use mast_net::auth::AuthState;
 use mast_net::auth::client_binding::ClientIdRules;
+use serde_json::Value;
 use std::collections::BTreeMap;
 use std::sync::Arc;
+
+/// The name of both the node's authenticator and a tenant's identity part.
+const JWT: &str = Part::Jwt.name();
+const UNBOUND_ACL: &str = "acl_claim is set without client_id_claim, so a token whose ACL has ${clientid} reaches the topics of any client ID";
 
 /// Compiles only the rules whose topics may contain the client ID.
 fn candidates(owner: &str, specs: &[RuleSpec]) -> Arc<RuleList> {
@@ -90,6 +97,41 @@ pub(super) fn of_rules(
         {
             hazards.push(opening(before, catalog, tenant, RulesObject::KIND, cause));
         }
+    }
+    hazards
+}
+
+/// Whether an issuer's tokens can have an ACL and work with any client ID. What an ACL says is known only at the login.
+fn has_unbound_acls(settings: &Settings) -> bool {
+    let is_set = |key: &str| settings.get(key).and_then(Value::as_str).is_some_and(|claim| !claim.is_empty());
+    is_set("acl_claim") && !is_set("client_id_claim")
+}
+
+/// One hazard for each tenant whose own issuer, or the node's, comes to accept such tokens.
+pub(super) fn of_tokens(
+    before: View<'_>,
+    after: View<'_>,
+    catalog: &Catalog,
+    tenants: &[String],
+) -> Vec<Hazard> {
+    let of_node = |view: View<'_>| {
+        view.get::<AuthenticatorObject>(&[JWT])
+            .is_some_and(|jwt| jwt.enabled && has_unbound_acls(&jwt.settings))
+    };
+    let of_tenant = |view: View<'_>, tenant: &str| {
+        view.get::<IdentityObject>(&[tenant, JWT]).is_some_and(|jwt| has_unbound_acls(jwt.settings.expose()))
+    };
+    let opens_node = of_node(after) && !of_node(before);
+    let mut hazards = Vec::new();
+    for tenant in tenants {
+        let kind = if opens_node {
+            AuthenticatorObject::KIND
+        } else if of_tenant(after, tenant) && !of_tenant(before, tenant) {
+            IdentityObject::KIND
+        } else {
+            continue;
+        };
+        hazards.push(opening(before, catalog, tenant, &format!("{kind}/{JWT}"), UNBOUND_ACL.to_owned()));
     }
     hazards
 }

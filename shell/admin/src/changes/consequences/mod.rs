@@ -101,6 +101,7 @@ impl Admin {
         let after = before.with(&proposal);
         let mut hazards = access::hazards(before, after, &self.catalog(), &tenants);
         hazards.extend(client_ids::of_rules(before, after, &self.control.auth, &self.catalog(), &tenants));
+        hazards.extend(client_ids::of_tokens(before, after, &self.catalog(), &tenants));
         hazards.extend(retention::hazards(before, after, &tenants));
         Findings { hazards, warnings: departures::warnings(before, after, &tenants) }
     }

@@ -12,7 +12,7 @@ use mast_core::store::position::Seq;
 use std::collections::BTreeSet;
 
 /// The kinds whose change can have consequences.
-const EXAMINED_KINDS: [&str; 9] = [
+const EXAMINED_KINDS: [&str; 11] = [
     PlanObject::KIND,
     AssignmentObject::KIND,
     RulesObject::KIND,
@@ -22,6 +22,8 @@ const EXAMINED_KINDS: [&str; 9] = [
     ServiceObject::KIND,
     SharedConnectorObject::KIND,
     UserObject::KIND,
+    IdentityObject::KIND,
+    AuthenticatorObject::KIND,
 ];
 
 /// The writes of a batch that can have consequences.
@@ -61,7 +63,9 @@ impl Proposal {
             let Some(first) = name.into_iter().next() else { continue };
             match kind {
                 PlanObject::KIND => tenants.extend(state.tenants_of_plan(&first)),
-                ServiceObject::KIND | SharedConnectorObject::KIND => affects_all = true,
+                ServiceObject::KIND | SharedConnectorObject::KIND | AuthenticatorObject::KIND => {
+                    affects_all = true
+                }
                 RulesObject::KIND if first == NODE => affects_all = true,
                 _ => {
                     tenants.insert(first);
