@@ -73,4 +73,5 @@ mod tenant_state;
 pub use session::{import, retained_summary, transfer};
 
 pub use session::erased_will;
+pub use session::growth::SessionGrowth;
 pub use session::record::rewritten;

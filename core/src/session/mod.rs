@@ -15,6 +15,7 @@ pub(crate) mod backlog;
 pub(crate) mod deadlines;
 pub(crate) mod downgrade;
 pub(crate) mod feed;
+pub(crate) mod growth;
 pub(crate) mod holder;
 pub(crate) mod maybe_sent;
 pub(crate) mod outgoing;

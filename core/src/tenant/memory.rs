@@ -16,12 +16,10 @@ pub struct Footprint {
     pub input: u64,
     /// Queued, unacknowledged and unsent messages.
     pub output: u64,
-    /// The size of all its retained messages in the store. It is not a part of the total.
-    pub retained_in_store: u64,
 }
 
 impl Footprint {
-    /// The sum of the parts that are in memory.
+    /// The sum of the parts.
     #[must_use]
     pub const fn total(&self) -> u64 {
         self.clients + self.subscriptions + self.retained + self.input + self.output
@@ -34,7 +32,6 @@ impl Footprint {
         self.retained += other.retained;
         self.input += other.input;
         self.output += other.output;
-        self.retained_in_store += other.retained_in_store;
     }
 }
 

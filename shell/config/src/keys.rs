@@ -296,7 +296,7 @@ section! {
         /// Maximum time until a write that no acknowledgement waits for is synced. A checkpoint of keyed state follows if
         /// the journal has grown by 1 MiB, and otherwise after 120 intervals.
         checkpoint_interval: Duration = "5s", Kind::Time { min_ms: 100, max_ms: HOUR };
-        /// Maximum size of the journal on disk; beyond it publishes that must be stored are refused with 0x97. At
+        /// Maximum size of the stored messages, retained messages and sessions; beyond it new data is refused with 0x97. At
         /// least four journal files; 0 means until the disk is full.
         max_bytes: u64 = "0", Kind::Size { min: 0, max: u64::MAX };
         /// Disk space that the store leaves free.

@@ -307,9 +307,9 @@ impl StoreClient {
         self.shared.index().history_use()
     }
 
-    /// Replaces what the division of space needs to know about the tenants.
-    pub fn set_claims(&self, claims: super::admission::Claims) {
-        self.shared.space.set_claims(claims);
+    /// Replaces the weights and reservations that differ from the default.
+    pub fn set_entitlements(&self, entitlements: BTreeMap<TenantId, mast_base::shares::Entitlement>) {
+        self.shared.space.set_entitlements(entitlements);
     }
 
     pub fn refusals(&self) -> &mast_base::shares::RecentRefusals {

@@ -9,7 +9,7 @@
 pub(crate) mod direct;
 
 use self::direct::DirectBatch;
-use super::admission::RecentWrites;
+use super::admission::{NewData, RecentWrites};
 use super::files::is_full;
 use super::index::NewMessage;
 use super::journal::Journal;
@@ -195,11 +195,9 @@ impl Engine {
             return Err(Refusal::Unavailable);
         }
         let mut size = GROUP_HEADER;
-        let mut first_append = None;
         for write in &commit.writes {
             size += match write {
                 Write::Append(append) => {
-                    first_append = first_append.or(Some(append));
                     let tenant = registry.name(append.message.tenant).ok_or(Refusal::Unavailable)?;
                     append_len(tenant, &append.message, append.spill_readers())
                 }
@@ -212,14 +210,12 @@ impl Engine {
         if size as u64 > self.shared.options.max_commit_bytes {
             return Err(Refusal::TooLarge);
         }
-        // Commits without appends may use the reserved space, because advancing cursors is what frees segments.
-        if first_append
-            .is_some_and(|append| !self.recent.admit(&self.shared, &self.journal, append, size as u64))
-        {
-            return Err(Refusal::Full);
-        }
         // Checkpoints are failing or far behind, so stop the pending changes from growing without bound.
         if self.changes.bytes > 8 * self.shared.options.checkpoint_bytes {
+            return Err(Refusal::Full);
+        }
+        let new = NewData::of(&commit.writes, registry, |key| self.keys.get(key.as_bytes()).is_some());
+        if new.is_some_and(|new| !self.recent.admit(&self.shared, &self.journal, &new, size as u64)) {
             return Err(Refusal::Full);
         }
         Ok(size)
@@ -541,6 +537,7 @@ impl Engine {
             return None;
         }
         self.journal.mark_synced();
+        self.shared.space.checkpoint.checkpoint_started();
         let mut fresh = Changes::new(self.shared.options.entropy);
         fresh.covers = self.journal.next - 1;
         fresh.trimmed.clone_from(&trimmed);

@@ -83,7 +83,7 @@ pub(super) fn open_parts(
         health: Mutex::new(health),
         damage: DamageTracker::default(),
         low_space: AtomicBool::new(false),
-        space: super::admission::Space::default(),
+        space: super::admission::Space::new(Arc::clone(opened.state.usage())),
         broken: AtomicBool::new(false),
         checkpoint_overdue: AtomicBool::new(false),
         checkpoint_far_behind: AtomicBool::new(false),

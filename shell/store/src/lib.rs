@@ -29,10 +29,11 @@
 //!
 //! This crate touches only its data directory, through [`files`], and opens no socket.
 
-pub mod admission;
+mod admission;
 pub mod check;
 mod checkpoint;
 mod checkpoint_schedule;
+pub mod checkpoint_usage;
 pub mod client;
 mod current_keys;
 mod damage;

@@ -30,6 +30,8 @@ const MOVE_BYTES: usize = 256 << 10;
 
 /// While the store is full, a segment is compacted if less than this percentage of it is live.
 const SHORT_CLEAN_PERCENT: u64 = 75;
+/// The checkpoint file is not rewritten to free less than this. An empty one takes up to half of it.
+const MIN_SHRINK_BYTES: u64 = 2 << 20;
 
 /// The requests that maintenance makes to the writer thread.
 pub trait WriterRequests {
@@ -127,7 +129,7 @@ impl Maintenance {
         self.shared.save_downtime(HEARTBEAT_MS);
         self.prepare_spare();
         let has_uncovered_segment = self.has_uncovered_segment();
-        if has_uncovered_segment {
+        if self.shared.space.take_checkpoint_request() || has_uncovered_segment {
             self.schedule.want();
         }
         let written = self.shared.counters.journal_bytes.load(Ordering::Relaxed);
@@ -157,6 +159,7 @@ impl Maintenance {
             self.last_trim = now;
             self.trim(now);
             self.free_segments(writer);
+            self.shrink_checkpoint();
             // An erased session's queue is live until it is released, and would move to a segment that the erasure skips.
             if self.erasing.as_ref().is_none_or(|(_, is_trimmed)| *is_trimmed) {
                 self.compact(now, writer);
@@ -209,11 +212,17 @@ impl Maintenance {
     fn prepare_spare(&mut self) {
         let shared = self.shared.clone();
         let free = shared.files.free_bytes();
-        let mut low = matches!(free, Ok(free) if free < shared.options.min_free_bytes);
+        let written = shared.space.checkpoint.written();
+        let unwritten = shared.space.checkpoint.charged() - written.charged;
+        let mut low =
+            matches!(free, Ok(free) if free < shared.options.min_free_bytes.saturating_add(unwritten));
         let mut reason = low.then(|| "the file system has too little free space".to_owned());
-        if self.journal_bytes().saturating_add(shared.options.segment_bytes) > shared.options.max_bytes {
+        // The checkpoint counts in whole segments.
+        let segments =
+            shared.index().segments.len() as u64 + (written.bytes + unwritten) / shared.options.segment_bytes;
+        if segments >= shared.options.max_bytes / shared.options.segment_bytes {
             low = true;
-            reason = Some("the journal has reached its maximum size".to_owned());
+            reason = Some("the store has reached its maximum size".to_owned());
         }
         if shared.spare().is_none() && !low {
             self.spare_counter += 1;
@@ -235,7 +244,7 @@ impl Maintenance {
             low = true;
             reason = Some(self.checkpoint_error.clone());
         }
-        self.is_tight = shared.space.measure(&shared, shared.files.free_bytes().unwrap_or(u64::MAX));
+        self.is_tight = shared.space.measure(&shared, shared.files.free_bytes().unwrap_or(u64::MAX)) || low;
         let was = shared.low_space.swap(low, Ordering::Relaxed);
         let mut health = shared.health();
         health.free_bytes = free.unwrap_or(health.free_bytes);
@@ -306,8 +315,19 @@ impl Maintenance {
         files.rename("index.new", &index_name(id))
     }
 
-    fn journal_bytes(&self) -> u64 {
-        self.shared.index().segments.len() as u64 * self.shared.options.segment_bytes
+    /// Returns the space of deleted keys and retained messages to the file system, if it is a notable part of the store.
+    fn shrink_checkpoint(&mut self) {
+        let written = self.shared.space.checkpoint.written();
+        let notable = MIN_SHRINK_BYTES.max(written.bytes / 2).max(self.shared.space.capacity() / 8);
+        if written.peak - written.bytes < notable || self.unwritten.is_some() {
+            return;
+        }
+        let copy_bytes = written.bytes + written.bytes / 4 + MIN_SHRINK_BYTES / 2;
+        if self.shared.files.free_bytes().is_ok_and(|free| free > copy_bytes)
+            && let Err(error) = self.state.rewrite()
+        {
+            self.shared.health().reason = Some(format!("shrinking the checkpoint: {error}"));
+        }
     }
 
     /// Advances the trim marks and removes the trimmed messages from the index.

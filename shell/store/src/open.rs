@@ -149,6 +149,7 @@ pub(super) fn recover(
     )?;
     let damaged = |reason| StoreError::State { place: files.describe(state::FILE), reason };
     keys.finish().and_then(|()| retained.finish()).map_err(damaged)?;
+    state.usage().counted([&keys.sizes, &retained.sizes]);
     let loaded = state.load_marks()?;
     if let Some(lost) = loaded.segments.iter().find(|id| ids.binary_search(id).is_err()) {
         let reason = "the file is missing, though the checkpoint refers to it".to_owned();

@@ -42,9 +42,9 @@ pub struct StoreOptions {
     pub checkpoint_bytes: usize,
     /// The size of the checkpoint file's page cache.
     pub state_cache_bytes: usize,
-    /// Appends are refused while the file system has less than this free.
+    /// New data is refused while the file system has less than this free.
     pub min_free_bytes: u64,
-    /// The journal's maximum size. Appends are refused while another segment would exceed it.
+    /// The maximum size of the journal and the checkpoint. New data is refused while another segment would exceed it.
     pub max_bytes: u64,
     /// The log's retention rules.
     pub trim: TrimRules,

@@ -1,4 +1,4 @@
-//! Predicts whether the messages of a backup fit into the journal. It follows the rules of [`super::admission`].
+//! Predicts whether a backup fits into the store. It follows the rules of [`super::admission`].
 
 use super::client::StoreClient;
 use super::export::Volume;
@@ -19,13 +19,24 @@ impl StoreClient {
         others.map(|tenant| tenant.bytes + tenant.count * DISK_OVERHEAD).sum()
     }
 
-    /// The least size that the journal needs once `logged` has replaced the messages of these tenants.
-    pub fn size_after(&self, replaced: &[TenantId], logged: Volume) -> u64 {
-        self.logged_except(replaced) + logged.with_overhead(DISK_OVERHEAD) + self.shared.options.segment_bytes
+    /// These tenants' part of the checkpoint, in bytes.
+    fn checkpointed_by(&self, tenants: &[TenantId]) -> u64 {
+        let registry = self.shared.registry.load();
+        let names = tenants.iter().filter_map(|tenant| registry.name(*tenant));
+        names.map(|name| self.shared.space.checkpoint.of(name).total()).sum()
     }
 
-    /// The bytes that the journal lacks for one tenant's `logged`, once the messages of the `replaced` tenants are gone.
-    pub fn shortfall(&self, replaced: &[TenantId], logged: Volume) -> u64 {
+    /// The least size that the store needs once a backup has replaced these tenants. The backup has `logged`, and takes
+    /// `checkpointed` bytes in the checkpoint.
+    pub fn size_after(&self, replaced: &[TenantId], logged: Volume, checkpointed: u64) -> u64 {
+        let kept =
+            self.shared.space.checkpoint.written().bytes.saturating_sub(self.checkpointed_by(replaced));
+        let journal = self.logged_except(replaced) + logged.with_overhead(DISK_OVERHEAD);
+        journal + kept + checkpointed + self.shared.options.segment_bytes
+    }
+
+    /// The bytes that the store lacks for such a backup of one tenant, once the data of the `replaced` tenants is gone.
+    pub fn shortfall(&self, replaced: &[TenantId], logged: Volume, checkpointed: u64) -> u64 {
         let options = &self.shared.options;
         let segment = options.segment_bytes;
         let mut used = self.shared.index().segments.len() as u64 * segment;
@@ -34,8 +45,9 @@ impl StoreClient {
             let pinned = self.logged_except(replaced).saturating_mul(100) / options.clean_percent.max(1);
             used = used.min(pinned.saturating_add(segment));
         }
-        let free = self.shared.space.capacity().saturating_sub(used);
-        let needed = logged.with_overhead(DISK_OVERHEAD);
+        let free =
+            self.shared.space.capacity().saturating_add(self.checkpointed_by(replaced)).saturating_sub(used);
+        let needed = logged.with_overhead(DISK_OVERHEAD) + checkpointed;
         if needed <= segment / 2 {
             return segment.saturating_sub(free);
         }
@@ -46,7 +58,7 @@ impl StoreClient {
     /// Whether the store is full once it starts another segment.
     pub fn is_nearly_full(&self) -> bool {
         let segment = self.shared.options.segment_bytes;
-        let used = self.shared.index().segments.len() as u64 * segment;
+        let used = self.shared.index().segments.len() as u64 * segment + self.shared.space.unmeasured();
         self.shared.space.capacity().saturating_sub(used) < RESERVED_SEGMENTS * segment
     }
 

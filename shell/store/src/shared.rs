@@ -83,7 +83,7 @@ pub struct SinkState {
 pub struct StoreHealth {
     /// Whether the store accepts commits.
     pub writable: bool,
-    /// The store is out of space. Commits with appends are refused, but reads continue.
+    /// The store is out of space. New data is refused, but reads continue.
     pub full: bool,
     /// A human-readable description of the current problem.
     pub reason: Option<String>,
@@ -375,7 +375,7 @@ pub struct Shared {
     pub(super) spare: Mutex<Option<Spare>>,
     pub(super) health: Mutex<StoreHealth>,
     pub(super) damage: DamageTracker,
-    /// No space for appends.
+    /// No space for new data.
     pub(super) low_space: AtomicBool,
     pub(super) space: super::admission::Space,
     /// The journal cannot be written.

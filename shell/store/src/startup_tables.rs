@@ -1,5 +1,6 @@
 //! The checkpoint's keys and retained messages as startup collects them. There can be millions, so they are copied into blocks.
 
+use super::checkpoint_usage::ByTenant;
 use super::record::{Record, decode};
 use super::retained::size_when_restored;
 use super::state::{damaged_message, damaged_value, unseal};
@@ -81,12 +82,14 @@ impl<'a> Part<'a> {
 #[derive(Default)]
 pub(super) struct Keys {
     blocks: Blocks,
+    pub sizes: ByTenant,
     damage: Option<String>,
 }
 
 impl Keys {
     /// Adds the next entry of the table.
     pub fn add(&mut self, key: &[u8], raw: &[u8]) {
+        self.sizes.add_key(key, raw.len());
         match unseal(key, raw) {
             Some((revision, _)) if mast_base::model::usage::is_key(key) => {
                 self.blocks.push(key, &[], revision)
@@ -127,16 +130,23 @@ pub(super) struct Retained {
     blocks: Blocks,
     /// The bytes that are left for whole messages.
     room: usize,
+    pub sizes: ByTenant,
     damage: Option<String>,
 }
 
 impl Retained {
     pub fn new(limit: Option<usize>) -> Retained {
-        Retained { blocks: Blocks::default(), room: limit.unwrap_or(usize::MAX), damage: None }
+        Retained {
+            blocks: Blocks::default(),
+            room: limit.unwrap_or(usize::MAX),
+            sizes: ByTenant::default(),
+            damage: None,
+        }
     }
 
     /// Adds the next entry of the table.
     pub fn add(&mut self, key: &[u8], raw: &[u8]) {
+        self.sizes.add_retained(key, raw.len());
         let unsealed = unseal(key, raw).and_then(|(seq, body)| Some((seq, body, decode(body)?)));
         let Some((seq, body, Record::Append(view))) = unsealed else {
             self.damage.get_or_insert_with(|| damaged_message(key));

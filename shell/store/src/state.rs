@@ -5,6 +5,7 @@
 //! own checksum, because redb verifies its pages only during repair.
 
 use super::checkpoint::Checkpoint;
+use super::checkpoint_usage::{ByTenant, CheckpointUsage, Difference};
 use super::error::StoreError;
 use super::files::{File, Files};
 use super::pages::{EachEntry, TableReader};
@@ -146,6 +147,7 @@ pub struct State {
     counters: Arc<Counters>,
     cache: usize,
     db: Checkpoint,
+    usage: Arc<CheckpointUsage>,
     /// A write failed, so the file's contents on disk are unknown and it must be replaced.
     needs_replacement: bool,
 }
@@ -218,7 +220,14 @@ impl State {
     ) -> Result<State, StoreError> {
         let [each_key, each_retained] = readers;
         let mut is_read = fresh;
-        let state = State { files, counters, cache, db: Checkpoint::default(), needs_replacement: false };
+        let state = State {
+            files,
+            counters,
+            cache,
+            db: Checkpoint::default(),
+            usage: Arc::default(),
+            needs_replacement: false,
+        };
         if fresh {
             let db = state.open_file(NEW_FILE, true)?;
             let empty = Changes::new(0);
@@ -227,6 +236,8 @@ impl State {
             state.install_new_file()?;
         } else {
             let file = state.files.open(FILE).map_err(|e| io_error(&*state.files, FILE, "open", e))?;
+            // The file grows by doubling, so its contents have been at least about this large.
+            state.usage.set_peak(file.len().unwrap_or(0) / 4);
             let readers = [
                 TableReader { name: KEYS.name(), each: each_key },
                 TableReader { name: RETAINED.name(), each: each_retained },
@@ -308,6 +319,11 @@ impl State {
         self.db.clone()
     }
 
+    /// Each tenant's part of the file.
+    pub(super) const fn usage(&self) -> &Arc<CheckpointUsage> {
+        &self.usage
+    }
+
     /// Writes a checkpoint. After a failure the file is replaced by a copy before anything is written again.
     ///
     /// # Errors
@@ -316,7 +332,8 @@ impl State {
         if self.needs_replacement {
             self.replace()?;
         }
-        let written = self.db.with(|db| Ok(write(db, changes)));
+        let account = |difference: Difference| self.usage.checkpoint_written(&difference);
+        let written = self.db.with(|db| Ok(write(db, changes).map(account)));
         self.check_write(written)
     }
 
@@ -340,6 +357,7 @@ impl State {
 
     /// Replaces the file with a copy, which has none of the former values. Readers are not interrupted.
     pub(super) fn rewrite(&mut self) -> Result<(), StoreError> {
+        self.usage.set_peak(0);
         if self.needs_replacement {
             return self.replace();
         }
@@ -391,6 +409,11 @@ impl State {
         self.install_new_file()?;
         self.db.set(Some(self.open_file(FILE, false)?));
         self.needs_replacement = false;
+        // The copy may include the checkpoint that failed.
+        let (mut keys, mut retained) = (ByTenant::default(), ByTenant::default());
+        self.read_table(KEYS, &mut |key, raw| keys.add_key(key, raw.len()))?;
+        self.read_table(RETAINED, &mut |key, raw| retained.add_retained(key, raw.len()))?;
+        self.usage.counted([&keys, &retained]);
         Ok(())
     }
 }
@@ -442,30 +465,37 @@ fn read_segments(tx: &redb::ReadTransaction, covers: u64) -> Result<Vec<u64>, re
     Ok(ids?)
 }
 
-fn write(db: &Database, changes: &Changes) -> Result<(), redb::Error> {
+fn write(db: &Database, changes: &Changes) -> Result<Difference, redb::Error> {
+    let mut difference = Difference::default();
     let tx = begin(db)?;
     {
         let mut keys = tx.open_table(KEYS)?;
         for (key, value) in sorted(changes.keys.iter()) {
-            match value {
-                Some((value, revision)) => {
-                    keys.insert(&**key, &*encode_value(key, value, *revision))?;
+            let raw = value.as_ref().map(|(value, revision)| encode_value(key, value, *revision));
+            let former = match &raw {
+                Some(raw) => {
+                    difference.added.add_key(key, raw.len());
+                    keys.insert(&**key, raw.as_slice())?
                 }
-                None => {
-                    keys.remove(&**key)?;
-                }
+                None => keys.remove(&**key)?,
+            };
+            if let Some(former) = former {
+                difference.removed.add_key(key, former.value().len());
             }
         }
         let mut retained = tx.open_table(RETAINED)?;
         for ((tenant, topic), message) in sorted(changes.retained.iter()) {
             let key = retained_key(tenant, topic);
-            match message {
-                Some((seq, message)) => {
-                    retained.insert(&*key, &*encode_retained(tenant, *seq, message))?;
+            let raw = message.as_ref().map(|(seq, message)| encode_retained(tenant, *seq, message));
+            let former = match &raw {
+                Some(raw) => {
+                    difference.added.add_retained(&key, raw.len());
+                    retained.insert(&*key, raw.as_slice())?
                 }
-                None => {
-                    retained.remove(&*key)?;
-                }
+                None => retained.remove(&*key)?,
+            };
+            if let Some(former) = former {
+                difference.removed.add_retained(&key, former.value().len());
             }
         }
         let mut trimmed = tx.open_table(TRIMMED)?;
@@ -480,7 +510,7 @@ fn write(db: &Database, changes: &Changes) -> Result<(), redb::Error> {
     }
     write_segments(&tx, &changes.segments, changes.covers)?;
     tx.commit()?;
-    Ok(())
+    Ok(difference)
 }
 
 /// Sorts by key, because a B-tree inserts adjacent keys much faster.

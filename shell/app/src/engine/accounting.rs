@@ -11,7 +11,6 @@ use mast_obs::metrics::Samples;
 use mast_obs::tenant_memory::Tenancy;
 use mast_runtime::driver::metrics::OTHER;
 use mast_runtime::store_handle::StoreHandle;
-use mast_store::admission::Claims;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -30,10 +29,7 @@ pub(super) async fn exchange(admin: Arc<Admin>, pressure: Arc<Pressure>) {
         let mut log_topics = BTreeMap::new();
         match admin.control.store() {
             StoreHandle::Own(store) => {
-                let footprints = pressure.tenants().footprints();
-                let retained =
-                    footprints.iter().map(|(tenant, footprint)| (*tenant, footprint.retained_in_store));
-                store.set_claims(Claims { entitlements: entitlements.clone(), retained: retained.collect() });
+                store.set_entitlements(entitlements.clone());
                 log_topics = store.topic_memory();
             }
             StoreHandle::Shared(store) => store.log().set_entitlements(Arc::clone(&by_name)),

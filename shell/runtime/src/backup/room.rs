@@ -4,6 +4,7 @@ use super::file::Frame;
 use crate::store_handle::StoreHandle;
 use mast_core::ids::TenantId;
 use mast_core::message::Message;
+use mast_store::checkpoint_usage::{entry_bytes, retained_bytes};
 use mast_store::export::{Logged, Volume};
 use std::io;
 use std::sync::Arc;
@@ -22,6 +23,8 @@ pub struct Demand {
     logged: Volume,
     retained: Volume,
     records: Volume,
+    /// The bytes of the retained messages and the records in a single node's checkpoint.
+    checkpointed: u64,
     largest: Option<Arc<Message>>,
     with_longest_topic: Option<Arc<Message>>,
 }
@@ -49,8 +52,15 @@ impl Demand {
             Frame::History(message) | Frame::Logged(Logged::Message(_, message, _)) => {
                 (&mut self.logged, message)
             }
-            Frame::Retained(_, message) => (&mut self.retained, message),
-            Frame::Record(key, value) => return self.records.add(key.as_bytes().len() + value.len()),
+            Frame::Retained(_, message) => {
+                self.checkpointed += retained_bytes(message);
+                (&mut self.retained, message)
+            }
+            Frame::Record(key, value) => {
+                let length = key.as_bytes().len() + value.len();
+                self.checkpointed += entry_bytes(length);
+                return self.records.add(length);
+            }
             Frame::Manifest(_) | Frame::Object(..) | Frame::Tenant(_) | Frame::Logged(Logged::Lost(_)) => {
                 return;
             }
@@ -76,7 +86,7 @@ impl Demand {
     /// The bytes that the store lacks, once the data of the `replaced` tenants is gone. It blocks.
     fn shortfall(&self, store: &StoreHandle, replaced: &[TenantId]) -> io::Result<u64> {
         match store {
-            StoreHandle::Own(store) => Ok(store.shortfall(replaced, self.logged)),
+            StoreHandle::Own(store) => Ok(store.shortfall(replaced, self.logged, self.checkpointed)),
             StoreHandle::Shared(store) => {
                 store.shortfall(replaced, self.logged, self.retained.plus(self.records))
             }
@@ -130,15 +140,15 @@ impl Demand {
     ) -> io::Result<()> {
         let StoreHandle::Own(own) = store else { return self.check(store, replaced) };
         self.check_messages(store)?;
-        let excess = own.size_after(replaced, self.logged).saturating_sub(max_bytes);
+        let excess = own.size_after(replaced, self.logged, self.checkpointed).saturating_sub(max_bytes);
         if excess > 0 {
             let text =
                 format!("the store lacks {} for this backup; raise store.max_bytes", mebibytes(excess));
             return Err(io::Error::other(text));
         }
-        // These are in the checkpoint too.
+        // These pass through the journal too.
         let keyed = self.retained.plus(self.records);
-        match own.shortfall(&[], self.logged.plus(keyed).plus(keyed)) {
+        match own.shortfall(&[], self.logged.plus(keyed), self.checkpointed) {
             0 => Ok(()),
             bytes => Err(io::Error::other(format!(
                 "the data disk lacks {} for this backup, because the old data stays until the next start; make room on it",
