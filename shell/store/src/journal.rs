@@ -10,7 +10,7 @@
 
 mod direct;
 
-use super::files::{File, Files};
+use super::files::{BLOCK, File, Files, is_full};
 use super::index::{Index, Segment};
 use super::record::{GroupWriter, read_group};
 use super::segment::{HEADER, Marks, SegmentHeader, name, read_segment_header, read_whole, write_next};
@@ -19,6 +19,9 @@ use super::stats::{Stopwatch, add};
 use mast_core::time::Wall;
 use std::io;
 use std::sync::Arc;
+
+/// The smallest segment with which a store starts on a disk that is nearly full.
+const MIN_FIRST_SEGMENT_BYTES: u64 = 16 << 10;
 
 /// The segment that is written to.
 pub struct Active {
@@ -78,6 +81,19 @@ pub fn make_spare(files: &dyn Files, name: &str, bytes: u64) -> io::Result<Spare
         return Err(error);
     }
     Ok(Spare { name: name.to_owned(), file, bytes })
+}
+
+/// Creates the file of a start's first segment. If the disk has no room for a whole one, it takes half of the free space, so that
+/// the broker can run and delete data.
+fn make_first_spare(files: &dyn Files, bytes: u64) -> io::Result<Spare> {
+    const NAME: &str = "spare-open";
+    make_spare(files, NAME, bytes).or_else(|error| {
+        let half = files.free_bytes().unwrap_or(0).min(bytes) / 2;
+        if !is_full(&error) || half < MIN_FIRST_SEGMENT_BYTES {
+            return Err(error);
+        }
+        make_spare(files, NAME, half - half % BLOCK as u64)
+    })
 }
 
 /// How a new segment connects to the previous one.
@@ -148,7 +164,7 @@ impl Journal {
         let files = shared.files.clone();
         let mut salt_state = shared.options.entropy ^ link.id;
         let salt = next_salt(&mut salt_state);
-        let spare = make_spare(&*files, "spare-open", shared.options.segment_bytes)?;
+        let spare = make_first_spare(&*files, shared.options.segment_bytes)?;
         let active = begin_segment(&*files, spare, link, salt, (shared.options.clock)(), &[])?;
         if link.prev_id > 0 {
             record_successor(&*files, link.prev_id, link.id);

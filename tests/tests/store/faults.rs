@@ -300,6 +300,22 @@ fn a_full_disk_refuses_messages_but_accepts_cursors_and_recovers() {
 }
 
 #[test]
+fn a_store_starts_and_commits_without_room_for_a_whole_segment() {
+    let mut b = bench();
+    fill(&mut b, 10);
+    let disk = b.store.files.copy();
+    let clock = TestClock::at(1000);
+    let mut options = crash_options(&clock);
+    options.segment_bytes = 32 << 20;
+    let used = (64 << 20) - disk.free_bytes().expect("a number");
+    disk.set_capacity(used + (8 << 20));
+    let mut b = StoreDriver::new(Inline::on(disk, options, clock, false));
+    b.done(vec![logged(message(ACME, "t/after", b"x"))]);
+    b.store.reopen();
+    assert_eq!(seqs(&b.log(log_read(&["#"], 0))).len(), 11);
+}
+
+#[test]
 fn a_full_disk_recovers_when_trimming_frees_a_segment() {
     let mut b = bench();
     b.store.running().tick();
