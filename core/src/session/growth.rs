@@ -18,7 +18,8 @@ pub struct SessionGrowth<'a> {
     pub tenant: &'a str,
     /// The space that the records take.
     pub bytes: u64,
-    has_large_will: bool,
+    /// It stores a will that the tenant's `log_bytes` applies to.
+    pub has_large_will: bool,
     has_new_key: bool,
 }
 

@@ -28,7 +28,7 @@ use self::streams::scan::latest;
 use self::streams::{lookups, progress, quorum, rollups, scan};
 use self::trim::{copy_job, duty, janitor, readers};
 use self::upkeep::generations;
-use self::write::{admission, intake, outbox, replacement, space, writer};
+use self::write::{admission, intake, outbox, replacement, session_usage, space, writer};
 use crate::api::{ApiError, Backoff};
 use crate::cluster_id;
 use crate::shared::Shared;
@@ -189,6 +189,8 @@ struct Quotas {
     admissions: admission::Admissions,
     /// The size of each tenant's retained messages.
     retained_usage: retained_usage::RetainedUsage,
+    /// The size of each tenant's sessions.
+    session_usage: session_usage::SessionUsage,
 }
 
 /// Decides where and when the janitor's work runs.
@@ -220,6 +222,7 @@ impl Log {
                 space: space::Accounts::default(),
                 admissions: admission::Admissions::new(),
                 retained_usage: retained_usage::RetainedUsage::default(),
+                session_usage: session_usage::SessionUsage::default(),
             },
             upkeep: Upkeep {
                 copier: copier::Copier::default(),
@@ -259,6 +262,8 @@ impl Log {
         task::spawn(intake::run(Arc::clone(&log)));
         task::spawn(progress::run(Arc::clone(&log)));
         task::spawn(quorum::watch(Arc::clone(&log)));
+        // Counts the sessions of tenants that are near a limit.
+        task::spawn(session_usage::run(Arc::clone(&log)));
         // Renews this edge's registration as a reader, like a lease.
         task::spawn(readers::renew(Arc::clone(&log), revision));
         // Records when tenants are suspended and resumed.

@@ -1,7 +1,7 @@
-//! Charges each message to its tenant before it is stored, and decides whether there is room for it.
+//! Charges each message, session and subscription to its tenant before it is stored, and decides whether there is room for it.
 //!
-//! A tenant's *usage* is the sum of its messages in the log, its offline queues, its retained messages, and its admitted
-//! messages that are not stored yet. [`StorageRoom`] decides by that usage, as on a single node.
+//! A tenant's *usage* is the sum of its messages in the log, its offline queues, its retained messages, its sessions, and its
+//! admitted messages that are not stored yet. [`StorageRoom`] decides by that usage, as on a single node.
 //!
 //! Nothing is deleted to make room, so the store must be able to hold whatever it admits. A trim can store a message
 //! [`MAX_COPIES`] times, so the log counts that often until it is trimmed. Publishers wait for that trim.
@@ -9,14 +9,17 @@
 //! Other edges' writes are known only after a delay, so the free space can still run out. Very small tenants, those within
 //! their reservation, and deletions of retained messages may then use a part of the reserve.
 
+use super::session_usage::NEGLIGIBLE_BYTES;
 use crate::lane::MESSAGE_OVERHEAD;
 use crate::log::Log;
 use crate::log::format::names::tenant_name;
 use crate::log::format::pack;
 use mast_base::shares::{Entitlement, RecentRefusals, STORED_PER_FREE, StorageRoom, storage_share};
 use mast_base::sync::lock;
+use mast_core::SessionGrowth;
 use mast_core::ids::TenantId;
-use mast_core::store::port::Append;
+use mast_core::store::key::{Key, Space};
+use mast_core::store::port::{Append, Expect, Refusal, Write};
 use mast_obs::log::RateLimited;
 use mast_store::export::Volume;
 use std::collections::BTreeMap;
@@ -93,11 +96,13 @@ struct Usage {
     logged: u64,
     queued: u64,
     retained: u64,
+    /// Includes wills, subscriptions and cursors.
+    sessions: u64,
 }
 
 impl Usage {
     const fn total(self) -> u64 {
-        self.logged + self.queued + self.retained
+        self.logged + self.queued + self.retained + self.sessions
     }
 }
 
@@ -139,12 +144,12 @@ impl Room {
     /// Whether a tenant would be served after a trim that frees the whole log.
     fn admits_after_trim(self, usage: Usage, entitlement: Entitlement) -> bool {
         let contested = (self.left + self.logged).saturating_sub(self.reserve + self.reserved);
-        StorageRoom::Free { contested }.admits(usage.queued + usage.retained + 1, entitlement, 0)
+        StorageRoom::Free { contested }.admits(usage.total() - usage.logged + 1, entitlement, 0)
     }
 
     /// The usage of a tenant that has all data, which no tenant exceeds.
     const fn total_usage(self) -> Usage {
-        Usage { logged: self.logged, queued: self.used.saturating_sub(self.logged), retained: 0 }
+        Usage { logged: self.logged, queued: self.used.saturating_sub(self.logged), retained: 0, sessions: 0 }
     }
 
     /// Whether a deletion may be stored. One that offline sessions need takes space that it does not free by itself.
@@ -282,6 +287,7 @@ impl Log {
         if !(room.admits(room.total_usage(), cost, Entitlement::default())
             || is_deletion && room.admits_deletion(append))
         {
+            self.quotas.session_usage.request_count(token, NEGLIGIBLE_BYTES);
             let usage = self.usage_of(token, charges.held_by_tenant.get(token).copied().unwrap_or(0), room);
             let entitlement = charges.entitlements.get(tenant_name(token)).copied().unwrap_or_default();
             if !room.admits(usage, cost, entitlement) {
@@ -314,6 +320,74 @@ impl Log {
         Admission::Granted(Charge { charges, token: Arc::clone(token), bytes: cost })
     }
 
+    /// Decides whether the sessions, wills and subscriptions that a commit adds may be stored, and if so charges them to their
+    /// tenant.
+    pub(in crate::log) fn admit_sessions(&self, writes: &[Write]) -> Result<(), Refusal> {
+        // The write of a subscription has no condition, so it may always be new.
+        let is_new =
+            |key: &Key, expect: Expect| expect == Expect::Absent || key.space() == Some(Space::Filter);
+        let Some(growth) = SessionGrowth::of(writes, is_new, |length| (length + MESSAGE_OVERHEAD) as u64)
+        else {
+            return Ok(());
+        };
+        let Some(tenant) = self.state.registry.load().id(growth.tenant) else { return Ok(()) };
+        let Ok(token) = self.token(tenant) else { return Ok(()) };
+        // A restore has checked that it fits.
+        if !self.keeps_order_of(tenant) {
+            self.check_will_limit(&token, growth)?;
+            self.check_session_share(&token, growth)?;
+        }
+        self.quotas.session_usage.add(&token, growth.bytes);
+        let mut charges = lock(&self.quotas.admissions.charges);
+        charges.admitted += growth.bytes;
+        if charges.admitted - charges.measured > charges.room.remeasure_after {
+            self.quotas.space.measure_soon();
+        }
+        Ok(())
+    }
+
+    /// Refuses a large will that exceeds its tenant's `log_bytes`.
+    fn check_will_limit(&self, token: &str, growth: SessionGrowth<'_>) -> Result<(), Refusal> {
+        let stored = self.quotas.session_usage.live_bytes_of(token);
+        let limit = self.limit_of(token);
+        // Counting starts early, because the estimate lacks the sessions of other edges and of earlier runs.
+        if growth.has_large_will {
+            self.quotas.session_usage.request_count(token, limit / 2);
+        }
+        if growth.exceeds(stored, limit) {
+            self.refusals().note(growth.tenant, "its wills have reached its log_bytes; raise that limit");
+            return Err(Refusal::Full);
+        }
+        Ok(())
+    }
+
+    /// Refuses sessions and subscriptions that exceed their tenant's share.
+    fn check_session_share(&self, token: &Arc<str>, growth: SessionGrowth<'_>) -> Result<(), Refusal> {
+        if self.quotas.space.sizes().tight {
+            self.quotas.session_usage.request_count(token, NEGLIGIBLE_BYTES);
+        }
+        let charges = lock(&self.quotas.admissions.charges);
+        let room = charges.room.after(charges.admitted - charges.measured);
+        if room.admits(room.total_usage(), growth.bytes, Entitlement::default()) {
+            return Ok(());
+        }
+        let held = charges.held_by_tenant.get(token).copied().unwrap_or(0);
+        let entitlement = charges.entitlements.get(growth.tenant).copied().unwrap_or_default();
+        drop(charges);
+        self.quotas.session_usage.request_count(token, NEGLIGIBLE_BYTES);
+        let usage = self.usage_of(token, held, room);
+        let small = NEGLIGIBLE_BYTES.max(room.reserve / SMALL_TENANT);
+        let counted = Usage { sessions: growth.counted(usage.sessions), ..usage };
+        if room.admits(counted, 0, entitlement) || growth.is_assured(usage.sessions, usage.total(), small) {
+            return Ok(());
+        }
+        // A trim frees the queues that have been drained.
+        lock(&self.quotas.admissions.charges).needs_trim = true;
+        let share = storage_share(room.contested(), entitlement.weight);
+        self.report_refusal(token, usage, share.max(entitlement.reserved_storage), false);
+        Err(Refusal::Full)
+    }
+
     /// The bytes that the store lacks for the contents of a backup, once the data of the `replaced` tenants is gone. `logged`
     /// ends up in the offline queues, and `keyed` in the other buckets.
     pub(in crate::log) fn shortfall(&self, replaced: &[TenantId], logged: Volume, keyed: Volume) -> u64 {
@@ -336,6 +410,7 @@ impl Log {
             logged: (written.bytes + written.count * MESSAGE_OVERHEAD as u64 + held).min(room.logged),
             queued: queued.bytes + queued.count * pack::OVERHEAD as u64,
             retained: self.quotas.retained_usage.stored_bytes(token),
+            sessions: self.quotas.session_usage.bytes_of(token),
         }
     }
 
@@ -343,6 +418,8 @@ impl Log {
         let Admissions { warnings, started, refusals, .. } = &self.quotas.admissions;
         let advice = if trim_is_late {
             "the log is not being trimmed fast enough; check for an unresponsive edge, or raise cluster.max_bytes"
+        } else if usage.sessions > usage.total() / 2 {
+            "raise cluster.max_bytes, or delete the tenant's unused sessions"
         } else if usage.retained >= usage.logged + usage.queued {
             "raise cluster.max_bytes, or delete the tenant's retained messages and limit its retained_bytes"
         } else {
@@ -355,6 +432,7 @@ impl Log {
             log_bytes = usage.logged,
             queue_bytes = usage.queued,
             retained_bytes = usage.retained,
+            session_bytes = usage.sessions,
             share_bytes = share,
             suppressed,
             "store: refusing the messages of a tenant that has used its share of the store: {advice}"

@@ -232,6 +232,7 @@ impl Log {
         if *self.state.closed.borrow() {
             return Err(Refusal::Unavailable);
         }
+        self.admit_sessions(&writes)?;
         let Some(Append { message, .. }) = message_in(&writes) else {
             return self.commit_keys(held, origin, writes);
         };

@@ -7,6 +7,7 @@ pub(super) mod held;
 pub(super) mod intake;
 pub(super) mod outbox;
 pub(super) mod replacement;
+pub(super) mod session_usage;
 pub(super) mod space;
 pub(super) mod transit;
 pub(super) mod writer;

@@ -259,6 +259,7 @@ pub(in crate::log) async fn measure(log: &Log) -> Result<Sizes, ApiError> {
     log.upkeep.rollups.measured([state, retained, queues], log.state.options.external.is_some());
     log.leader_seen(state["cluster"]["leader"].as_str().unwrap_or_default());
     log.quotas.retained_usage.bucket_reached(retained["state"]["last_seq"].as_u64().unwrap_or(0));
+    log.quotas.session_usage.bucket_measured(bytes(state));
     let limit = cluster_record::max_bytes(&state["config"]).unwrap_or(log.state.options.max_bytes);
     let percent = limit / 100;
     let logged = partitions.iter().map(bytes).sum::<u64>();
