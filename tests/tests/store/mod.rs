@@ -8,6 +8,7 @@ mod direct_writes;
 mod downtime;
 mod encoding;
 mod faults;
+mod fillers;
 mod kill;
 mod kill_nine;
 mod largest_queue;
