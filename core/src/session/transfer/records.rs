@@ -31,7 +31,7 @@ enum Parsed<'a> {
     Group {
         name: &'a str,
         filter: &'a [u8],
-        cursor: GroupCursor,
+        cursor: Box<GroupCursor>,
     },
     Watermark {
         shard: u16,
@@ -65,7 +65,7 @@ fn parse<'a>(tenant: &str, key: &'a Key, value: &[u8]) -> Option<Parsed<'a>> {
         Space::Group => {
             let led = GroupRecord::decode(value).map(|record| record.cursor);
             let cursor = led.or_else(|| GroupCursor::decode(value))?;
-            return Some(Parsed::Group { name, filter: tail, cursor });
+            return Some(Parsed::Group { name, filter: tail, cursor: Box::new(cursor) });
         }
         Space::Window | Space::Watermark | Space::Admin | Space::Node | Space::Outbox | Space::Owner => false,
     };
@@ -195,7 +195,7 @@ impl Records {
             }
             Parsed::Group { name, filter, cursor } => {
                 self.last_group = self.last_group.max(cursor.restored_uid.unwrap_or_default());
-                self.groups.insert((name.into(), filter.into()), cursor);
+                self.groups.insert((name.into(), filter.into()), *cursor);
             }
             Parsed::Watermark { shard, run, position } => {
                 self.watermarks.insert(shard, (run, position));
