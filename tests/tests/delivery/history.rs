@@ -250,6 +250,16 @@ fn history_is_evicted_before_any_backlog() {
 }
 
 #[test]
+fn a_stream_that_outgrows_a_cluster_is_evicted_instead_of_stopping_publishers() {
+    let broker = Broker::of_cluster("[cluster]\nmax_bytes = '64MiB'\n");
+    sh(&broker, CREATE);
+    let (mut meter, payload) = (broker.client("meter"), vec![b'x'; 200_000]);
+    for n in 0..360 {
+        assert_eq!(meter.publish("m/7/v", &payload, 1), 0, "message {n}");
+    }
+}
+
+#[test]
 fn a_streams_limits_and_its_deletion_free_the_store() {
     for broker in node_and_trimming_cluster() {
         sh(&broker, "mast stream create m 'm/#' --max-size 1MiB");

@@ -1,5 +1,5 @@
 //! The part of a trim that copies the messages of streams to their [history](crate::log::read::history), and applies its limits. It runs
-//! after the offline queues have taken what they need, so a tenant's `log_bytes` deletes history first.
+//! after the offline queues have taken what they need, so history is always deleted first.
 //!
 //! A stream's state key is written after its chunks. If a janitor stops in between, the next one writes the same chunks
 //! again. Chunks are purged only after the state lists them as evicted.
@@ -26,9 +26,10 @@ use std::sync::Arc;
 const MIN_CHUNKS: u64 = 20;
 /// A receive time that is further ahead of the janitor's clock does not keep later chunks from expiring.
 const MAX_CLOCK_LEAD_MS: u64 = 3_600_000;
-/// The percentage of what the offline queues leave of a tenant's limit that history may use. The rest is for their growth
-/// until the next trim.
+/// The percentages of what the offline queues leave of a tenant's limit, and of the space that they share with it, that history may
+/// use. The rest is for their growth until the next trim.
 const TENANT_PERCENT: u64 = 90;
+const BUDGET_PERCENT: u64 = 75;
 const CONCURRENT_LOOKUPS: usize = 16;
 
 /// One stream during a trim.
@@ -153,10 +154,17 @@ async fn purge(queues: &Api, request: serde_json::Value) -> Result<(), ApiError>
     retry(|| queues.stream_request("STREAM.PURGE", &request)).await.map(drop)
 }
 
-/// Lowers the caps so that each tenant stays within its limit. Its largest streams lose first.
-fn share(log: &Log, histories: &mut [History], queued: &BTreeMap<String, Amount>) {
+/// Lowers the caps so that each tenant stays within its limit, and all together within `budget`. The largest lose first.
+fn share(log: &Log, histories: &mut [History], queued: &BTreeMap<String, Amount>, budget: u64) {
+    // A message's framing and origin count towards the budget, but not towards the limits.
+    let overhead = |history: &History| {
+        let Amount { bytes, count } = history.state.amount();
+        1.0 + (count * 2 * pack::OVERHEAD as u64) as f64 / bytes.max(1) as f64
+    };
     let kept = |history: &History| history.state.amount().bytes.min(history.cap);
-    for own in histories.chunk_by_mut(|a, b| a.token == b.token) {
+    let stored = |history: &History| (kept(history) as f64 * overhead(history)) as u64;
+    let same_tenant = |a: &History, b: &History| a.token == b.token;
+    for own in histories.chunk_by_mut(same_tenant) {
         let queued = queued.get(&own[0].token).map_or(0, |amount| amount.bytes);
         let cap = fair_cap(
             own.iter().map(kept),
@@ -164,14 +172,26 @@ fn share(log: &Log, histories: &mut [History], queued: &BTreeMap<String, Amount>
         );
         own.iter_mut().for_each(|history| history.cap = history.cap.min(cap));
     }
+    let tenant_cap =
+        fair_cap(histories.chunk_by(same_tenant).map(|own| own.iter().map(stored).sum()), budget);
+    if tenant_cap == u64::MAX {
+        return;
+    }
+    for own in histories.chunk_by_mut(same_tenant) {
+        let cap = fair_cap(own.iter().map(stored), tenant_cap);
+        own.iter_mut()
+            .for_each(|history| history.cap = history.cap.min((cap as f64 / overhead(history)) as u64));
+    }
 }
 
-/// Archives the `ranges`, and adds each tenant's history to `queued`. Returns whether there is any stream.
+/// Archives the `ranges`, and adds each tenant's history to `queued`. `budget` is the space that the offline queues leave.
+/// Returns whether there is any stream.
 pub(in crate::log) async fn run(
     log: &Log,
     bucket: &mut Fenced,
     ranges: &[(Seq, Seq)],
     queued: &mut BTreeMap<String, Amount>,
+    budget: u64,
 ) -> Result<bool, ApiError> {
     let mut stored = history::states(&log.reads).await?;
     let mut histories = Vec::new();
@@ -197,7 +217,7 @@ pub(in crate::log) async fn run(
         }
     }
     bucket.flush().await?;
-    share(log, &mut histories, queued);
+    share(log, &mut histories, queued, budget / 100 * BUDGET_PERCENT);
     let mut purges = Vec::new();
     let mut evicted = Vec::new();
     for (history, before) in histories.iter_mut().zip(before) {

@@ -315,9 +315,10 @@ async fn trim(
     }
     trim.enforced.retain(|token, _| lock(&log.catalog.tenants).is_current(token));
 
-    let (mut queued, (mut bucket, _)) = (queues.amounts(), queues.finish());
+    let (mut queued, (mut bucket, queue_bytes)) = (queues.amounts(), queues.finish());
     if trim.has_history || !log.catalog.streams.all().is_empty() {
-        trim.has_history = archive::run(log, &mut bucket, &ranges, &mut queued).await?;
+        let budget = sizes.history_ceiling.saturating_sub(queue_bytes);
+        trim.has_history = archive::run(log, &mut bucket, &ranges, &mut queued, budget).await?;
     }
 
     // The commit point. Once every edge has acknowledged it, all of them read the trimmed range from the queues, and only

@@ -4,7 +4,7 @@
 //!
 //! During a trim, the janitor opens each [slice](crate::log::format::slice) of the tenants in [`Queues`], which deletes the chunks that no
 //! subscriber needs any more, and copies their undelivered (owed) messages into new chunks. It then applies each tenant's
-//! own age and size limits. A lack of space deletes nothing: [admission](crate::log::write::admission) refuses new messages instead.
+//! own age and size limits. A lack of space deletes no queue: [admission](crate::log::write::admission) refuses new messages instead.
 //!
 //! A chunk's index keys are written before its data key, and changed or deleted after it. So wherever a janitor stops, no
 //! data is left without an index key through which the next one finds it.

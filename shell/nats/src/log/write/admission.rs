@@ -3,7 +3,7 @@
 //! A tenant's *usage* is the sum of its messages in the log, its offline queues, its retained messages, its sessions, and its
 //! admitted messages that are not stored yet. [`StorageRoom`] decides by that usage, as on a single node.
 //!
-//! Nothing is deleted to make room, so the store must be able to hold whatever it admits. A trim can store a message
+//! No backlog is deleted to make room, so the store must be able to hold whatever it admits. A trim can store a message
 //! [`MAX_COPIES`] times, so the log counts that often until it is trimmed. Publishers wait for that trim.
 //!
 //! Other edges' writes are known only after a delay, so the free space can still run out. Very small tenants, those within

@@ -33,6 +33,8 @@ const TRIM_AT: u64 = 8;
 const TRIM_STEP: u64 = 10;
 /// Each trim waits for all edges twice, so it may also remove up to this many bytes, if they fit into half the free space.
 const TRIM_STEP_BYTES: u64 = 64 << 20;
+/// History is evicted before the buckets take this percentage of the size limit.
+const BUCKETS: u64 = 70;
 
 /// What the latest measurement means for trimming.
 #[derive(Clone, Copy, Debug, Default)]
@@ -45,6 +47,8 @@ pub(in crate::log) struct Sizes {
     pub tight: bool,
     /// The share of the log that one trim may remove, from 0 to 1.
     pub step: f64,
+    /// History is evicted before it takes this many bytes together with the offline queues.
+    pub history_ceiling: u64,
     /// The bytes that the offline queues can still take.
     pub queue_room: u64,
     /// The size of the log, in bytes.
@@ -285,6 +289,11 @@ pub(in crate::log) async fn measure(log: &Log) -> Result<Sizes, ApiError> {
     ];
     // Messages are also refused before the queues reach a limit of their own, counting the log that may move there.
     let queue_capacity = own_limit(queues) / 4 * 3;
+    // Sessions and retained messages cannot displace all history; publishers are refused instead.
+    let history_ceiling = (percent * BUCKETS)
+        .saturating_sub(bytes(state) + bytes(retained))
+        .max(limit / 4)
+        .min(own_limit(queues) / 3 * 2);
     let values = |info: &Value| info["state"]["messages"].as_u64().unwrap_or(0);
     let sizes = Sizes {
         buckets: Amount {
@@ -297,6 +306,7 @@ pub(in crate::log) async fn measure(log: &Log) -> Result<Sizes, ApiError> {
         largest: contents.into_iter().max().unwrap_or_default().1,
         step: ((percent * TRIM_STEP).max(TRIM_STEP_BYTES.min(free / 2)) as f64 / logged.max(1) as f64)
             .min(1.0),
+        history_ceiling,
         queue_room: free.min(queue_capacity.saturating_sub(bytes(queues))),
         logged,
     };
