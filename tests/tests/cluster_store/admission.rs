@@ -1,6 +1,7 @@
 //! A cluster's store near its size limit refuses only the tenants that have used their share.
 
 use crate::cluster_store::model_cluster::{Cluster, Edge, FAST, LIMIT, simulate};
+use mast_core::connector::DeadLetter;
 use mast_core::store::port::{Append, CommitResult, Refusal, Write};
 use mast_sim::jetstream::LinkState;
 use mast_tests::contract::{ACME, ZETA, logged, message, retained};
@@ -59,6 +60,16 @@ fn only_the_tenant_that_fills_the_store_is_refused_until_it_deletes_retained_mes
         }
         sleep(4 * SECOND).await;
         assert_eq!(b.refused_of(ACME, 10, Duration::from_millis(25)).await, 0);
+    });
+}
+
+#[test]
+fn a_tenant_that_has_used_its_share_can_still_store_a_dead_letter() {
+    simulate(async |cluster| {
+        let mut edge = cluster.edge("a", FAST).await;
+        retain_until_refused(&mut edge).await;
+        assert!(!edge.stores(logged(message(ACME, "t/dead", b"x"))).await);
+        assert!(edge.stores(logged(message(ACME, &DeadLetter::queue_topic("hook"), b"x"))).await);
     });
 }
 

@@ -61,6 +61,12 @@ impl<'a> DeadLetter<'a> {
         format!("{RESERVED_PREFIX}{connector}/dead")
     }
 
+    /// Whether this is any connector's [`DeadLetter::queue_topic`].
+    #[must_use]
+    pub fn is_queue_topic(topic: &str) -> bool {
+        topic.starts_with(RESERVED_PREFIX) && topic.ends_with("/dead")
+    }
+
     /// The topic that returns a dead letter to its connector.
     #[must_use]
     pub fn retry_topic(connector: &str) -> String {

@@ -17,6 +17,7 @@ use crate::log::format::pack;
 use mast_base::shares::{Entitlement, RecentRefusals, STORED_PER_FREE, StorageRoom, storage_share};
 use mast_base::sync::lock;
 use mast_core::SessionGrowth;
+use mast_core::connector::DeadLetter;
 use mast_core::ids::TenantId;
 use mast_core::store::key::{Key, Space};
 use mast_core::store::port::{Append, Expect, Refusal, Write};
@@ -31,6 +32,8 @@ use tokio::time::Instant;
 pub(in crate::log) const MAX_COPIES: usize = 3;
 /// A tenant is very small while it uses at most the reserve divided by this.
 const SMALL_TENANT: u64 = 16;
+/// Multiplies a tenant's weight for a dead letter, which lets a connector drain the backlog that fills the tenant's share.
+const DEAD_LETTER_WEIGHT: u32 = 2;
 /// A deletion with more bytes of properties than this counts as an ordinary message.
 const MAX_DELETION_PROPS: usize = 1024;
 /// Publishers are refused once they have waited this long without a trim being completed.
@@ -289,7 +292,10 @@ impl Log {
         {
             self.quotas.session_usage.request_count(token, NEGLIGIBLE_BYTES);
             let usage = self.usage_of(token, charges.held_by_tenant.get(token).copied().unwrap_or(0), room);
-            let entitlement = charges.entitlements.get(tenant_name(token)).copied().unwrap_or_default();
+            let mut entitlement = charges.entitlements.get(tenant_name(token)).copied().unwrap_or_default();
+            if DeadLetter::is_queue_topic(message.topic()) {
+                entitlement.weight = entitlement.weight.saturating_mul(DEAD_LETTER_WEIGHT);
+            }
             if !room.admits(usage, cost, entitlement) {
                 let trim_helps = (room.logged > room.min_trim || room.partition_left == 0)
                     && charges.room.admits_after_trim(usage, entitlement);
