@@ -334,9 +334,11 @@ async fn trim(
     purge(log, &trimmed, waited).await?;
     retry(|| space::measure(log)).await?;
 
-    // A stopped edge stays registered until the messages that it counted are trimmed.
+    // A stopped edge stays registered until the messages that it counted are trimmed. If no edge runs, its report also
+    // holds the time at which the outage began.
+    let is_up = !log.readers.running().is_empty();
     for (node, seen) in readers {
-        if seen.report.stopped {
+        if seen.report.stopped && is_up {
             readers::remove(log, &node, seen.revision).await?;
         }
     }
