@@ -109,7 +109,7 @@ pub fn is_covered(erasures: &[Erasure], topic: &str, stored_props: &[u8]) -> boo
             return true;
         }
     }
-    selects(topic, origin)
+    selects(origin::delayed_topic(stored_props).unwrap_or(topic), origin)
 }
 
 /// The empty message that deletes a retained one. It follows the `active` erasures, which would otherwise withhold it.

@@ -31,8 +31,11 @@ pub const ALARM_TOPIC: &str = "$SYS-alarms";
 pub const ALARM_CLIENT: &str = "$connector//alarms/";
 /// Begins the ID of a client that publishes or receives replies for a caller of the HTTP API. Rules see the rest of the ID.
 pub const HTTP_CLIENT_PREFIX: &str = "$connector//http/";
-/// The start of the client ID of a session that holds a delayed publish. Some numbers, `/` and the publisher's client ID follow.
+/// Begins the client IDs of the sessions that hold delayed publishes. In those of 0.1.5, which hold one each, some numbers, `/` and
+/// the publisher's client ID follow.
 pub(crate) const DELAYED_CLIENT_PREFIX: &str = "$connector//delayed/";
+/// Begins the client ID of a session whose backlog is a queue of delayed publishes.
+pub const DELAY_QUEUE_PREFIX: &str = "$connector//delayed/queue-";
 /// Ends the reserved topic of a connector's side queue.
 pub(crate) const SIDE_QUEUE_SUFFIX: &str = "/waiting";
 
@@ -56,10 +59,18 @@ pub fn is_service_session(client_id: &str) -> bool {
     client_id.starts_with(SERVICE_CLIENT_PREFIX) || client_id.starts_with(SERVICE_ANCHOR_PREFIX)
 }
 
-/// Whether a session uses none of its tenant's sessions or delivery rates: a shared one, or one that holds a connector's
-/// failed messages, with which a failing target would lock out devices. Its memory and storage are still charged.
+/// Whether a session's backlog is a queue of delayed publishes.
+#[must_use]
+pub fn is_delay_queue(client_id: &str) -> bool {
+    client_id.starts_with(DELAY_QUEUE_PREFIX)
+}
+
+/// Whether a session uses none of its tenant's sessions or delivery rates: a shared one, or one that holds delayed publishes or a
+/// connector's failed messages, which would lock out devices. Its memory and storage are still charged.
 pub(crate) fn is_exempt_session(client_id: &str) -> bool {
-    is_shared_session(client_id) || client_id.strip_prefix(CONNECTOR_PREFIX).is_some_and(is_retry_queue)
+    is_shared_session(client_id)
+        || client_id.starts_with(DELAYED_CLIENT_PREFIX)
+        || client_id.strip_prefix(CONNECTOR_PREFIX).is_some_and(is_retry_queue)
 }
 
 /// Whether a topic leads to the session of failed messages. The messages on it have already passed the tenant's publish rates.
@@ -72,7 +83,7 @@ pub(crate) fn is_http_session(client_id: &str) -> bool {
     client_id.starts_with(HTTP_CLIENT_PREFIX)
 }
 
-/// The client ID of the publisher, if the session holds a delayed publish. Otherwise the session's own.
+/// The client ID of the publisher, if the session is a delayed publish of 0.1.5. Otherwise the session's own.
 #[must_use]
 pub fn publisher_of(client_id: &str) -> &str {
     client_id
@@ -120,6 +131,7 @@ const DELETED_USER: &str = "\0deleted_user";
 const UNOWNED: &str = "\0unowned";
 const ENROLLMENT: &str = "\0enrollment";
 const ENROLLED: &str = "\0enrolled";
+const RELEASED_RANK: &str = "\0released_rank";
 const FILE_CONNECTOR: &str = "\0file-connector";
 const TENANT_CONNECTOR: &str = "\0tenant-connector";
 
@@ -281,6 +293,15 @@ impl Claims {
 
     pub(crate) fn is_unowned(&self) -> bool {
         self.attribute(UNOWNED).is_some()
+    }
+
+    /// Notes how far the session of a queue of delayed publishes has come.
+    pub(crate) fn with_released_rank(self, rank: &str) -> Claims {
+        self.with_attribute(RELEASED_RANK, Some(rank))
+    }
+
+    pub(crate) fn released_rank(&self) -> Option<&str> {
+        self.attribute(RELEASED_RANK)
     }
 
     /// Marks a login with an enrollment code, whose CONNACK names the device's future login.

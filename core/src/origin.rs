@@ -31,6 +31,8 @@ const COMMAND: u8 = 8;
 const ERASURE_NUMBER: u8 = 1;
 /// The tag of [`Origin::hops`], a u8.
 const HOPS: u8 = 2;
+/// Follows the origin of a delayed publish while it waits, and precedes its topic. No MQTT property has this identifier.
+pub(crate) const DELAYED: u8 = 0xFE;
 /// Ends the client ID with which a local connector publishes. Each of its payloads starts with the copy's origin.
 pub const COPIES_SUFFIX: &str = "/copies";
 
@@ -245,6 +247,12 @@ pub(crate) fn split(stored: &[u8]) -> (&[u8], &[u8]) {
         len += 1 + usize::from(stored.get(len).copied().unwrap_or(0));
     }
     stored.split_at_checked(len).unwrap_or((&[], stored))
+}
+
+/// The topic on which a waiting message will be published. `None` unless it is a delayed publish.
+pub(crate) fn delayed_topic(stored: &[u8]) -> Option<&str> {
+    let (len, rest) = split(stored).1.strip_prefix(&[DELAYED])?.split_first_chunk()?;
+    core::str::from_utf8(rest.get(..u32::from_be_bytes(*len) as usize)?).ok()
 }
 
 /// The bytes of stored properties that limits and quotas count.

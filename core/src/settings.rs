@@ -115,6 +115,12 @@ pub struct Settings {
     pub queued_qos0: FilterSet,
     /// `$queue/` is a shared subscription, `$exclusive/` is refused, and `$delayed/SECONDS/TOPIC` is a delayed publish.
     pub emqx_prefixes: bool,
+    /// The `log_bytes` of a tenant without that limit.
+    pub log_bytes: u64,
+    /// The most bytes that the store holds.
+    pub store_bytes: u64,
+    /// The age at which the store deletes a queued message, in milliseconds.
+    pub max_age_ms: u64,
     /// Subscribers that ask for origins get them with the user name. A change applies from their next connection on.
     pub show_usernames: bool,
     /// Maximum size of a will's topic, properties and payload, in bytes.
@@ -142,7 +148,8 @@ pub struct Settings {
 impl Settings {
     /// The delay in seconds that a topic asks for, and the topic without that prefix.
     #[inline]
-    pub(crate) fn split_delay<'a>(&self, topic: &'a str) -> (u32, &'a str) {
+    #[must_use]
+    pub fn split_delay<'a>(&self, topic: &'a str) -> (u32, &'a str) {
         if self.emqx_prefixes { emqx::split_delay(topic).unwrap_or((0, topic)) } else { (0, topic) }
     }
 
@@ -204,6 +211,9 @@ impl Default for Settings {
             application_clients: Vec::new(),
             queued_qos0: FilterSet::default(),
             emqx_prefixes: false,
+            log_bytes: u64::MAX,
+            store_bytes: u64::MAX,
+            max_age_ms: 7 * 24 * 3600 * 1000,
             show_usernames: true,
             max_will_size: 128 * 1024,
             will_delay_max: u32::MAX,

@@ -16,6 +16,7 @@ mod codec_support;
 mod connack_too_large;
 mod connector_session;
 mod credential_expiry;
+mod delayed_publishes;
 mod delivery_simulation;
 mod departing_members;
 mod drop_statistics;

@@ -185,6 +185,7 @@ impl Marks {
             PeerMsg::Full { full: true, .. } => self.hit("a session was full on another shard"),
             PeerMsg::Full { full: false, .. }
             | PeerMsg::GroupStored { .. }
+            | PeerMsg::DelayedBytes { .. }
             | PeerMsg::Remains { .. }
             | PeerMsg::Fence { .. }
             | PeerMsg::Interest { .. }

@@ -2,6 +2,8 @@
 
 use crate::ids::{ConnId, TenantId};
 use alloc::boxed::Box;
+use alloc::collections::BTreeSet;
+use alloc::string::String;
 
 /// A change to one session. Repeat it while the response is [`AdminResponse::Busy`](super::Answer::Busy).
 #[derive(Clone, Debug)]
@@ -25,7 +27,18 @@ pub enum LockoutAction {
     RefuseConnect(ConnId),
     /// Disconnects a revoked client, and drops and counts its will. The response is `Missing` if it is not connected.
     Revoke,
+    /// Drops their messages from a [queue of delayed publishes](crate::identity::is_delay_queue), and counts them.
+    DiscardDelayed(Box<Publishers>),
 }
 
-crate::field::fields! { Lockout { tenant, client, action } }
-crate::field::variants! { LockoutAction { 0 DiscardWill, 1 NoteDeletedUser, 2 RefuseConnect(conn), 3 Revoke } }
+/// The clients with one of these IDs or users.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Publishers {
+    /// Client IDs.
+    pub clients: BTreeSet<String>,
+    /// User names.
+    pub users: BTreeSet<String>,
+}
+
+crate::field::fields! { Lockout { tenant, client, action } Publishers { clients, users } }
+crate::field::variants! { LockoutAction { 0 DiscardWill, 1 NoteDeletedUser, 2 RefuseConnect(conn), 3 Revoke, 4 DiscardDelayed(publishers) } }

@@ -126,6 +126,7 @@ fn each_shard(msg: &mut PeerMsg, mut f: impl FnMut(&mut ShardIx)) {
         | PeerMsg::Fence { .. }
         | PeerMsg::InterestSeen { .. }
         | PeerMsg::Full { .. }
+        | PeerMsg::DelayedBytes { .. }
         | PeerMsg::Route { .. }
         | PeerMsg::Routes(_)
         | PeerMsg::RetainedRead { .. }

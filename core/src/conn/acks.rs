@@ -22,8 +22,10 @@ pub(crate) enum AckState {
     TooLargeToStore,
     /// The tenant is above its share of the memory budget.
     OverMemoryShare,
-    /// A delayed publish would exceed the tenant's limit on persistent sessions.
+    /// The tenant's delayed publishes have used their part of the log.
     TooManyDelayed,
+    /// The delay exceeds the maximum.
+    DelayTooLong,
     /// No reason code can report the outcome, so the connection closes in place of this acknowledgement.
     Disconnect(Reason),
 }
@@ -106,6 +108,7 @@ impl AckQueue {
             | AckState::StoreFull
             | AckState::TooLargeToStore
             | AckState::TooManyDelayed
+            | AckState::DelayTooLong
             | AckState::OverMemoryShare => self.waiting.pop_front(),
         }
     }

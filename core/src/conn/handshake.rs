@@ -526,7 +526,7 @@ fn assign_client_id(rng: &mut Rng) -> Box<str> {
 pub fn shard_of(tenant: TenantId, client_id: &str, shards: u16, spread: bool) -> crate::ids::ShardIx {
     let mut hash = fnv(0xcbf2_9ce4_8422_2325, &tenant.0.to_be_bytes());
     if spread {
-        // A client's delayed publishes stay on its shard, which keeps them in order.
+        // A client's delayed publishes of 0.1.5 move to the queue of its shard, which keeps them in order.
         hash = fnv(hash, crate::identity::publisher_of(client_id).as_bytes());
     }
     // Mix the result, because FNV's low bits are weak for short keys.

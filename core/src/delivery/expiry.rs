@@ -230,6 +230,7 @@ fn has_backlog(held: Held<'_>, head: &Position) -> bool {
                 && session.feed().is_behind()
                 && !session.feed().read_pos().covers_all(head)
                 && !session.subscriptions().is_empty()
+                && !crate::identity::is_delay_queue(session.client_id())
         }
         Held::Packed(_, packed) => {
             let session = packed.outline();

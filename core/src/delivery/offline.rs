@@ -55,7 +55,7 @@ pub(crate) fn watch_backlog(cx: &mut Context, id: SessionId) {
         return;
     }
     let filters = durable_filters(session);
-    if filters.is_empty() {
+    if filters.is_empty() || crate::identity::is_delay_queue(session.client_id()) {
         return;
     }
     session.track_backlog();

@@ -283,6 +283,13 @@ pub enum PeerMsg {
         /// Their numbers, ascending.
         numbers: Vec<u64>,
     },
+    /// The size of a tenant's delayed publishes that wait on the sender's shard.
+    DelayedBytes {
+        /// The tenant.
+        tenant: TenantId,
+        /// The sender's current total.
+        bytes: u64,
+    },
     /// Quota accounting for a tenant that is spread over the shards.
     Quota(Box<QuotaMsg>),
     /// Counters of a tenant on the sender's shard, for `$SYS` on its home shard.

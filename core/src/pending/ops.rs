@@ -51,6 +51,16 @@ pub(crate) struct BacklogInMemory {
 
 crate::field::fields! { BacklogInMemory { inflight, queued, queued_bytes } }
 
+/// A delayed publish that is being appended to the queue with this session.
+#[derive(Debug)]
+pub(crate) struct DelayedAppend {
+    pub tenant: TenantId,
+    pub queue: SessionId,
+    pub size: u64,
+}
+
+crate::field::fields! { DelayedAppend { tenant, queue, size } }
+
 /// The tenant and topic of a retained publish that has reserved quota.
 pub(crate) type RetainReservation = (TenantId, Box<str>);
 
@@ -70,14 +80,20 @@ pub(crate) enum Op {
         inbound: Option<InboundId>,
         retained: Option<RetainReservation>,
     },
-    /// Like [`Op::Publish`], for the record of the session `holder`, which holds a delayed publish.
+    /// Like [`Op::Publish`], for a delayed publish.
     DelayedPublish {
         conn: ConnId,
         number: Option<u64>,
         key: u64,
         inbound: Option<InboundId>,
-        holder: SessionId,
+        append: Box<DelayedAppend>,
     },
+    /// Moves the will of a [holder](crate::session::holder) to a queue of delayed publishes.
+    MoveHolder { holder: SessionId, will: Box<Will>, append: Box<DelayedAppend> },
+    /// A read of the job that runs on a tenant's queues of delayed publishes.
+    DelayedRead { tenant: TenantId },
+    /// A commit of that job.
+    DelayedCommit { tenant: TenantId },
     /// Deletes a packet ID after PUBREL, before PUBCOMP is sent.
     Release { conn: ConnId, session: SessionId, packet_id: u16 },
     /// A commit that a pending SUBACK or UNSUBACK waits for.

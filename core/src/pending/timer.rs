@@ -15,6 +15,8 @@ pub(crate) enum Timer {
     Floor,
     /// Continues the pass that finds the low-water marks.
     Survey,
+    /// Continues the work on a tenant's delayed publishes.
+    Delayed(TenantId),
     /// Continues the search for backlogs with expired messages.
     Expiry,
     /// Continues applying changed limits to offline backlogs.

@@ -101,7 +101,7 @@ variants! {
     AckKind { 0 PubAck, 1 PubRec, 2 PubRel, 3 PubComp }
     AckState {
         0 Waiting, 1 Ready(reason), 2 Refused(why), 3 Denied(verdict), 4 StoreFull, 5 TooLargeToStore, 6 OverMemoryShare,
-        7 Disconnect(reason), 8 TooManyDelayed
+        7 Disconnect(reason), 8 TooManyDelayed, 9 DelayTooLong
     }
     Access { 0 Publish, 1 Receive, 2 Subscribe }
     Layer { 0 Open, 1 Reserved, 2 Node, 3 Tenant, 4 List, 5 Superuser, 6 NoRule, 7 Credential, 8 Listener, 9 Service }
@@ -174,12 +174,15 @@ variants! {
         45 LowWaterReport,
         46 Preview { conn, session, from, max_bytes },
         47 Receipt(receipt),
-        48 DelayedPublish { conn, number, key, inbound, holder },
+        60 DelayedPublish { conn, number, key, inbound, append },
+        61 MoveHolder { holder, will, append },
+        62 DelayedRead { tenant },
+        63 DelayedCommit { tenant },
         49 EndWithoutMessages { fallback },
         50 WillCheck { session, will, message }
     }
     Timer {
-        0 Idle(conn), 3 OpTimeouts, 4 Flush, 5 Floor, 6 Sys, 7 Retry(session),
+        0 Idle(conn), 3 OpTimeouts, 4 Flush, 5 Floor, 6 Sys, 7 Retry(session), 40 Delayed(tenant),
         8 EmptyGroup(group), 9 UsageReport, 10 LoadedSession(session), 11 Joins, 12 RewriteFilters(session), 13 Backlog(session),
         14 OfflineMember { group, member }, 15 Rates(tenant), 16 RetryFailed, 17 Lease, 18 Inherit, 19 Resign, 20 Retransmit, 21 Move,
         22 Claims, 23 GroupCheck, 24 Claim { session, repeats }, 25 EndedReplays, 26 Refused(conn), 27 Discards,

@@ -87,7 +87,7 @@ named_fields! {
         application_clients, max_will_size, will_delay_max,
         packet_timeout_ms, payload_format_check, share_absence_ms, max_group_members,
         step_budget, sys_interval_ms, explain_denials, denials_kept, keep_alive_strict, queued_qos0,
-        max_inflight_clean, retained_memory, emqx_prefixes, show_usernames,
+        max_inflight_clean, retained_memory, emqx_prefixes, show_usernames, log_bytes, store_bytes, max_age_ms,
     }
     TopicLimits { max_bytes, max_levels, max_plus }
     TenantCounters {
@@ -148,6 +148,7 @@ variants! {
         17 GroupSettled { group, delivery, member, outcome },
         18 Quota(msg),
         19 SysReport { tenant, counters },
+        30 DelayedBytes { tenant, bytes },
         20 GroupRequest { group, member },
         21 RetainedLoad { tenant, filters, conn },
         22 GroupStored { group, member, numbers }

@@ -40,10 +40,11 @@ impl Shard {
         {
             self.refuse_admission(conn, Reason::BANNED);
         }
-        lockout::run(&mut self.cx, token, request);
-        if let Some(id) = self.cx.tenants.client(request.tenant, &request.client) {
-            delayed::end_if_empty(self, id);
+        if let LockoutAction::DiscardDelayed(publishers) = &request.action {
+            let queue = self.cx.tenants.client(request.tenant, &request.client);
+            return delayed::discard_of(self, token, (request.tenant, queue), publishers);
         }
+        lockout::run(&mut self.cx, token, request);
     }
 
     pub(crate) fn handle_admin(&mut self, token: u64, request: AdminRequest) {

@@ -17,6 +17,7 @@ use crate::shard::Shard;
 use crate::sys::drops::{Lost, Role};
 use crate::sys::{Cut, Drop};
 use crate::tenant::memory::{OVER_SHARE, Restriction, SHED_MIN_BYTES};
+use crate::topic::emqx;
 use alloc::vec::Vec;
 use core::cmp::Reverse;
 
@@ -352,8 +353,15 @@ impl Shard {
             }
             AckState::OverMemoryShare => self.put_quota_ack(id, kind, packet_id, OVER_SHARE),
             AckState::TooManyDelayed => {
-                let why = "a delayed publish counts as a session, and the tenant has reached its limit persistent_sessions";
+                let why = if self.cx.is_clustered() {
+                    "delayed publishes may take half of the tenant's log_bytes and of cluster.max_bytes, divided among the edges"
+                } else {
+                    "delayed publishes may take half of the tenant's log_bytes and of store.max_bytes"
+                };
                 self.put_quota_ack(id, kind, packet_id, why);
+            }
+            AckState::DelayTooLong => {
+                self.put_explained_ack(id, kind, packet_id, Reason::NOT_AUTHORIZED, emqx::DELAY_TOO_LONG);
             }
             AckState::TooLargeToStore => {
                 self.put_quota_ack(
@@ -377,13 +385,17 @@ impl Shard {
         }
     }
 
-    /// Writes a PUBACK or PUBREC 0x97, with `why` as its Reason String if the client wants one.
     fn put_quota_ack(&mut self, id: ConnId, kind: AckKind, packet_id: u16, why: &str) {
+        self.put_explained_ack(id, kind, packet_id, Reason::QUOTA_EXCEEDED, why);
+    }
+
+    /// Writes a PUBACK or PUBREC that refuses, with `why` as its Reason String if the client wants one.
+    fn put_explained_ack(&mut self, id: ConnId, kind: AckKind, packet_id: u16, reason: Reason, why: &str) {
         let mut props = PropsBuf::new();
         let wanted = self.cx.clients.conn(id).is_some_and(|c| c.wants_problem_info())
             && props.push(&Property::ReasonString(why)).is_ok();
         let props = if wanted { props } else { PropsBuf::new() };
-        self.put_negative_ack(id, kind, packet_id, Reason::QUOTA_EXCEEDED, &props);
+        self.put_negative_ack(id, kind, packet_id, reason, &props);
     }
 
     /// Writes a negative PUBACK or PUBREC, with a Reason String if it fits the client's Maximum Packet Size

@@ -82,10 +82,14 @@ impl Shard {
                 }
                 self.publish_stored(conn, number, key, inbound, retained, &result)
             }
-            Op::DelayedPublish { conn, number, key, inbound, holder } => {
-                let result = delayed::holder_stored(self, holder, result);
+            Op::DelayedPublish { conn, number, key, inbound, append } => {
+                let result = delayed::appended(self, &append, result);
                 self.publish_stored(conn, number, key, inbound, None, &result);
             }
+            Op::MoveHolder { holder, will, append } => {
+                delayed::holders::moved(self, holder, will, &append, result)
+            }
+            Op::DelayedCommit { tenant } => delayed::commit_done(self, tenant, result),
             Op::Release { conn, session, packet_id } => {
                 self.release_stored(conn, session, packet_id, &result)
             }
@@ -182,6 +186,7 @@ impl Shard {
             }
             // Not commits.
             Op::Owned { .. }
+            | Op::DelayedRead { .. }
             | Op::Verify { .. }
             | Op::Retained { .. }
             | Op::Payloads(_)
@@ -277,6 +282,7 @@ impl Shard {
                 self.connect_barrier_done(conn, admission, found);
             }
             Op::ReplayGap { ack, note } => self.replay_gap_read(ack, &note, result),
+            Op::DelayedRead { tenant } => delayed::read_done(self, tenant, result),
             Op::Fence { conn } => self.fence_reached(conn),
             Op::CatchUp { conn } => self.caught_up(conn),
             Op::Takeover { client } => {
@@ -296,6 +302,8 @@ impl Shard {
             | Op::LowWaterBarrier { .. }
             | Op::Publish { .. }
             | Op::DelayedPublish { .. }
+            | Op::MoveHolder { .. }
+            | Op::DelayedCommit { .. }
             | Op::Release { .. }
             | Op::Subscription { .. }
             | Op::RetainedProbe { .. }
@@ -329,6 +337,7 @@ impl Shard {
     pub(crate) fn overdue(&mut self, id: OpId, op: Op) {
         match op {
             Op::Page { .. }
+            | Op::DelayedRead { .. }
             | Op::Bound { .. }
             | Op::Backlog { .. }
             | Op::Expire { .. }
@@ -416,6 +425,7 @@ impl Shard {
             PeerMsg::Full { tenant, session, filters, full } => {
                 offline::session_full(&mut self.cx.tenants, tenant, session, &filters, full);
             }
+            PeerMsg::DelayedBytes { tenant, bytes } => delayed::usage_reported(self, from, tenant, bytes),
             PeerMsg::Route { message } => self.handle_routed(message),
             PeerMsg::Routes(batch) => self.handle_routed_batch(&batch),
             PeerMsg::RetainedRead { tenant, cursor, fence, max, token } => {
@@ -534,6 +544,7 @@ fn name(op: &Op) -> &'static str {
     match op {
         Op::Connect(_) => "session at connect",
         Op::Publish { .. } | Op::DelayedPublish { .. } => "publish",
+        Op::MoveHolder { .. } | Op::DelayedRead { .. } | Op::DelayedCommit { .. } => "delayed publish",
         Op::Release { .. } => "release of a QoS 2 id",
         Op::Subscription { .. } | Op::RetainedProbe { .. } => "subscription",
         Op::Cursor { .. } | Op::CursorPage { .. } => "cursor",

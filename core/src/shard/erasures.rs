@@ -27,7 +27,10 @@ pub(super) fn follow_policies(shard: &mut Shard, former: &TenantPolicies, tenant
         for message in session.window_mut().bodies_mut() {
             erase(erasures, message);
         }
-        delayed::erase(shard, id, erasures);
+        delayed::holders::erase(shard, id, erasures);
+    }
+    for tenant in changed.keys() {
+        delayed::discard_erased(shard, *tenant);
     }
     shard.groups.erase(&changed);
     shard.receipts.erase(&changed);

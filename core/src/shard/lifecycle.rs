@@ -13,10 +13,11 @@ use crate::pending::fallback::Fallback;
 use crate::pending::ops::Op;
 use crate::persistence;
 use crate::session::deadlines::Due;
+use crate::session::holder::is_holder;
 use crate::session::record::inbound_tail;
 use crate::session::will::Will;
 use crate::session::{Session, Sub, SubKey};
-use crate::shard::{Shard, delayed, unstored};
+use crate::shard::{Shard, unstored};
 use crate::store::key::{Key, Space};
 use crate::store::port::{CommitResult, Durability, Expect, Refusal, Write};
 use crate::store::position::Seq;
@@ -192,12 +193,13 @@ impl Shard {
         if session.expiry_secs() == u32::MAX || session.conn().is_some() || session.presence().is_owed() {
             return;
         }
+        // A holder's message is published by the queue to which it moves.
+        if is_holder(session.client_id()) && session.will().is_some() {
+            return;
+        }
         let (downtime, registry) = (self.cx.timeline.downtime(), &self.cx.tenancy.registry);
-        let expiry_secs = if delayed::is_empty_holder(session) {
-            0
-        } else {
-            session.lifetime_secs(downtime, registry, now)
-        };
+        let expiry_secs =
+            if is_holder(session.client_id()) { 0 } else { session.lifetime_secs(downtime, registry, now) };
         let left = session.offline_millis_left(expiry_secs, hold_secs, now);
         if session.is_busy() || left > 0 {
             // Too early (the client reconnected and left again, or could not connect), or a write is in flight.

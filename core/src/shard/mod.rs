@@ -101,7 +101,7 @@ pub struct Shard {
     pub(crate) deadlines: Deadlines,
     pub(crate) redirects: Redirects,
     successors: successors::Successors,
-    delayed: delayed::Sequence,
+    delays: delayed::Delays,
     receipts: Receipts,
     discards: Discards,
     ended_replays: EndedReplays,
@@ -134,7 +134,7 @@ pub struct Shard {
 
 crate::field::fields! {
     Shard {
-        cx, quotas, groups, scans, persistence, expiry, deadlines, redirects, successors, delayed, receipts, discards, owner_checks, ended_replays, takeover_turns, claims, cluster, pending_acks, tokens, work, commits,
+        cx, quotas, groups, scans, persistence, expiry, deadlines, redirects, successors, delays, receipts, discards, owner_checks, ended_replays, takeover_turns, claims, cluster, pending_acks, tokens, work, commits,
         restored, parts, schedule, publisher_cache, routes, started;
         fired(put_skipped, take_default), fanout_load(put_skipped, take_default), repeats(put_skipped, take_default)
     }
@@ -154,7 +154,7 @@ impl Shard {
             deadlines: Deadlines::default(),
             redirects: Redirects::default(),
             successors: Default::default(),
-            delayed: Default::default(),
+            delays: Default::default(),
             receipts: Default::default(),
             discards: Default::default(),
             ended_replays: Default::default(),

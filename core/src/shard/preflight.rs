@@ -8,9 +8,9 @@ use crate::config::ShardConfig;
 use crate::ids::TenantId;
 use crate::settings::Settings;
 use crate::tenant::limits::{Row, TenantLimits};
-use crate::topic;
+use crate::topic::{self, emqx};
 
-/// Whether only the broker may publish to the message's topic, whatever the rules say.
+/// Whether only the broker may publish to the message's topic, whatever the rules say. It must have no delay.
 #[must_use]
 pub fn is_reserved(config: &ShardConfig, tenant: TenantId, publish: &Publish<'_>) -> bool {
     let request = Request::publish(publish.topic, publish.qos, publish.retain);
@@ -29,8 +29,12 @@ pub fn check(settings: &Settings, limits: &TenantLimits, publish: &Publish<'_>) 
     if size > u64::from(settings.max_packet) {
         return Err(violation(Reason::PACKET_TOO_LARGE, "it exceeds mqtt.max_packet_size", ""));
     }
-    check_publish(settings, publish, publish.topic, false)?;
-    let (bytes, levels) = topic::measure(publish.topic);
+    if settings.emqx_prefixes && emqx::is_delay_too_long(publish.topic) {
+        return Err(violation(Reason::NOT_AUTHORIZED, emqx::DELAY_TOO_LONG, ""));
+    }
+    let (_, target) = settings.split_delay(publish.topic);
+    check_publish(settings, publish, target, false)?;
+    let (bytes, levels) = topic::measure(target);
     let checks = [
         (Row::PacketSize, size, Reason::PACKET_TOO_LARGE, "it exceeds the tenant limit packet_size"),
         (Row::TopicBytes, bytes, Reason::TOPIC_NAME_INVALID, "it exceeds the tenant limit topic_bytes"),

@@ -39,6 +39,7 @@ use crate::sys::{Drop, Refused};
 use crate::tenant::limits::Row;
 use crate::tenant::memory::max_unreleased_v3;
 use crate::tenant::mount::{Content, MountedMessage, TenantTopic};
+use crate::topic::emqx;
 use alloc::boxed::Box;
 use alloc::string::String;
 use alloc::sync::Arc;
@@ -246,7 +247,9 @@ impl Shard {
             );
             let lost = Lost::packet(topic, publish.qos, publish.payload);
             self.cx.clients.dropped_of(session_id, Role::Publisher, Drop::NotAuthorized, &lost);
-            self.deny(id, version, publish, verdict);
+            let is_too_long = emqx_prefixes && emqx::is_delay_too_long(topic);
+            let state = if is_too_long { AckState::DelayTooLong } else { AckState::Denied(verdict) };
+            self.deny(id, version, publish, state);
             return Ok(());
         }
         if delay_secs > 0 {
@@ -297,10 +300,9 @@ impl Shard {
     /// Responds to an unauthorized publish. MQTT 5 has a reason code for it. MQTT 3.x can only acknowledge or
     /// close [MQTT-3.3.5-2 of 3.1.1]; like other brokers, mast acknowledges and drops the message. QoS 0 gets
     /// no response.
-    fn deny(&mut self, id: ConnId, version: Version, publish: &Publish<'_>, verdict: Verdict) {
+    fn deny(&mut self, id: ConnId, version: Version, publish: &Publish<'_>, denial: AckState) {
         let Some(kind) = ack_kind(publish.qos) else { return };
-        let state =
-            if version == Version::V5 { AckState::Denied(verdict) } else { AckState::Ready(Reason::SUCCESS) };
+        let state = if version == Version::V5 { denial } else { AckState::Ready(Reason::SUCCESS) };
         self.ack_in_order(id, kind, publish.packet_id, state);
     }
 

@@ -164,6 +164,9 @@ impl Shard {
             if conn.defer(frame.first) || !super::service_checks::is_decided(self, id, &frame) {
                 return at;
             }
+            if !super::delayed::may_proceed(self, id, &frame) {
+                return at;
+            }
             let is_subscribe = frame.first >> 4 == PacketType::Subscribe as u8;
             let is_unsubscribe = frame.first >> 4 == PacketType::Unsubscribe as u8;
             if is_subscribe || is_unsubscribe {

@@ -1,7 +1,7 @@
 //! Holds packets and wills until their tenant's [authorization service](crate::conn::service) has decided.
 
 use crate::authz::{Access, Principal, Request, Verdict};
-use crate::codec::{self, Frame, PacketType, Reason};
+use crate::codec::{self, Frame, PacketType, Publish, Reason};
 use crate::conn::decisions::Need;
 use crate::conn::handshake::Admission;
 use crate::conn::service::{Decision, MAX_WAIT_MS, Operation, ServiceRequest};
@@ -53,14 +53,24 @@ pub(super) fn follow_policies(cx: &mut Context, former: &TenantPolicies, tenants
     }
 }
 
-/// The operation of a PUBLISH. `None` if the packet is invalid.
-fn publish_of(cx: &Context, id: ConnId, frame: &Frame<'_>) -> Option<Operation> {
+/// A PUBLISH that has not been handled yet, and the topic for which it or its alias stands. `None` if the packet is invalid.
+pub(super) fn publish_in<'a>(
+    cx: &'a Context,
+    id: ConnId,
+    frame: &Frame<'a>,
+) -> Option<(Publish<'a>, &'a str)> {
     let conn = cx.clients.conns.get(id.idx as usize)?.as_ref().filter(|conn| conn.id() == id)?;
     let publish = codec::decode_publish(frame, conn.version()).ok()?;
     let topic = match publish.topic {
         "" => conn.aliases_in().get(publish.props.topic_alias()?).ok()?,
         topic => topic,
     };
+    Some((publish, topic))
+}
+
+/// The operation of a PUBLISH. `None` if the packet is invalid.
+fn publish_of(cx: &Context, id: ConnId, frame: &Frame<'_>) -> Option<Operation> {
+    let (publish, topic) = publish_in(cx, id, frame)?;
     let (_, topic) = cx.clients.settings.split_delay(topic);
     topic::check_name(topic, &cx.clients.settings.topic_limits).ok()?;
     Some(Operation { topic: topic.into(), is_subscribe: false, qos: publish.qos, retain: publish.retain })

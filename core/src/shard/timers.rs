@@ -9,7 +9,7 @@ use crate::pending::timer::Timer;
 use crate::persistence::{self, filters};
 use crate::report::sys_topics;
 use crate::session::deadlines::Due;
-use crate::shard::{Shard, log_needs, timeouts};
+use crate::shard::{Shard, delayed, log_needs, timeouts};
 use crate::time::Mono;
 
 /// The interval of `Timer::Floor`, in ms. That timer is named after its first task, reporting the log's
@@ -121,6 +121,7 @@ impl Shard {
                 self.groups.expire_backlogs(&mut self.cx);
                 self.cx.set_timer(now.after_millis(FLOOR_MS), Timer::Floor);
             }
+            Timer::Delayed(tenant) => delayed::timer_due(self, tenant),
             Timer::Survey => self.advance_survey(),
             Timer::Expiry => self.expiry.read_backlog_front(&mut self.cx, false),
             Timer::BacklogReview => offline::review_backlogs(&mut self.cx),

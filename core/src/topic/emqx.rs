@@ -21,6 +21,17 @@ pub(crate) fn standard_filter(raw: &str) -> Cow<'_, str> {
 
 /// The longest delay that EMQX accepts, in seconds.
 const MAX_DELAY_SECS: u32 = 4_294_967;
+/// Why a longer one is refused.
+pub(crate) const DELAY_TOO_LONG: &str = "it exceeds the maximum delay of 4294967 seconds";
+
+/// Whether a topic asks for more than the longest delay.
+pub(crate) fn is_delay_too_long(raw: &str) -> bool {
+    let Some((seconds, _)) = raw.strip_prefix(DELAYED).and_then(|rest| rest.split_once('/')) else {
+        return false;
+    };
+    let is_number = !seconds.is_empty() && seconds.bytes().all(|byte| byte.is_ascii_digit());
+    is_number && !seconds.parse().is_ok_and(|seconds: u32| seconds <= MAX_DELAY_SECS)
+}
 
 /// The parts of `$delayed/SECONDS/TOPIC`.
 pub(crate) fn split_delay(raw: &str) -> Option<(u32, &str)> {

@@ -117,7 +117,9 @@ impl<'a> Sender<'a> {
     /// Checks an encoded PUBLISH for anything that would close the connection, which other requests share.
     pub fn check(&self, packet: Vec<u8>) -> Result<Publication, Problem> {
         let Some(Packet::Publish(publish)) = decode(&packet) else { return Err(super::publish::not_mqtt()) };
-        if self.access.grants.as_ref().is_some_and(|grants| !grants.may_publish(publish.topic)) {
+        // Permissions apply to the topic on which a delayed publish arrives.
+        let target = Publish { topic: self.settings.split_delay(publish.topic).1, ..publish };
+        if self.access.grants.as_ref().is_some_and(|grants| !grants.may_publish(target.topic)) {
             return Err(Problem {
                 hint: "check the service's publish grants".into(),
                 ..refused(Reason::NOT_AUTHORIZED)
@@ -128,12 +130,12 @@ impl<'a> Sender<'a> {
             Problem { message: format!("{}: {}", problem.message, violation.why), ..problem }
         })?;
         let tenant = self.access.identity.tenant;
-        if preflight::is_reserved(&self.caller.admin.control.shard_config(), tenant, &publish) {
+        if preflight::is_reserved(&self.caller.admin.control.shard_config(), tenant, &target) {
             let what = "the message was refused: its topic is reserved for the broker";
             return Err(Problem::new(403, "not_published", what, "choose another topic").at("topic"));
         }
         // A shard would drop it without a response.
-        if publish.qos == QoS::AtMostOnce && !self.is_allowed(&publish) {
+        if publish.qos == QoS::AtMostOnce && !self.is_allowed(&target) {
             return Err(refused(Reason::NOT_AUTHORIZED));
         }
         Ok(Publication::new(packet))

@@ -13,7 +13,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 const MAX_RECENT_CLIENTS: usize = 50;
-/// One client can have many sessions, because each of its delayed publishes is one.
+/// One client can have many sessions, because each of its delayed publishes of 0.1.5 is one.
 const SESSIONS_PER_PAGE: usize = 250;
 const END_ATTEMPTS: usize = 20;
 const END_PAUSE: Duration = Duration::from_millis(100);

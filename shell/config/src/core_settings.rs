@@ -30,6 +30,7 @@ pub fn settings_of(config: &Config) -> Settings {
     let seconds = |d: Duration| u32::try_from(d.as_secs()).unwrap_or(u32::MAX);
     let millis = |d: Duration| u64::try_from(d.as_millis()).unwrap_or(u64::MAX);
     let count = |n: usize| u32::try_from(n).unwrap_or(u32::MAX);
+    let or_unlimited = |bytes: u64| if bytes == 0 { u64::MAX } else { bytes };
     Settings {
         explain_denials: config.auth.explain_denials,
         denials_kept: config.auth.denials_kept,
@@ -89,6 +90,13 @@ pub fn settings_of(config: &Config) -> Settings {
         accept_v3: mqtt.accept_v3,
         queued_qos0: config.messages.keep_qos0_topics.iter().collect(),
         emqx_prefixes: mqtt.emqx_prefixes,
+        log_bytes: or_unlimited(limits.max_offline_bytes_per_tenant),
+        store_bytes: if config.cluster.role == crate::Role::AllInOne {
+            or_unlimited(config.store.max_bytes)
+        } else {
+            config.cluster.max_bytes
+        },
+        max_age_ms: millis(offline.max_age),
         show_usernames: config.messages.show_usernames,
         accept_v5: mqtt.accept_v5,
         assign_client_id: mqtt.assign_client_id,

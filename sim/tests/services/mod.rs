@@ -211,3 +211,23 @@ fn a_tenants_limits_neither_keep_a_service_out_nor_pause_it() {
     let is_stored = |packet: &&Packet<'_>| matches!(packet, Packet::PubAck(ack) if !ack.reason.is_error());
     assert_eq!(decode(&output, V5).iter().filter(is_stored).count(), 20);
 }
+
+#[test]
+fn a_backend_can_delay_a_publish_to_a_granted_topic() {
+    use crate::shard_support::{packet, text};
+
+    let mut world = World::new(1);
+    let settings = mast_core::settings::Settings { emqx_prefixes: true, ..world.node.settings.clone() };
+    world.node.reconfigure(settings);
+    let (relay, _) = world.join(&[]);
+    for (topic, reason) in
+        [("0/$delayed/1/cmd/7", Reason::SUCCESS), ("0/$delayed/1/other", Reason::NOT_AUTHORIZED)]
+    {
+        let output = world.settle(relay, &packet(0x32, &[&text(topic), &[0, 9, 0], b"on"]));
+        assert_matches!(&decode(&output, V5)[..], [Packet::PubAck(ack)] if ack.reason == reason);
+    }
+    let device = world.devices[0];
+    assert!(world.node.messages(device).is_empty());
+    world.node.advance_ms(2_000);
+    assert_eq!(world.node.messages(device), ["on"]);
+}

@@ -91,16 +91,44 @@ fn an_erasure_reaches_the_delayed_messages_of_a_dead_edge() {
 
 #[test]
 fn discarded_messages_make_room_in_the_tenants_limit() {
-    let broker = Broker::with(&format!(
-        "{PREFIXES}[node]\nshards = 1\n[tenant.default.limits]\npersistent_sessions = 1"
-    ));
-    assert_eq!(broker.client("revoked").publish("$delayed/3600/lamp", "x", 1), 0);
-    for (command, next) in
-        [("mast revoke revoked --keep-user", "erased"), ("mast erase --client erased", "last")]
-    {
-        assert_eq!(broker.client(next).publish("$delayed/3600/lamp", "x", 1), 0x97);
+    let broker = Broker::with(&format!("{PREFIXES}[tenant.default.limits]\nlog_bytes = '1MiB'"));
+    let payload = "x".repeat(300_000);
+    let send = |client: &str| broker.client(client).publish("$delayed/3600/lamp", payload.as_str(), 1);
+    assert_eq!(send("revoked"), 0);
+    for (command, next) in [("mast revoke revoked --keep-user", "erased"), ("mast erase --client erased", "last")] {
+        assert_eq!(send(next), 0x97);
         sh(&broker, command);
-        broker.until("room", || broker.client(next).publish("$delayed/3600/lamp", "x", 1) == 0);
+        broker.until("room", || send(next) == 0);
+    }
+}
+
+#[test]
+fn waiting_messages_keep_their_order_when_their_edge_restarts() {
+    let servers = Servers::start(1);
+    let more = format!("lease = '5s'\nmax_bytes = '64MiB'\n{PREFIXES}");
+    let [mut first, second] = ["a", "b"].map(|name| edge(&servers, name, 8, &more));
+    let mut lamp = Connect::v5("lamp").persistent().open(&second);
+    lamp.subscribe("lamp/#", 1);
+    let mut app = first.client("app");
+    publish_many(&mut app, 40, |number, id| publish("$delayed/4/lamp/a", id, &number.to_string()));
+    app.disconnect();
+    first.restart();
+    assert_eq!(texts(&mut lamp, 40), Vec::from_iter((0..40).map(|number| number.to_string())));
+}
+
+#[test]
+fn a_message_can_be_delayed_over_http() {
+    const PUBLISH: &str = "/api/v1/tenants/default/publish";
+    for broker in node_and_cluster(PREFIXES) {
+        let api = Api::bootstrap(&broker);
+        let mut lamp = broker.client("lamp");
+        lamp.subscribe("lamp", 1);
+        let start = Instant::now();
+        api.post(PUBLISH, &json!({ "topic": "$delayed/1/lamp", "payload": "on" })).ok();
+        assert_eq!(texts(&mut lamp, 1), ["on"]);
+        assert!(start.elapsed() >= Duration::from_secs(1));
+        let too_late = api.post(PUBLISH, &json!({ "topic": "$delayed/4294968/lamp" }));
+        assert_contains(&too_late.text, &["maximum delay"]);
     }
 }
 
@@ -118,7 +146,7 @@ fn another_edge_publishes_the_delayed_message_of_a_dead_one() {
 
 #[test]
 fn the_rules_for_the_real_topic_and_the_tenants_limit_apply() {
-    let broker = Broker::with(&format!("{PREFIXES}[tenant.default.limits]\npersistent_sessions = 2"));
+    let broker = Broker::with(&format!("{PREFIXES}[tenant.default.limits]\nlog_bytes = '1MiB'"));
     let rules =
         json!({ "rules": [{ "name": "own", "effect": "allow", "action": "all", "topics": ["own/%c"] }] });
     Api::bootstrap(&broker).put_confirmed("/api/v1/tenants/default/rules", &rules).ok();
@@ -134,11 +162,12 @@ fn the_rules_for_the_real_topic_and_the_tenants_limit_apply() {
     }
     assert_eq!(app.publish("$delayed/1/own/app", "allowed", 1), 0);
     assert_eq!(texts(&mut app, 1), ["allowed"]);
-    assert_eq!([0; 3].map(|_| app.publish("$delayed/3600/own/app", "x", 1)), [0, 0, 0x97]);
-    app.send_bytes(&publish("$delayed/3600/own/app", 9, "x"));
+    let payload = "x".repeat(200_000);
+    assert_eq!([0; 3].map(|_| app.publish("$delayed/3600/own/app", payload.as_str(), 1)), [0, 0, 0x97]);
+    app.send_bytes(&publish("$delayed/3600/own/app", 9, &payload));
     assert_contains(
         app.expect(PacketType::PubAck).props().reason_string().unwrap_or_default(),
-        &["persistent_sessions"],
+        &["log_bytes"],
     );
 }
 

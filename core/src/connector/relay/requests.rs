@@ -77,12 +77,13 @@ impl Relay {
         let name = aliased.as_deref().unwrap_or(publish.topic);
         // A violation must end the backend's connection. On a link, it would fail other publishes.
         check_publish(&self.options.settings, publish, name, false)?;
-        if self.in_closed_tenant(name).is_some_and(|topic| self.options.grants.may_publish(topic)) {
+        let is_granted =
+            |topic: &str| self.options.grants.may_publish(self.options.settings.split_delay(topic).1);
+        if self.in_closed_tenant(name).is_some_and(is_granted) {
             self.publishes.refuse(publish, Reason::UNSPECIFIED_ERROR);
             return Ok(());
         }
-        let inbound = Inbound::parse(name, publish.props)
-            .filter(|inbound| self.options.grants.may_publish(inbound.topic));
+        let inbound = Inbound::parse(name, publish.props).filter(|inbound| is_granted(inbound.topic));
         let target = inbound.and_then(|inbound| Some((self.members.selected_id(inbound.tenant)?, inbound)));
         let Some((tenant, inbound)) = target else {
             self.counts.refused += 1;

@@ -473,7 +473,7 @@ impl Shard {
 
     /// Restores one subscription. A shared one rejoins its group. For any other, the interest that the other
     /// shards must learn of is added to `changes`.
-    fn restore_filter(
+    pub(super) fn restore_filter(
         &mut self,
         id: SessionId,
         filter: Box<str>,

@@ -6,9 +6,9 @@ use crate::Admin;
 use crate::objects::bans::REVOCATION_PREFIX;
 use mast_base::model::records::UserObject;
 use mast_config::bans::{Ban, Banned};
-use mast_core::admin_request::lockout::{Lockout, LockoutAction};
+use mast_core::admin_request::lockout::{Lockout, LockoutAction, Publishers};
 use mast_core::admin_request::{AdminRequest, AdminResponse, SessionFilter};
-use mast_core::identity::publisher_of;
+use mast_core::identity::{DELAY_QUEUE_PREFIX, is_delay_queue, publisher_of};
 use mast_core::ids::ShardIx;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -27,7 +27,7 @@ struct Targets {
     deleted_users: BTreeSet<String>,
 }
 
-/// Discards the delayed wills of the clients that the revocations among `bans` apply to.
+/// Discards the delayed wills and publishes of the clients that the revocations among `bans` apply to.
 ///
 /// # Errors
 /// A shard or the store did not respond in time.
@@ -48,8 +48,8 @@ pub async fn follow_bans(admin: &Admin, bans: &[Ban]) -> Result<(), TimedOut> {
     lock_out(admin, tenants).await
 }
 
-/// Discards the delayed wills of those of the `changed` users that are now deleted or disabled, and marks the sessions of the
-/// deleted ones.
+/// Discards the delayed wills and publishes of those of the `changed` users that are now deleted or disabled, and marks the
+/// sessions of the deleted ones.
 pub(crate) async fn follow_users(admin: &Admin, changed: Vec<Vec<String>>) -> Result<(), TimedOut> {
     let mut tenants = BTreeMap::<String, Targets>::new();
     for key in changed {
@@ -98,12 +98,19 @@ async fn requests_for(
 ) -> Result<Vec<(ShardIx, Lockout)>, TimedOut> {
     let mut requests = Vec::new();
     let Some(tenant) = admin.control.tenant(name) else { return Ok(requests) };
-    let mut filter = SessionFilter::default();
-    if targets.clients.is_empty() && targets.users.len() == 1 {
-        filter.user = targets.users.first().map(|user| Box::from(user.as_str()));
+    let filters = if targets.clients.is_empty() && targets.users.len() == 1 {
+        let user = targets.users.first().map(|user| Box::from(user.as_str()));
+        let queues = SessionFilter { client_prefix: DELAY_QUEUE_PREFIX.into(), ..SessionFilter::default() };
+        vec![SessionFilter { user, ..SessionFilter::default() }, queues]
+    } else {
+        vec![SessionFilter::default()]
+    };
+    let shards = admin.shard_rpc().shards();
+    let mut searches = Vec::new();
+    for filter in filters {
+        searches.extend((0..shards).map(|shard| (ShardIx(shard), filter.clone())));
     }
-    for shard in 0..admin.shard_rpc().shards() {
-        let shard = ShardIx(shard);
+    for (shard, filter) in searches {
         let mut from = Some(0);
         while let Some(at) = from {
             let ask = AdminRequest::Sessions {
@@ -124,7 +131,12 @@ async fn requests_for(
                     let action = LockoutAction::NoteDeletedUser;
                     requests.push((shard, Lockout { tenant, client: session.client.clone(), action }));
                 }
-                if is_target && session.will {
+                if is_delay_queue(&session.client) {
+                    let publishers =
+                        Publishers { clients: targets.clients.clone(), users: targets.users.clone() };
+                    let action = LockoutAction::DiscardDelayed(Box::new(publishers));
+                    requests.push((shard, Lockout { tenant, client: session.client, action }));
+                } else if is_target && session.will {
                     let action = LockoutAction::DiscardWill;
                     requests.push((shard, Lockout { tenant, client: session.client, action }));
                 }

@@ -10,7 +10,7 @@ use mast_admin::state::State;
 use mast_base::entropy::entropy;
 use mast_base::model::records::{AuditObject, MarkObject, Object, key};
 use mast_config::{Config, Role};
-use mast_core::identity::{CONNECTOR_PREFIX, publisher_of};
+use mast_core::identity::{CONNECTOR_PREFIX, is_delay_queue, publisher_of};
 use mast_core::ids::TenantId;
 use mast_core::store::key::{Key, Space};
 use mast_core::time::Wall;
@@ -35,10 +35,11 @@ fn has_objects(state: &State) -> io::Result<bool> {
     }))
 }
 
-/// Whether a key is the record of a client's session or delayed publish. Connectors and groups create their own sessions anew.
+/// Whether a key is the record of a client's session or of delayed publishes. Connectors and groups create their own sessions anew.
 fn is_client_session(key: &Key) -> bool {
     let Some((Space::Session, _, client_id)) = key.split() else { return false };
-    !publisher_of(&String::from_utf8_lossy(client_id)).starts_with(CONNECTOR_PREFIX)
+    let client_id = String::from_utf8_lossy(client_id);
+    is_delay_queue(&client_id) || !publisher_of(&client_id).starts_with(CONNECTOR_PREFIX)
 }
 
 /// Ends a read at its first result.
