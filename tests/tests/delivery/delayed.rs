@@ -95,7 +95,9 @@ fn discarded_messages_make_room_in_the_tenants_limit() {
     let payload = "x".repeat(300_000);
     let send = |client: &str| broker.client(client).publish("$delayed/3600/lamp", payload.as_str(), 1);
     assert_eq!(send("revoked"), 0);
-    for (command, next) in [("mast revoke revoked --keep-user", "erased"), ("mast erase --client erased", "last")] {
+    for (command, next) in
+        [("mast revoke revoked --keep-user", "erased"), ("mast erase --client erased", "last")]
+    {
         assert_eq!(send(next), 0x97);
         sh(&broker, command);
         broker.until("room", || send(next) == 0);
