@@ -12,7 +12,7 @@ use axum::middleware::from_fn_with_state;
 use axum::response::Response;
 use mast_admin::Admin;
 use mast_admin::jobs::restore::online;
-use mast_admin::jobs::{tenant_deletion, unloaded_tenants};
+use mast_admin::jobs::{removed_tenants, tenant_deletion, unloaded_tenants};
 use mast_admin::objects::restores::RestoreObject;
 use mast_admin::resources::membership;
 use mast_admin::resources::plans::copies::roll_out;
@@ -37,7 +37,8 @@ pub struct TenantView {
     pub name: String,
     pub description: String,
     /// `serving`, `starting` until its plan and its shared connectors are in place, `suspended`, `ending` while it is being
-    /// deleted, `restoring` until an online restore has finished, or `unloaded` if it has stored data but was missing from the configuration at startup.
+    /// deleted, `restoring` until an online restore has finished, `unloaded` if it has stored data but was missing from the configuration at startup,
+    /// or `removed` if it has otherwise left the configuration without being deleted.
     pub state: TenantState,
     /// `store`: created through the API. `file`: defined in the configuration file, and changed only there.
     pub owner: Owner,
@@ -66,6 +67,7 @@ pub enum TenantState {
     Deleting,
     Restoring,
     Unloaded,
+    Removed,
 }
 
 /// A tenant to create.
@@ -78,6 +80,9 @@ pub struct NewTenant {
     pub description: String,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub plan: Option<String>,
+    /// Takes over the `removed` tenant of this name, with its users, tokens and data.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub adopt: bool,
 }
 
 /// Changes to a tenant.
@@ -110,7 +115,7 @@ pub struct Usage {
     pub delivered: u64,
 }
 
-/// The configured, stored or unloaded tenant with this name.
+/// The configured, stored, unloaded or removed tenant with this name.
 fn find_tenant(admin: &Admin, name: &str) -> Option<TenantView> {
     let of_file = admin.control.is_of_file(name);
     let users_locked = admin
@@ -121,12 +126,13 @@ fn find_tenant(admin: &Admin, name: &str) -> Option<TenantView> {
         .is_some_and(|section| section.password_file.is_some());
     let is_suspended = admin.suspension_of(name).is_some();
     let is_unloaded = admin.control.is_unloaded(name);
+    let is_removed = removed_tenants::is_removed(admin, name);
     let is_starting = admin.is_starting(name);
     let state = admin.state();
     let record = state.get::<TenantObject>(&[name]).map(|stored| (&stored.value, stored.revision));
     let marker = state.get::<RestoreObject>(&[name]);
     let record = record.or(marker.map(|marker| (&marker.value.record, marker.revision)));
-    if !of_file && !is_unloaded && record.is_none() {
+    if !of_file && !is_unloaded && !is_removed && record.is_none() {
         return None;
     }
     let (object, revision) = record.unzip();
@@ -139,6 +145,8 @@ fn find_tenant(admin: &Admin, name: &str) -> Option<TenantView> {
             TenantState::Deleting
         } else if is_unloaded {
             TenantState::Unloaded
+        } else if is_removed {
+            TenantState::Removed
         } else if is_suspended {
             TenantState::Suspended
         } else if is_starting {
@@ -168,12 +176,13 @@ pub(super) fn routes(handle: &AdminHandle) -> Routes {
 pub async fn list(caller: Caller, Params(part): Params<Part>) -> Result<Response, Problem> {
     let admin = &caller.admin;
     let unloaded = admin.control.unloaded_tenants();
+    let removed = caller.tenant.is_none().then(|| removed_tenants::names(admin));
     let (config, state) = (admin.control.config(), admin.state());
     let mut names: Vec<&str> = match &caller.tenant {
         Some(own) => vec![own],
         None => {
             let defined = config.tenants.iter().chain(state.tenants.keys().flatten());
-            let defined = defined.chain(state.restores.keys().flatten());
+            let defined = defined.chain(state.restores.keys().flatten()).chain(removed.iter().flatten());
             defined.chain(unloaded.iter().map(|(_, name)| name)).map(String::as_str).collect()
         }
     };
@@ -245,8 +254,9 @@ pub(super) async fn add(caller: Caller, new: NewTenant) -> Result<Response, Prob
                 }
                 Some(TenantState::Restoring) => return Err(online::problem(&new.name)),
                 Some(TenantState::Unloaded) => return Err(unloaded_tenants::problem(&new.name)),
+                Some(TenantState::Removed) if !new.adopt => return Err(removed_tenants::problem(&new.name)),
+                Some(TenantState::Removed) | None => {}
                 Some(_) => return Err(Problem::exists("tenant", "choose another name").at("name")),
-                None => {}
             }
             let object = TenantObject {
                 name: new.name.clone(),
@@ -373,7 +383,7 @@ pub async fn delete(caller: Caller, Names(name): Names<String>) -> Result<Respon
             let (object, revision) = match stored {
                 Some(stored) => (stored.value, stored.revision),
                 // The deletion needs a record, to resume after a crash.
-                None if admin.control.is_unloaded(&name) => {
+                None if admin.control.is_unloaded(&name) || removed_tenants::is_removed(&admin, &name) => {
                     let object = TenantObject {
                         name: name.clone(),
                         description: String::new(),

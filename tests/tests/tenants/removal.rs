@@ -1,7 +1,7 @@
 //! The data of a tenant that leaves the configuration file stays until the tenant returns or is deleted. The name is
 //! never served without that data.
 
-use crate::support::{assert_contains, sh, sh_fails};
+use crate::support::{assert_contains, login, node_and_cluster, sh, sh_fails};
 use mast_tests::nats::Servers;
 use mast_tests::{Api, Broker, Client, Connect};
 use serde_json::json;
@@ -53,7 +53,7 @@ fn a_removed_tenant_is_not_served_until_a_restart_loads_its_data() {
     broker.configure(&with_acme(BASE));
     assert!(broker.reload());
     assert_eq!(api.get(ACME).ok()["state"], "unloaded");
-    assert!(crate::support::login(&broker, "acme:ann", "pw") >= 0x80);
+    assert!(login(&broker, "acme:ann", "pw") >= 0x80);
 
     broker.restart();
     assert_eq!(unloaded_alarms(&api), 0);
@@ -98,6 +98,47 @@ fn a_whole_backup_of_a_cluster_fails_until_a_removed_tenant_returns() {
     let mut broker = Broker::with(&with_acme(&config));
     let api = fill_and_remove(&mut broker, &config);
     assert_contains(&sh_fails(&broker, "mast backup first"), &["does not serve: acme"]);
-    api.post("/api/v1/tenants", &json!({ "name": "acme" })).ok();
+    sh(&broker, "mast tenant create acme --adopt");
     assert_contains(&sh(&broker, "mast backup second"), &["sessions: 1", "retained messages: 1"]);
+}
+
+#[test]
+fn a_new_tenant_gets_the_name_of_a_removed_one_only_after_its_deletion() {
+    const REMAINING: &str = "[node]\nshards = 8\n[tenant.default]\n";
+    for mut broker in node_and_cluster("[tenant.default]\n[tenant.acme]\n") {
+        let api = Api::bootstrap(&broker);
+        create_user(&api);
+        let former = api.for_tenant("acme");
+        broker.configure(REMAINING);
+        broker.restart();
+
+        assert_eq!(api.get("/api/v1/tenants").items("state"), ["removed", "serving"]);
+        api.post("/api/v1/tenants", &json!({ "name": "acme" })).is(409, "removed");
+        let refusal =
+            sh_fails(&broker, "mkdir -p git/tenants; touch git/tenants/acme.toml; mast apply -f git");
+        assert_contains(&refusal, &["mast tenant delete acme", "nothing was changed"]);
+        broker.until("the alarm", || unloaded_alarms(&api) > 0);
+
+        sh(&broker, "mast tenant delete acme --wait; mast tenant create acme");
+        assert_eq!(api.get(&format!("{ACME}/users")).ok()["items"], json!([]));
+        former.get(ACME).is(401, "token_unknown");
+    }
+}
+
+#[test]
+fn a_removed_tenant_that_is_still_served_can_be_adopted_or_deleted() {
+    let mut broker = Broker::with(&format!("{}[tenant.bolt]\n", with_acme(BASE)));
+    let api = Api::bootstrap(&broker);
+    create_user(&api);
+    sh(&broker, "mast publish -t bolt --retain a/1 old");
+    broker.configure(BASE);
+    assert!(broker.reload());
+    for name in ["acme", "bolt"] {
+        api.post("/api/v1/tenants", &json!({ "name": name })).is(409, "removed");
+    }
+    sh(&broker, "mast tenant create acme --adopt; mast tenant delete bolt --wait; mast tenant create bolt");
+    broker.restart();
+    assert_eq!(login(&broker, "acme:ann", "pw"), 0);
+    assert_eq!(api.get("/api/v1/tenants/bolt/retained").ok()["items"], json!([]));
+    assert_eq!(unloaded_alarms(&api), 0);
 }

@@ -4,6 +4,7 @@
 //! registered as closed, which reserves its name and lets a backup or a deletion reach its data. A cluster reads its store on
 //! demand, and has no unloaded tenants.
 
+use super::removed_tenants;
 use crate::Admin;
 use mast_base::model::problem::Problem;
 use mast_base::task;
@@ -31,9 +32,11 @@ pub fn problem(name: &str) -> Problem {
     Problem::new(409, "unloaded", message, hint)
 }
 
-/// A warning for each unloaded tenant.
+/// A warning for each unloaded or removed tenant.
 pub fn warnings(admin: &Admin) -> Vec<String> {
     let problems = admin.control.unloaded_tenants().into_iter().map(|(_, name)| problem(&name));
+    let removed = removed_tenants::names(admin);
+    let problems = problems.chain(removed.iter().map(|name| removed_tenants::problem(name)));
     problems.map(|problem| format!("{}; {}", problem.message, problem.hint)).collect()
 }
 

@@ -109,6 +109,11 @@ impl Catalog {
         result
     }
 
+    /// The tenants that own objects.
+    pub fn owners(&self) -> impl Iterator<Item = &str> {
+        self.tenants.keys().map(String::as_str)
+    }
+
     /// How many objects of a kind a tenant owns.
     pub fn count(&self, kind: &str, tenant: &str) -> usize {
         self.tenants.get(tenant).and_then(|owned| owned.counts.get(kind)).copied().unwrap_or(0)

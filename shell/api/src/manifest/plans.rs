@@ -207,7 +207,8 @@ impl Declarable for AssignmentObject {
                 let update = TenantChange { description: None, plan: Some(Some(plan)) };
                 tenants::update(caller.duplicate(), tenant, update).await?;
             } else {
-                let new = NewTenant { name: tenant, description: String::new(), plan: Some(plan) };
+                let new =
+                    NewTenant { name: tenant, description: String::new(), plan: Some(plan), adopt: false };
                 tenants::add(caller.duplicate(), new).await?;
             }
         }

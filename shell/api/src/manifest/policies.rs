@@ -6,6 +6,7 @@ use crate::receipts::ReceiptsChange;
 use crate::sparkplug::Sparkplug;
 use crate::wire::{Body, Caller, Names, check_description, check_label};
 use crate::{bans, limits, presence, tenants};
+use mast_admin::jobs::removed_tenants;
 use mast_admin::objects::bans::BanObject;
 use mast_admin::objects::plans::AssignmentObject;
 use mast_admin::objects::rules::{self, NODE, RuleSpec, RulesObject};
@@ -52,6 +53,9 @@ impl Declarable for TenantObject {
         if former.is_some_and(|former| former.ending) || wanted.caller.admin.control.is_unloaded(&name) {
             wanted.caller.tenant(&name)?;
         }
+        if removed_tenants::is_removed(&wanted.caller.admin, &name) {
+            return Err(removed_tenants::problem(&name).into());
+        }
         if former.is_some_and(|former| former.description != description) {
             tenants::owned_by_file(&wanted.caller.admin, &name)
                 .map_err(|problem| problem.at("description"))?;
@@ -85,6 +89,9 @@ impl Declarable for TenantObject {
         if admin.state().is_being_restored(name) {
             return Err(mast_admin::jobs::restore::online::problem(name));
         }
+        if removed_tenants::is_removed(admin, name) {
+            return Err(removed_tenants::problem(name));
+        }
         if admin.control.id_of(name).is_some() || admin.state().get::<Self>(&[name]).is_some() {
             return Err(Problem::exists("tenant", "apply again"));
         }
@@ -100,8 +107,11 @@ impl Declarable for TenantObject {
                 let change = tenants::TenantChange { description: Some(description), plan: None };
                 tenants::update(caller.duplicate(), name, change).await?;
             } else {
-                tenants::add(caller.duplicate(), tenants::NewTenant { name, description, plan: None })
-                    .await?;
+                tenants::add(
+                    caller.duplicate(),
+                    tenants::NewTenant { name, description, plan: None, adopt: false },
+                )
+                .await?;
             }
         }
         Ok(())

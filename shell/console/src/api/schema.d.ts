@@ -3919,7 +3919,7 @@ export interface components {
             description?: string | null;
             plan?: string | null;
         };
-        TenantState: "serving" | "starting" | "suspended" | "ending" | "restoring" | "unloaded";
+        TenantState: "serving" | "starting" | "suspended" | "ending" | "restoring" | "unloaded" | "removed";
         TenantView: {
             created: number;
             description: string;

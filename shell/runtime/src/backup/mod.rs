@@ -78,7 +78,7 @@ fn write_frames(store: &StoreHandle, contents: Contents, out: &mut Writer<impl i
         if !unknown.is_empty() {
             return Err(io::Error::other(format!(
                 "the cluster has data of tenants that this edge does not serve: {}; add them to its configuration or \
-                 run `mast tenant create`, after which `mast tenant delete` can remove the data",
+                 run `mast tenant create --adopt`, after which `mast tenant delete` can remove the data",
                 unknown.join(", ")
             )));
         }

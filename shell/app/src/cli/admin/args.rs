@@ -68,6 +68,9 @@ pub enum TenantCommand {
         /// Its plan, which is in place before its first client is admitted.
         #[arg(long, value_name = "NAME")]
         plan: Option<String>,
+        /// Take over a tenant that has left the configuration file, with its users, tokens and data.
+        #[arg(long)]
+        adopt: bool,
     },
     /// Change a tenant.
     #[command(group = clap::ArgGroup::new("change").required(true).multiple(true))]

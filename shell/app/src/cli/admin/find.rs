@@ -12,7 +12,10 @@ const MAX_TENANTS: usize = 100;
 fn tenants_to_search(job: &Job, text: &str) -> Result<Vec<String>, Failure> {
     let all = job.tenants(MAX_TENANTS as u64 + 1)?;
     let serving = all.iter().filter(|tenant| {
-        !matches!(tenant.state, TenantState::Deleting | TenantState::Restoring | TenantState::Unloaded)
+        !matches!(
+            tenant.state,
+            TenantState::Deleting | TenantState::Restoring | TenantState::Unloaded | TenantState::Removed
+        )
     });
     match all.len() {
         0..=MAX_TENANTS => Ok(serving.map(|tenant| tenant.name.clone()).collect()),

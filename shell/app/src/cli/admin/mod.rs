@@ -367,9 +367,9 @@ pub fn tenant(args: TenantArgs) -> Result<(), Failure> {
             job.list("/api/v1/tenants", &["name", "state", "owner", "description", "plan"], u64::MAX)
         }
         TenantCommand::Show { name } => job.get(&at(&name)),
-        TenantCommand::Create { name, description, plan } => {
+        TenantCommand::Create { name, description, plan, adopt } => {
             let with_plan = plan.as_ref().map(|plan| format!(" with the plan {plan}")).unwrap_or_default();
-            let body = NewTenant { name: name.clone(), description, plan };
+            let body = NewTenant { name: name.clone(), description, plan, adopt };
             job.change("POST", "/api/v1/tenants", &body, format!("created the tenant {name}{with_plan}"))
         }
         TenantCommand::Set { name, description, plan, no_plan, presence, sparkplug, receipts } => {
