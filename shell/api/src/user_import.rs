@@ -315,7 +315,8 @@ async fn generate_passwords(
 
 /// The name with which a user logs in. It needs the `tenant:` prefix if the bare name means another user.
 fn login_name(admin: &Admin, tenant: &str, name: &str) -> String {
-    let is_held = admin.catalog().namesakes(name).next().is_some_and(|(_, holder)| holder != tenant);
+    let is_held =
+        admin.state().get::<UserObject>(&[tenant, name]).is_some_and(|user| user.value.needs_prefix);
     let found = admin.control.auth.passwords().map(|verifier| verifier.logins().find(None, name));
     let is_in_file = found.is_some_and(|found| found.known && found.owner.as_deref() != Some(tenant));
     if is_held || is_in_file { format!("{tenant}:{name}") } else { name.to_owned() }

@@ -384,6 +384,7 @@ pub(super) fn new_user(tenant: String, new: NewUser, hash: String, created: u64)
         superuser: new.superuser,
         enabled: new.enabled.unwrap_or(true),
         created,
+        needs_prefix: false,
     }
 }
 

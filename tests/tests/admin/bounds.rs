@@ -73,7 +73,7 @@ fn a_tenant_that_fills_its_share_of_stored_objects_is_refused_alone() {
 }
 
 #[test]
-fn users_are_paged_by_tenant_and_a_deleted_tenant_passes_its_names_on() {
+fn users_are_paged_by_tenant_and_a_deleted_tenant_passes_no_name_on() {
     for broker in node_and_cluster("") {
         let api = Api::bootstrap(&broker);
         let csv: String = (0..500).map(|n| format!("u{n:03},{HASH},\n")).collect();
@@ -87,8 +87,7 @@ fn users_are_paged_by_tenant_and_a_deleted_tenant_passes_its_names_on() {
         assert_eq!([&page("u498")["next"], &page("u498")["items"][1]["name"]], [&Value::Null, &json!("zoe")]);
         assert_eq!(login(&broker, "zoe", "pw-a"), 0);
         api.delete("/api/v1/tenants/a").ok();
-        broker.until("the name passes on", || {
-            api.get("/api/v1/tenants/a").status == 404 && login(&broker, "zoe", "pw-ab") == 0
-        });
+        broker.until("the deletion", || api.get("/api/v1/tenants/a").status == 404);
+        assert_eq!(["zoe", "ab:zoe"].map(|name| login(&broker, name, "pw-ab") == 0), [false, true]);
     }
 }

@@ -1,5 +1,6 @@
 //! Isolation, limits and fair shares of tenants.
 
+mod bare_names;
 mod deletion;
 mod fair_logins;
 mod fair_requests;

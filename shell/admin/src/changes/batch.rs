@@ -45,6 +45,28 @@ pub(crate) struct BatchEntry {
     audit: Option<AuditObject>,
 }
 
+impl BatchEntry {
+    fn put<T: Kind + Send + 'static>(value: T) -> Result<BatchEntry, Problem> {
+        let encoded = encode(&value)
+            .map_err(|e| Problem::invalid(format!("cannot store the record: {e}"), "send other values"))?;
+        let key = key(&value);
+        let tenant = value.tenant().map(str::to_owned);
+        let write = Write::Put { key: key.clone(), value: encoded, expect: Expect::Any };
+        let install = Box::new(move |state: &mut State, revision| {
+            T::table_mut(state).insert(value.name(), Stored { value, revision });
+        });
+        Ok(BatchEntry { key, write, install, tenant, audit: None })
+    }
+
+    /// Writes another version of the entry's object instead. The audit record stays.
+    pub(super) fn amend<T: Kind + Send + 'static>(&mut self, value: T) -> Result<(), Problem> {
+        let BatchEntry { write, install, .. } = BatchEntry::put(value)?;
+        self.write = write;
+        self.install = install;
+        Ok(())
+    }
+}
+
 impl Batch {
     /// Creates or replaces an object, and adds an audit record.
     pub fn put<T: Kind + Send + 'static>(&mut self, state: &State, value: T) -> Result<(), Problem> {
@@ -65,15 +87,7 @@ impl Batch {
 
     /// Creates or replaces an object without an audit record.
     pub fn put_unaudited<T: Kind + Send + 'static>(&mut self, value: T) -> Result<(), Problem> {
-        let encoded = encode(&value)
-            .map_err(|e| Problem::invalid(format!("cannot store the record: {e}"), "send other values"))?;
-        let key = key(&value);
-        let tenant = value.tenant().map(str::to_owned);
-        let write = Write::Put { key: key.clone(), value: encoded, expect: Expect::Any };
-        let install = Box::new(move |state: &mut State, revision| {
-            T::table_mut(state).insert(value.name(), Stored { value, revision });
-        });
-        self.entries.push(BatchEntry { key, write, install, tenant, audit: None });
+        self.entries.push(BatchEntry::put(value)?);
         Ok(())
     }
 
@@ -277,6 +291,7 @@ impl Admin {
     /// Stores a change and updates the state. The caller must reconcile.
     pub(crate) async fn store(&self, mut batch: Batch) -> Result<u64, Problem> {
         self.check_growth(&batch)?;
+        self.complete_users(&mut batch)?;
         batch.delete_enrolled_with_users(&self.state());
         self.record_user_history(&mut batch)?;
         batch.add_audit_records(&self.catalog())?;

@@ -1,6 +1,8 @@
 //! How a change is scheduled, stored and applied, on this node and on the others.
 
+mod bare_names;
 pub(crate) mod batch;
+mod completion;
 pub mod consequences;
 pub(crate) mod late_writes;
 pub mod propagation;

@@ -140,6 +140,9 @@ impl Resource for TenantObject {
             admin.forget_tenant(name);
         }
         cause.deleted::<Self>(admin).concat().iter().for_each(|name| admin.forget_tenant(name));
+        if matches!(cause, Cause::Ready | Cause::Reload) {
+            super::bare_names::mark_taken(admin).await;
+        }
         Ok(())
     }
 }

@@ -45,7 +45,7 @@ impl Admin {
             let (user, holder) = {
                 let state = self.state();
                 // A disabled user keeps its name, or enabling it would lock out the next holder.
-                let holder = self.catalog().namesakes(name).next().map(|(_, tenant)| tenant.to_owned());
+                let holder = self.catalog().holder(name).map(str::to_owned);
                 let enrolled = state.enrolled_as(tenant, name);
                 (state.users.get(&key).and_then(|stored| login_of(&stored.value, enrolled)), holder)
             };

@@ -6,6 +6,7 @@ use mast_base::model::records::{AuditObject, TokenObject, UserObject, encode};
 use mast_base::model::scope::Scope;
 use mast_core::store::key::Key;
 use std::any::Any;
+use std::collections::btree_set::Range;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// An object is held by the state, the store, the catalog and the component that applies it.
@@ -24,14 +25,16 @@ pub(crate) fn footprint(encoded: &[u8]) -> u64 {
         + BYTES_PER_STRING * strings.saturating_sub(INCLUDED_STRINGS)
 }
 
+/// A user's name, creation time and tenant, and whether it needs its tenant's prefix.
+type Namesake = (Box<str>, u64, Box<str>, bool);
+
 #[derive(Debug, Default)]
 pub struct Catalog {
     /// Only tenants that own objects.
     tenants: BTreeMap<String, Owned>,
     /// The tenants whose [`Catalog::bytes`] have changed since [`Catalog::take_resized`].
     resized: BTreeSet<String>,
-    /// The name, creation time and tenant of every user.
-    namesakes: BTreeSet<(Box<str>, u64, Box<str>)>,
+    namesakes: BTreeSet<Namesake>,
     /// Token IDs by digest.
     tokens: BTreeMap<String, String>,
     audit: AuditIndex,
@@ -64,7 +67,7 @@ impl Visitor for Update<'_> {
         if let Some(user) = any.downcast_ref::<UserObject>() {
             update_set(
                 &mut catalog.namesakes,
-                ((*user.name).into(), user.created, (*user.tenant).into()),
+                ((*user.name).into(), user.created, (*user.tenant).into(), user.needs_prefix),
                 adds,
             );
         } else if let Some(token) = any.downcast_ref::<TokenObject>() {
@@ -143,8 +146,23 @@ impl Catalog {
 
     /// The creation time and tenant of the users with this name, oldest first.
     pub fn namesakes(&self, name: &str) -> impl DoubleEndedIterator<Item = (u64, &str)> {
-        let range = (name.into(), 0, "".into())..(format!("{name}\0").into(), 0, "".into());
-        self.namesakes.range(range).map(|(_, created, tenant)| (*created, &**tenant))
+        self.users_named(name).map(|(_, created, tenant, _)| (*created, &**tenant))
+    }
+
+    fn users_named(&self, name: &str) -> Range<'_, Namesake> {
+        let first = |name: &str| -> Namesake { (name.into(), 0, "".into(), false) };
+        self.namesakes.range(first(name)..first(&format!("{name}\0")))
+    }
+
+    /// The tenant of the stored user that logs in with this bare name.
+    pub fn holder(&self, name: &str) -> Option<&str> {
+        self.users_named(name).find(|(.., needs_prefix)| !needs_prefix).map(|(_, _, tenant, _)| &**tenant)
+    }
+
+    /// The name and tenant of each user that needs no prefix, by name and then oldest first.
+    pub(crate) fn bare_names(&self) -> impl Iterator<Item = (&str, &str)> {
+        let users = self.namesakes.iter().filter(|(.., needs_prefix)| !needs_prefix);
+        users.map(|(name, _, tenant, _)| (&**name, &**tenant))
     }
 
     /// The token with this digest. The timing of the search can reveal only digests, which do not reveal a token.

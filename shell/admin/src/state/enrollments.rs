@@ -129,6 +129,7 @@ impl<'a> Intake<'a> {
                 superuser: false,
                 enabled: true,
                 created,
+                needs_prefix: false,
             },
             enrolled: EnrolledObject {
                 tenant: self.tenant.to_owned(),

@@ -95,6 +95,10 @@ pub struct UserObject {
     pub superuser: bool,
     pub enabled: bool,
     pub created: u64,
+    /// The bare name is or was the login of another tenant's user, so this one logs in as `tenant:name` on a shared listener.
+    /// The commit of a user sets it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub needs_prefix: bool,
 }
 
 impl Object for UserObject {
@@ -112,6 +116,7 @@ impl Object for UserObject {
         let mut value = serde_json::to_value(self).unwrap_or_default();
         if let Some(fields) = value.as_object_mut() {
             fields.remove("hash");
+            fields.remove("needs_prefix");
         }
         value
     }
@@ -337,6 +342,7 @@ mod tests {
             groups: Vec::new(),
             enabled: true,
             created: 0,
+            needs_prefix: false,
         };
         let token = TokenObject {
             id: "t".into(),

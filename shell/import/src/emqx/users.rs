@@ -155,6 +155,7 @@ pub(super) fn convert(plan: &mut Plan<'_>, authenticator: &Node, tables: &mut Ta
             superuser: is_superuser,
             enabled: true,
             created,
+            needs_prefix: false,
         };
         plan.store(&place, &user);
         stored += 1;

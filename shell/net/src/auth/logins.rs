@@ -93,7 +93,7 @@ impl Logins {
         if let Some(tenant) = tenant {
             return self.find_in_tenant(tenant, user).or_else(in_shared).unwrap_or_default();
         }
-        // A bare name refers to the user in a password file if there is one, or else to the oldest stored user.
+        // A bare name refers to the user in a password file if there is one, or else to the stored user that holds it.
         let found = match self.owners.get(user) {
             Some(Owner::Tenant(tenant)) => self.find_in_tenant(tenant, user),
             Some(Owner::Several) => None,
@@ -116,6 +116,18 @@ impl Logins {
         }
         let decoys = found.hash.into_iter().chain(self.stored.most_expensive_decoy());
         Credential { hash: decoys.max_by_key(|hash| hash.cost_us()), ..Credential::default() }
+    }
+
+    /// Whether a password file has this bare name for a tenant other than `tenant`. The node's file has it for `default_tenant`.
+    pub fn is_in_other_file(&self, tenant: &str, user: &str, default_tenant: Option<&str>) -> bool {
+        match self.owners.get(user) {
+            Some(Owner::Tenant(owner)) => **owner != *tenant,
+            Some(Owner::Several) => true,
+            Some(Owner::Shared) | None => {
+                default_tenant != Some(tenant)
+                    && self.shared.as_ref().is_some_and(|file| file.find(user).is_some())
+            }
+        }
     }
 
     pub(super) fn has_file_user(&self, tenant: &str, user: &str) -> bool {

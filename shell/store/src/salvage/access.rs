@@ -149,6 +149,7 @@ impl Closing<'_> {
                     superuser: false,
                     enabled: true,
                     created,
+                    needs_prefix: String::from_utf8_lossy(value).contains("\"needs_prefix\":true"),
                 })?;
                 self.findings.closed.push(format!(
                     "user {user:?} of tenant {tenant} cannot log in; set its groups, attributes, client ID pattern \

@@ -51,11 +51,24 @@ pub(super) fn keep_name_holders(restored: &mut State, target: &State, tenant: &s
     let mut rotations = Vec::from_iter(rotations.cloned());
     rotations.retain(|rotation| rotation.is_active(restored, rotation.started));
     set_creation_times(restored, target, tenant);
+    set_prefixes(restored, target, tenant);
     RotationObject::table_mut(restored).clear();
     for mut rotation in rotations {
         let Some(user) = restored.get::<UserObject>(&[&rotation.tenant, &rotation.user]) else { continue };
         rotation.user_created = user.value.created;
         RotationObject::table_mut(restored).insert(rotation.name(), Stored { value: rotation, revision: 0 });
+    }
+}
+
+/// A restored user neither takes a bare name from another tenant, nor changes its own login in the target.
+fn set_prefixes(restored: &mut State, target: &State, tenant: &str) {
+    let users = target.users.values().map(|stored| &stored.value);
+    let held = BTreeSet::from_iter(users.filter(|user| !user.needs_prefix).map(|user| user.name.as_str()));
+    for Stored { value: user, .. } in restored.users.values_mut() {
+        user.needs_prefix = match target.get::<UserObject>(&[tenant, &user.name]) {
+            Some(existing) => existing.value.needs_prefix,
+            None => user.needs_prefix || held.contains(user.name.as_str()),
+        };
     }
 }
 

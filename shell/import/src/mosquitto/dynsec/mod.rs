@@ -178,5 +178,6 @@ fn user(plan: &mut Plan<'_>, text: &Text, client: &Client) -> Option<UserObject>
         superuser: false,
         enabled: !client.disabled && !is_pattern,
         created: Clock::wall().0,
+        needs_prefix: false,
     })
 }
