@@ -385,6 +385,7 @@ pub(super) fn new_user(tenant: String, new: NewUser, hash: String, created: u64)
         enabled: new.enabled.unwrap_or(true),
         created,
         needs_prefix: false,
+        replaced_hashes: Vec::new(),
     }
 }
 

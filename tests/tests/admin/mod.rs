@@ -25,3 +25,4 @@ mod schema;
 mod secrets;
 mod updates;
 mod user_csv;
+mod withdrawn_secrets;

@@ -218,13 +218,12 @@ fn a_login_stays_ended_when_its_role_or_its_issuer_returns() {
 }
 
 #[test]
-fn a_login_stays_ended_when_its_account_returns_with_the_same_hash() {
+fn an_earlier_export_brings_back_neither_an_account_nor_its_login() {
     let broker = Broker::start();
-    Browser::with_role(&broker, None, "admin");
-    sh(&broker, "mast export git");
     for change in ["mast operator delete admin", "echo other-password | mast operator set admin --password"] {
-        let browser = Browser::log_in(&broker, &json!({ "name": "admin", "password": "password" }));
-        sh(&broker, &format!("{change}; mast apply -f git"));
+        let browser = Browser::with_role(&broker, None, "admin");
+        sh(&broker, &format!("mast export git --force; {change}"));
+        assert_contains(&sh_fails(&broker, "mast apply -f git"), &["replaced or revoked"]);
         assert_eq!(browser.send("GET", "/scope", "").status, 401, "{change}");
     }
 }

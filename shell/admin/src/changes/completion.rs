@@ -4,9 +4,20 @@ use super::bare_names::OtherLogins;
 use super::batch::BatchEntry;
 use crate::{Admin, Batch};
 use mast_base::model::problem::Problem;
-use mast_base::model::records::{Object, UserObject, decode, kind_of};
+use mast_base::model::records::{Object, UserObject, decode, fingerprint, kind_of};
 use mast_core::store::port::Write;
 use std::collections::BTreeSet;
+
+const MAX_REPLACED_HASHES: usize = 16;
+
+/// The replaced hashes of a user once it has `hash`.
+fn replaced_hashes(former: &UserObject, hash: &str) -> Vec<String> {
+    let mut replaced = former.replaced_hashes.clone();
+    if former.hash != hash {
+        replaced.push(fingerprint(&former.hash));
+    }
+    replaced.split_off(replaced.len().saturating_sub(MAX_REPLACED_HASHES))
+}
 
 /// The user that an entry writes. An entry that is charged to no tenant, such as a restore's, is complete already.
 fn written_user(entry: &BatchEntry) -> Option<UserObject> {
@@ -33,8 +44,10 @@ impl Admin {
                         || others.include(&user.tenant, &user.name)
                 }
             };
-            if needs_prefix != user.needs_prefix {
-                entry.amend(UserObject { needs_prefix, ..user })?;
+            let replaced_hashes =
+                former.map(|former| replaced_hashes(former, &user.hash)).unwrap_or_default();
+            if needs_prefix != user.needs_prefix || replaced_hashes != user.replaced_hashes {
+                entry.amend(UserObject { needs_prefix, replaced_hashes, ..user })?;
             }
         }
         Ok(())

@@ -68,7 +68,9 @@ impl Object for EnrollmentObject {
     }
 
     fn shown(&self) -> Value {
-        without_digest(self)
+        let mut shown = without_digest(self);
+        shown["fingerprint"] = mast_base::model::records::fingerprint(&self.digest).into();
+        shown
     }
 }
 

@@ -130,6 +130,7 @@ impl<'a> Intake<'a> {
                 enabled: true,
                 created,
                 needs_prefix: false,
+                replaced_hashes: Vec::new(),
             },
             enrolled: EnrolledObject {
                 tenant: self.tenant.to_owned(),

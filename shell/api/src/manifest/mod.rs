@@ -12,6 +12,7 @@ pub mod schema;
 mod service_logins;
 mod services;
 mod shared_connectors;
+mod withdrawn;
 
 use super::Routes;
 use super::wire::{Body, Caller, PAGE_MAX, Page, Params, bad_cursor, json_response};
@@ -338,6 +339,12 @@ impl<T: Declarable> Step<T> {
                     // They may only follow from the missing secret.
                     Err(_) if !is_complete => return Ok(()),
                     Err(mistakes) => return Err(mistakes),
+                }
+                if !is_reader
+                    && let Some(object) = &self.object
+                    && withdrawn::has_withdrawn_secret(admin, kind, object, self.former.as_ref())
+                {
+                    return Err(Mistakes::at("", withdrawn::MISTAKE));
                 }
                 self.outcome.claims = self.object.as_ref().map(T::claims).unwrap_or_default();
                 self.object.as_ref().map(T::spec)

@@ -4,7 +4,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use utoipa::ToSchema;
 
-use crate::model::records::{Object, TokenObject};
+use crate::model::records::{Object, TokenObject, fingerprint};
 
 /// What a caller may do within its scope. Each role includes those before it.
 #[derive(
@@ -52,7 +52,9 @@ impl Object for OperatorObject {
     }
 
     fn shown(&self) -> Value {
-        json!({ "id": self.id, "role": self.role })
+        // These hashes may lack a salt, so their fingerprint would confirm a guessed password.
+        let fingerprint = (!self.hash.starts_with("$sha")).then(|| fingerprint(&self.hash));
+        json!({ "id": self.id, "role": self.role, "fingerprint": fingerprint })
     }
 }
 

@@ -18,6 +18,12 @@ pub const FORMAT: u8 = 1;
 /// lock, refuse it.
 pub const LOCKED_FORMAT: u8 = 2;
 
+/// Recognizes a hash or digest that has been replaced.
+pub fn fingerprint(hash: &str) -> String {
+    let digest = aws_lc_rs::digest::digest(&aws_lc_rs::digest::SHA256, hash.as_bytes());
+    digest.as_ref()[..6].iter().map(|byte| format!("{byte:02x}")).collect()
+}
+
 /// An admin object that can be stored.
 pub trait Object: Serialize + DeserializeOwned + Clone {
     /// The first part of the object's key, and of its name in the audit log.
@@ -99,6 +105,9 @@ pub struct UserObject {
     /// The commit of a user sets it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub needs_prefix: bool,
+    /// The [`fingerprint`]s of the latest hashes that `hash` has replaced, oldest first. The commit of a user sets them.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub replaced_hashes: Vec<String>,
 }
 
 impl Object for UserObject {
@@ -117,6 +126,7 @@ impl Object for UserObject {
         if let Some(fields) = value.as_object_mut() {
             fields.remove("hash");
             fields.remove("needs_prefix");
+            fields.remove("replaced_hashes");
         }
         value
     }
@@ -182,6 +192,7 @@ impl Object for TokenObject {
         let mut value = serde_json::to_value(self).unwrap_or_default();
         if let Some(fields) = value.as_object_mut() {
             fields.remove("digest");
+            fields.insert("fingerprint".to_owned(), fingerprint(&self.digest).into());
         }
         value
     }
@@ -343,6 +354,7 @@ mod tests {
             enabled: true,
             created: 0,
             needs_prefix: false,
+            replaced_hashes: Vec::new(),
         };
         let token = TokenObject {
             id: "t".into(),

@@ -156,6 +156,7 @@ pub(super) fn convert(plan: &mut Plan<'_>, authenticator: &Node, tables: &mut Ta
             enabled: true,
             created,
             needs_prefix: false,
+            replaced_hashes: Vec::new(),
         };
         plan.store(&place, &user);
         stored += 1;

@@ -150,6 +150,7 @@ impl Closing<'_> {
                     enabled: true,
                     created,
                     needs_prefix: String::from_utf8_lossy(value).contains("\"needs_prefix\":true"),
+                    replaced_hashes: Vec::new(),
                 })?;
                 self.findings.closed.push(format!(
                     "user {user:?} of tenant {tenant} cannot log in; set its groups, attributes, client ID pattern \

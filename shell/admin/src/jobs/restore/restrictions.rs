@@ -219,6 +219,7 @@ impl Comparison<'_> {
             if self.later.has_changed(saved) {
                 let user = UserObject {
                     hash: current.hash.clone(),
+                    replaced_hashes: current.replaced_hashes.clone(),
                     enabled: saved.enabled && current.enabled,
                     superuser: saved.superuser && current.superuser,
                     ..saved.clone()

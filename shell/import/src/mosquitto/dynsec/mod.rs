@@ -179,5 +179,6 @@ fn user(plan: &mut Plan<'_>, text: &Text, client: &Client) -> Option<UserObject>
         enabled: !client.disabled && !is_pattern,
         created: Clock::wall().0,
         needs_prefix: false,
+        replaced_hashes: Vec::new(),
     })
 }
