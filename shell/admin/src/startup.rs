@@ -120,6 +120,7 @@ impl Admin {
             expires: None,
             created: self.now(),
             bootstrap: true,
+            created_by: None,
         };
         if let Err(problem) = self.store_bootstrap_token(&object).await {
             if !problem.is_write_conflict() {

@@ -3,7 +3,7 @@
 use super::Routes;
 use super::wire::{Caller, Names, Page, Params, TenantPart, json_response, page_of};
 use axum::response::Response;
-use mast_admin::access::identity;
+use mast_admin::access::{identity, personal_tokens};
 use mast_base::model::operators::Role;
 use mast_base::model::problem::Problem;
 use serde::{Deserialize, Serialize};
@@ -27,6 +27,8 @@ struct ConsoleLoginView {
 #[derive(Serialize, Deserialize, utoipa::ToSchema)]
 pub struct EndedLogins {
     pub ended: usize,
+    #[serde(default)]
+    pub revoked_tokens: usize,
 }
 
 pub(super) fn routes() -> Routes {
@@ -51,13 +53,26 @@ async fn list_console_logins(caller: Caller, Params(query): Params<TenantPart>) 
     Ok(json_response(200, &page_of(views.into_iter(), &part)?))
 }
 
-/// Ends all console logins of one person or token. The credential itself stays valid.
+/// Ends all console logins of one person or token. The credential itself stays valid. For a single sign-on, it also revokes
+/// the API tokens that the person has created.
 #[utoipa::path(delete, path = "/api/v1/console-logins/{who}", tag = "operators",
     params(("who" = String, Path, description = "The name in the list of console logins")),
     responses((status = 200, body = EndedLogins), (status = "4XX", body = Problem)))]
 async fn end_console_logins(caller: Caller, Names(who): Names<String>) -> Result<Response, Problem> {
     let change = caller.requester().change(|admin| async move {
-        identity::end_logins(&admin, &caller.who, caller.tenant.as_deref(), &who).await
+        let tenant = caller.tenant.as_deref();
+        let ended = identity::end_logins(&admin, &caller.who, tenant, &who).await?;
+        // Such a person has no account to delete, so this is how mast learns of their removal.
+        let revoked_tokens = if who.starts_with("oidc:") {
+            personal_tokens::revoke(&admin, &caller.who, tenant, &who).await?
+        } else {
+            0
+        };
+        if ended + revoked_tokens == 0 {
+            let hint = "use a name from `mast operator logins`, such as oidc:NAME or operator:TENANT:NAME";
+            return Err(Problem::new(404, "missing", "there is no such console login", hint));
+        }
+        Ok(EndedLogins { ended, revoked_tokens })
     });
-    Ok(json_response(200, &EndedLogins { ended: change.await? }))
+    Ok(json_response(200, &change.await?))
 }

@@ -1,11 +1,13 @@
 //! Routes for the console's password accounts.
 
 use super::Routes;
-use super::wire::{Body, Caller, Names, Page, Params, TenantPart, json_response, json_with_etag, page_of};
+use super::wire::{
+    Body, Caller, Names, Page, Params, TenantPart, done, json_response, json_with_etag, page_of,
+};
 use axum::Extension;
 use axum::extract::ConnectInfo;
 use axum::response::Response;
-use mast_admin::access::identity;
+use mast_admin::access::{identity, personal_tokens};
 use mast_base::model::operators::{OperatorObject, Role};
 use mast_base::model::problem::Problem;
 use mast_base::model::records::Object;
@@ -184,13 +186,27 @@ async fn change_operator(
     .await
 }
 
-/// Deletes an account and ends its logins.
+/// Deletes an account, ends its logins, and revokes the API tokens that it has created.
 #[utoipa::path(delete, path = "/api/v1/operators/{id}", tag = "operators",
     params(("id" = String, Path, description = "Account ID")),
     responses((status = 204), (status = "4XX", body = Problem)))]
 async fn delete_operator(caller: Caller, Names(id): Names<String>) -> Result<Response, Problem> {
-    find(&caller, &id)?;
-    caller.remove::<OperatorObject>("account", &[&id], |_, _| Ok(())).await
+    delete(caller, id).await.map(|()| done())
+}
+
+pub(super) async fn delete(caller: Caller, id: String) -> Result<(), Problem> {
+    caller.may_write()?;
+    let change = caller.requester().change(|admin| async move {
+        let account = find(&caller, &id)?;
+        let revision = admin.state().get::<OperatorObject>(&[&id]).map_or(0, |stored| stored.revision);
+        caller.check_match(revision)?;
+        // The tokens go first, so that the request can be repeated after a failure.
+        personal_tokens::revoke(&admin, &caller.who, account.tenant(), &format!("operator:{id}")).await?;
+        let mut batch = admin.batch(&caller.who);
+        batch.delete(&account);
+        admin.commit(batch).await
+    });
+    change.await.map(drop)
 }
 
 /// Changes the caller's own password, which ends all its logins.

@@ -7,8 +7,9 @@ use super::wire::{Body, Caller, Names, Page, Params, check_description, done, js
 use axum::extract::State;
 use axum::http::{header::AUTHORIZATION, request::Parts};
 use axum::response::Response;
-use mast_admin::access::recovery;
+use mast_admin::access::identity::Principal;
 use mast_admin::access::tokens as secret;
+use mast_admin::access::{personal_tokens, recovery};
 use mast_admin::{Admin, Batch};
 use mast_base::model::operators::Role;
 use mast_base::model::problem::Problem;
@@ -28,6 +29,9 @@ pub struct TokenView {
     pub expires: Option<u64>,
     pub created: u64,
     pub role: Role,
+    /// The person whose removal revokes the token: `operator:ID` or `oidc:NAME`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub created_by: Option<String>,
 }
 
 /// A token to create.
@@ -67,6 +71,7 @@ fn view(token: &TokenObject) -> TokenView {
         expires: token.expires,
         created: token.created,
         role: token.role(),
+        created_by: token.created_by.clone(),
     }
 }
 
@@ -119,6 +124,7 @@ pub async fn create(caller: Caller, Body(new): Body<NewToken>) -> Result<Respons
     let id = secret::generate_id().map_err(random)?;
     let created = caller.admin.now();
     let expires = new.expires_in.map(|secs| created.saturating_add(secs.saturating_mul(1000)));
+    let created_by = personal_tokens::creator(&caller.admin.state(), &caller.who, tenant.as_deref());
     let object = TokenObject {
         id,
         description: new.description,
@@ -129,6 +135,7 @@ pub async fn create(caller: Caller, Body(new): Body<NewToken>) -> Result<Respons
         expires,
         created,
         bootstrap: false,
+        created_by,
     };
     let about = view(&object);
     let bootstrap_revoked = caller
@@ -137,6 +144,7 @@ pub async fn create(caller: Caller, Body(new): Body<NewToken>) -> Result<Respons
             if let Some(tenant) = &object.tenant {
                 caller.tenant(tenant)?;
             }
+            check_still_valid(&caller)?;
             let mut batch = admin.batch(&caller.who);
             let replaces = replaces_bootstrap(&object);
             batch.put(&admin.state(), object)?;
@@ -144,6 +152,16 @@ pub async fn create(caller: Caller, Body(new): Body<NewToken>) -> Result<Respons
         })
         .await?;
     Ok(json_response(201, &CreatedToken { token, about, bootstrap_revoked }))
+}
+
+/// Fails if the caller was removed while its change was queued, because its new token would outlast it.
+fn check_still_valid(caller: &Caller) -> Result<(), Problem> {
+    let is_recovery = caller.credential.is_empty();
+    if is_recovery || Principal::find(&caller.admin, &caller.credential).is_some() {
+        Ok(())
+    } else {
+        Err(super::wire::unknown())
+    }
 }
 
 pub(super) const fn replaces_bootstrap(token: &TokenObject) -> bool {

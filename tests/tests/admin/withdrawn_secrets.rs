@@ -1,6 +1,6 @@
 //! A secret that was replaced or revoked does not come back.
 
-use crate::support::{assert_contains, login, node_and_cluster, sh, sh_fails};
+use crate::support::{Browser, assert_contains, login, node_and_cluster, sh, sh_fails};
 use mast_tests::Api;
 use serde_json::json;
 
@@ -26,4 +26,35 @@ fn an_earlier_export_brings_back_no_password_token_or_code() {
         token.get(ANN).is(401, "token_unknown");
         assert_contains(&sh(&broker, "mast export git --force; mast apply -f git"), &["No changes."]);
     }
+}
+
+#[test]
+fn the_tokens_that_a_person_has_created_end_with_the_account() {
+    const REQUEST: &str = r#"{"expires_in": 3600}"#;
+    for broker in node_and_cluster("") {
+        let api = Api::bootstrap(&broker);
+        let browser = Browser::with_role(&broker, None, "admin");
+        let created = browser.send("POST", "/tokens", REQUEST).ok();
+        assert_eq!(created["created_by"], "operator:admin");
+        let own = api.with(created["token"].as_str().expect("a token"));
+        let created = own.post("/api/v1/tokens", &json!({ "role": "viewer" })).ok();
+        let derived = api.with(created["token"].as_str().expect("a token"));
+        let tenants = own.for_tenant("default");
+
+        sh(&broker, "mast operator delete admin");
+        assert_eq!(
+            [own, derived, tenants, api].map(|api| api.get("/api/v1/scope").status),
+            [401, 401, 200, 200]
+        );
+    }
+}
+
+#[test]
+fn an_account_stays_while_it_has_the_last_permanent_token() {
+    let broker = mast_tests::Broker::with("");
+    let browser = Browser::with_role(&broker, None, "admin");
+    let created = browser.send("POST", "/tokens", "{}").ok();
+    let last = Api::at(&broker, created["token"].as_str().expect("a token"));
+    last.delete("/api/v1/operators/admin").is(409, "last_token");
+    assert_eq!(last.get("/api/v1/operators").items("id"), ["admin"]);
 }

@@ -246,6 +246,23 @@ fn one_persons_logins_can_be_ended() {
 }
 
 #[test]
+fn logging_a_person_out_revokes_their_tokens() {
+    let provider = Provider::start();
+    let broker = provider.broker();
+    let mut browser = provider.sign_on(&broker, "ann", "staff");
+    let scope = browser.get(&broker, "scope");
+    let csrf = value_after(&scope, "\"csrf_token\":\"");
+    let options = format!(
+        "-H 'X-CSRF-Token: {csrf}' -H 'Content-Type: application/json' -d '{{\"expires_in\": 3600}}'"
+    );
+    let created = browser.request(&broker, "tokens", &options);
+    let token = mast_tests::Api::at(&broker, value_after(&created, "\"token\":\""));
+    token.get("/api/v1/scope").ok();
+    assert_contains(&sh(&broker, "mast operator logout oidc:ann"), &["revoked 1 API token"]);
+    token.get("/api/v1/scope").is(401, "token_unknown");
+}
+
+#[test]
 fn the_provider_asks_again_after_a_logout_or_a_refusal_until_a_login_succeeds() {
     let provider = Provider::start();
     let broker = provider.broker();

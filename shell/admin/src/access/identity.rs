@@ -112,8 +112,7 @@ pub async fn end_logins(
     let mut logins = active_logins(admin, tenant);
     logins.retain(|(principal, _)| principal.who == who);
     if logins.is_empty() {
-        let hint = "use a name from `mast operator logins`, such as oidc:NAME or operator:TENANT:NAME";
-        return Err(Problem::new(404, "missing", "there is no such console login", hint));
+        return Ok(0);
     }
     let mut batch = admin.batch(caller);
     for (_, login) in &logins {

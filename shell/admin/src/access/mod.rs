@@ -3,5 +3,6 @@
 pub mod ended_logins;
 pub mod identity;
 pub mod oidc;
+pub mod personal_tokens;
 pub mod recovery;
 pub mod tokens;

@@ -101,6 +101,7 @@ mod tests {
             expires: Some(1000),
             created: 0,
             bootstrap: false,
+            created_by: None,
         };
         state.tokens.insert(vec!["a".into()], Stored { value, revision: 1 });
         assert!(find(&state, &token, 999).is_some());

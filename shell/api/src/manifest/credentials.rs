@@ -5,7 +5,7 @@ use super::format::{Resource, Spec};
 use crate::wire::{Caller, check_description};
 use crate::{operators, tokens as routes, users};
 use mast_admin::Admin;
-use mast_admin::access::tokens;
+use mast_admin::access::{personal_tokens, tokens};
 use mast_admin::node::client_binding;
 use mast_admin::objects::enrollments::EnrolledObject;
 use mast_base::model::client_type::ClientType;
@@ -184,7 +184,15 @@ impl Declarable for OperatorObject {
     }
 
     fn is_needed_by(&self, caller: &Caller) -> bool {
-        caller.who.strip_prefix("operator:") == Some(&self.id)
+        let person = personal_tokens::creator(&caller.admin.state(), &caller.who, caller.tenant.as_deref());
+        person.is_some_and(|person| person.strip_prefix("operator:") == Some(self.id.as_str()))
+    }
+
+    async fn delete(caller: &Caller, objects: Vec<Self>) -> Result<(), Problem> {
+        for account in objects {
+            operators::delete(caller.duplicate(), account.id).await?;
+        }
+        Ok(())
     }
 }
 
@@ -262,6 +270,8 @@ impl Declarable for TokenObject {
             expires: mistakes.check("expires", super::policies::time_of(keys.expires)).flatten(),
             created: former.map_or(admin.now(), |former| former.created),
             bootstrap: false,
+            // The files own it, and not whoever applies them.
+            created_by: former.and_then(|former| former.created_by.clone()),
         };
         if collides(admin, &token) {
             mistakes.add("", TOKEN_IN_USE);

@@ -175,6 +175,9 @@ pub struct TokenObject {
     /// This is the bootstrap token, which the broker created at its first start.
     #[serde(default)]
     pub bootstrap: bool,
+    /// The person whose removal revokes the token: `operator:ID` or `oidc:NAME`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub created_by: Option<String>,
 }
 
 impl Object for TokenObject {
@@ -366,6 +369,7 @@ mod tests {
             expires: None,
             created: 0,
             bootstrap: false,
+            created_by: None,
         };
         assert!(
             !user.shown().to_string().contains("secret") && !token.shown().to_string().contains("secret")

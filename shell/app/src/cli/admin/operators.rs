@@ -53,7 +53,7 @@ enum OperatorCommand {
         #[arg(long)]
         password: bool,
     },
-    /// Delete an account and end its logins.
+    /// Delete an account, end its logins and revoke the API tokens that it has created.
     Delete {
         #[command(flatten)]
         account: Account,
@@ -64,7 +64,7 @@ enum OperatorCommand {
         #[arg(short, long)]
         tenant: Option<String>,
     },
-    /// End all console logins of one person or token.
+    /// End all console logins of one person or token. For a single sign-on, also revoke the person's API tokens.
     Logout {
         /// A name from `mast operator logins`, such as oidc:ann or operator:acme:bob.
         who: String,
@@ -108,7 +108,7 @@ pub fn operator(args: OperatorArgs) -> Result<(), Failure> {
         ),
         OperatorCommand::Delete { account } => job.remove(
             &format!("{all}/{}", escape(&account.id())),
-            format!("deleted the console account {}, and ended its logins", account.id()),
+            format!("deleted the console account {}, and ended its logins and API tokens", account.id()),
         ),
         OperatorCommand::Logins { tenant } => job.list(
             &super::of_tenant(LOGINS, tenant),
@@ -120,8 +120,10 @@ pub fn operator(args: OperatorArgs) -> Result<(), Failure> {
             if job.json {
                 return job.show(&response);
             }
-            let ended = super::counted(parse::<EndedLogins>(&response)?.ended, "console login");
-            print(format!("ended {ended} of {who}; passwords and API tokens stay valid\n").as_bytes())
+            let EndedLogins { ended, revoked_tokens } = parse::<EndedLogins>(&response)?;
+            let ended = super::counted(ended, "console login");
+            let revoked = super::counted(revoked_tokens, "API token");
+            print(format!("ended {ended} of {who}, and revoked {revoked}; passwords stay valid\n").as_bytes())
         }
     }
 }

@@ -25,6 +25,7 @@ function EndLoginsButton({ who }: { who: string }) {
     <RowButton label="End logins" color="red">
       <FormDialog danger title={`End the logins of ${name}?`} verb="End logins" submit={endLogins}>
         {isOwn && <Warning>This includes your own login.</Warning>}
+        {who.startsWith("oidc:") && <Warning>This also revokes the API tokens that they have created.</Warning>}
         The logins end immediately, in every browser. To prevent a new one, {HOW_TO_BLOCK[method]}.
       </FormDialog>
     </RowButton>
