@@ -103,7 +103,7 @@ fn a_tenants_code_has_one_use_by_default() {
 #[test]
 fn an_enrolled_device_gets_only_what_a_rule_allows() {
     let by_default = Broker::with("[auth]\ndefault_access = 'allow'");
-    for mut broker in node_and_cluster("").into_iter().chain([by_default]) {
+    for mut broker in node_and_cluster("").chain([by_default]) {
         sh(&broker, "mast tenant create acme; echo pw | mast user create ann -t acme");
         let kit = Code::create(&broker, "-t acme kit");
         let mut device = kit.login(Connect::v5("SN1"), SECRET).open(&broker);

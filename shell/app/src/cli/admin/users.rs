@@ -131,7 +131,6 @@ fn warn_about_file_users(job: &Job, base: &str, names: &[String]) {
 fn lock_out(job: &Job, base: &str, action: UserAction, names: &[String]) -> Result<(), Failure> {
     warn_about_file_users(job, base, names);
     change_all(job, base, action, names)?;
-    }
     Ok(())
 }
 
