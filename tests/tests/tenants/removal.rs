@@ -96,7 +96,7 @@ fn a_whole_backup_of_a_cluster_fails_until_a_removed_tenant_returns() {
         urls[0]
     );
     let mut broker = Broker::with(&with_acme(&config));
-    let api = fill_and_remove(&mut broker, &config);
+    fill_and_remove(&mut broker, &config);
     assert_contains(&sh_fails(&broker, "mast backup first"), &["does not serve: acme"]);
     sh(&broker, "mast tenant create acme --adopt");
     assert_contains(&sh(&broker, "mast backup second"), &["sessions: 1", "retained messages: 1"]);

@@ -2523,6 +2523,7 @@ export interface components {
         };
         EndedLogins: {
             ended: number;
+            revoked_tokens?: number;
         };
         EnrollmentState: "open" | "used" | "expired";
         EnrollmentView: {
@@ -2868,6 +2869,7 @@ export interface components {
             tenant: string;
         };
         NewTenant: {
+            adopt?: boolean;
             description?: string;
             name: string;
             plan?: string | null;
@@ -3432,6 +3434,7 @@ export interface components {
         Page_TokenView: {
             items: {
                 created: number;
+                created_by?: string | null;
                 description: string;
                 expires?: number | null;
                 id: string;
@@ -3945,6 +3948,7 @@ export interface components {
         };
         TokenView: {
             created: number;
+            created_by?: string | null;
             description: string;
             expires?: number | null;
             id: string;
