@@ -6,6 +6,7 @@ use super::{Routes, bans};
 use axum::response::Response;
 use mast_admin::access::tokens;
 use mast_admin::objects::bans::{BanObject, REVOCATION_PREFIX, SUSPENSION_PREFIX};
+use mast_admin::objects::enrollments::EnrolledObject;
 use mast_base::model::problem::Problem;
 use mast_core::time::Wall;
 use serde::{Deserialize, Serialize};
@@ -71,6 +72,14 @@ pub(super) fn check_not_suspended(caller: &Caller) -> Result<(), Problem> {
     }
 }
 
+/// The user that is bound to a client ID, or else the device that has enrolled with it.
+fn stored_user_of(sessions: &SessionRequests<'_>, client: &str) -> Option<String> {
+    let admin = &sessions.caller.admin;
+    let is_enrolled = admin.state().get::<EnrolledObject>(&[sessions.tenant, client]).is_some();
+    let bound = admin.control.auth.bound_ids.user_of(sessions.tenant, client);
+    bound.or_else(|| is_enrolled.then(|| client.to_owned()))
+}
+
 async fn user_to_ban(
     sessions: &SessionRequests<'_>,
     client: &str,
@@ -82,7 +91,7 @@ async fn user_to_ban(
     }
     let known = match sessions.last_login(client).await? {
         Some(login) => Some(login.user),
-        None => sessions.caller.admin.control.auth.bound_ids.user_of(sessions.tenant, client).map(Some),
+        None => stored_user_of(sessions, client).map(Some),
     };
     let user = match (known, &request.user) {
         (Some(Some(known)), Some(named)) if known != *named => {

@@ -157,6 +157,33 @@ fn only_an_assigned_name_gets_the_rules_for_that_name() {
 }
 
 #[test]
+fn only_an_assigned_name_takes_a_client_id_from_other_users() {
+    let mut broker = Broker::start();
+    sh(&broker, "echo pw | mast user create app");
+    let kit = Code::create(&broker, "-t default kit --uses 3");
+    let factory = Code::create(&broker, "factory");
+    let app = |id: &str| Connect::v5(id).login("app", "pw");
+    let mut backend = app("backend").open(&broker);
+    assert_eq!(kit.enroll(&broker, "backend", SECRET), 0x87);
+    backend.ping();
+    backend.disconnect();
+
+    sh(&broker, "mast enrollment assign factory assigned -t default");
+    for (code, serial) in [(&factory, "assigned"), (&kit, "confirmed"), (&kit, "stolen")] {
+        code.login(Connect::v5(serial), SECRET).open(&broker).disconnect();
+    }
+    sh(&broker, "mast user set confirmed --client-id confirmed");
+    broker.restart();
+    app("backend").open(&broker).disconnect();
+    for id in ["assigned", "confirmed"] {
+        app(id).expect_refusal(&broker, 0x87);
+    }
+    let revoked =
+        Api::bootstrap(&broker).post("/api/v1/tenants/default/devices/stolen/revoke", &json!({})).ok();
+    assert_eq!(revoked["user"], "stolen");
+}
+
+#[test]
 fn a_factory_code_enrolls_each_assigned_serial_number_once() {
     for broker in node_and_cluster("") {
         sh(&broker, "mast tenant create acme; mast tenant create globex");

@@ -6,6 +6,7 @@ use crate::objects::users::login_of;
 use mast_base::model::problem::Problem;
 use mast_base::model::records::UserObject;
 use mast_base::task;
+use mast_core::identity::Enrolled;
 use std::sync::Arc;
 
 /// Up to this many users are applied without a blocking thread.
@@ -42,14 +43,17 @@ impl Admin {
     fn apply_named_users(&self, names: Vec<Vec<String>>) {
         for key in names {
             let [tenant, name] = &key[..] else { continue };
-            let (user, holder) = {
+            let (user, holder, enrolled) = {
                 let state = self.state();
                 // A disabled user keeps its name, or enabling it would lock out the next holder.
                 let holder = self.catalog().holder(name).map(str::to_owned);
                 let enrolled = state.enrolled_as(tenant, name);
-                (state.users.get(&key).and_then(|stored| login_of(&stored.value, enrolled)), holder)
+                (state.users.get(&key).and_then(|stored| login_of(&stored.value, enrolled)), holder, enrolled)
             };
             let pattern = self.state().users.get(&key).and_then(|stored| stored.value.client_id.clone());
+            // A name that a device has chosen must not take a client ID from another client.
+            let is_self_named = enrolled == Some(Enrolled::SelfNamed);
+            let pattern = pattern.filter(|pattern| !(is_self_named && pattern.contains("%u")));
             self.control.auth.bound_ids.set(tenant, name, pattern.as_deref());
             // First, so that the previous password works without a gap.
             self.apply_rotation(tenant, name);
