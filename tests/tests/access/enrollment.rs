@@ -184,6 +184,21 @@ fn only_an_assigned_name_takes_a_client_id_from_other_users() {
 }
 
 #[test]
+fn a_connected_device_loses_the_trust_in_its_name_with_its_assignment() {
+    let broker = Broker::with("[auth]\nrecheck_interval = '1h'");
+    let factory = Code::create(&broker, "factory");
+    sh(&broker, "mast enrollment assign factory SN1 -t default; echo pw | mast user create ann");
+    let mut device = factory.login(Connect::v5("SN1"), SECRET).open(&broker);
+    // The end of this connection shows that the checks after the enrollment are over.
+    let mut other = Connect::v5("other").login("ann", "pw").open(&broker);
+    sh(&broker, "mast user delete ann");
+    other.expect_end(0x87);
+    device.ping();
+    sh(&broker, "mast enrollment unassign factory SN1");
+    device.expect_end(0x87);
+}
+
+#[test]
 fn a_factory_code_enrolls_each_assigned_serial_number_once() {
     for broker in node_and_cluster("") {
         sh(&broker, "mast tenant create acme; mast tenant create globex");

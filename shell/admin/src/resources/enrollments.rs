@@ -58,7 +58,9 @@ impl Resource for SerialObject {
                 admin.catalog().namesakes(serial).map(|(_, tenant)| vec![tenant.to_owned(), serial.clone()]),
             );
         }
-        apply_users(admin, users).await
+        apply_users(admin, users).await?;
+        admin.control.auth.open_logins().check_again();
+        Ok(())
     }
 }
 
