@@ -175,12 +175,16 @@ pub(crate) async fn store(
 ) -> Result<(), ClientError> {
     let topic = DeadLetter::queue_topic(name);
     let _turn = admin.connectors.collector_turn(tenant).await;
-    let mut client = open(admin, tenant, name, 1)?;
-    client.subscribe(&topic).await?;
+    open(admin, tenant, name, 1)?.subscribe(&topic).await?;
     let usage = Collector::new(admin, tenant, name).count_here().await?;
     if usage.is_none_or(|usage| room_after(admin, tenant_name, usage).is_used_up()) {
         return Err(io::Error::other("its dead letters are full, or in use on another edge").into());
     }
+    // The collecting session cannot publish it, because a connector's sessions never receive their own messages.
+    let connect = Session::connect_packet(&format!("{}/store", client_id(name)), 1, true);
+    let identity = session_identity(admin, tenant, name, ClientType::Application);
+    let mut client = InternalClient::open(admin, identity, &connect)?;
+    client.receive().await?;
     let (qos, props) = (QoS::AtLeastOnce, props.as_props());
     let letter = Publish { dup: false, qos, retain: false, topic: &topic, packet_id: 1, props, payload };
     client.send(Packet::Publish(letter)).await?;
