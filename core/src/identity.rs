@@ -78,6 +78,22 @@ pub(crate) fn is_retry_topic(topic: &str) -> bool {
     topic.strip_prefix(RESERVED_PREFIX).is_some_and(is_retry_queue)
 }
 
+/// The connector's own client ID, if a session collects its dead letters.
+pub(crate) fn connector_of_collector(client_id: &str) -> Option<&str> {
+    let connector = client_id.strip_suffix("/dead")?;
+    (!connector.strip_prefix(CONNECTOR_PREFIX)?.contains('/')).then_some(connector)
+}
+
+/// Whether a topic collects or returns the dead letters of the connector to which a session belongs.
+pub(crate) fn is_own_dead_letter_topic(client_id: &str, topic: &str) -> bool {
+    let Some((name, "dead" | "retry")) =
+        topic.strip_prefix(RESERVED_PREFIX).and_then(|path| path.split_once('/'))
+    else {
+        return false;
+    };
+    client_id.strip_prefix(CONNECTOR_PREFIX).and_then(|path| path.split('/').next()) == Some(name)
+}
+
 /// Whether a session acts for a caller of the HTTP API. The API bounds its subscriptions.
 pub(crate) fn is_http_session(client_id: &str) -> bool {
     client_id.starts_with(HTTP_CLIENT_PREFIX)

@@ -36,6 +36,8 @@ pub(crate) fn resolve(
     policy.allow_otherwise |= policy.is_open() && cx.policies.of(tenant).service.is_some();
     let name = cx.tenants.get(tenant.0 as usize).map_or("", |t| &*t.name);
     let client_id = crate::identity::publisher_of(client_id);
+    // Otherwise a rule for one connector's client ID would not let it keep its dead letters.
+    let client_id = crate::identity::connector_of_collector(client_id).unwrap_or(client_id);
     let client_id = client_id.strip_prefix(HTTP_CLIENT_PREFIX).unwrap_or(client_id);
     let mut principal = policy.resolve(&Who { tenant: name, user, client_id, claims });
     if let Some(erasures) = cx.policies.of(tenant).erasures() {

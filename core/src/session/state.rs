@@ -250,6 +250,11 @@ impl Session {
             && self.principal() == Some(crate::identity::CONNECTOR_USER)
     }
 
+    /// Whether a topic is one of those for its connector's dead letters. Rules apply only to the messages' own topics.
+    pub fn owns_dead_letter_topic(&self, topic: &str) -> bool {
+        crate::identity::is_own_dead_letter_topic(self.client_id(), topic) && self.is_privileged()
+    }
+
     /// Whether the session receives a logged message with these properties only live, like any other QoS 0 message.
     #[inline]
     pub fn receives_only_live(&self, props: &[u8]) -> bool {

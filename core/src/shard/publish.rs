@@ -181,7 +181,7 @@ impl Shard {
                 topic,
             ));
             let (denied, per_publish) = match (reserved, session.permissions()) {
-                (None, Some(permissions)) => {
+                (None, Some(permissions)) if !session.owns_dead_letter_topic(topic) => {
                     let verdict = permissions.check(&request);
                     (Some(verdict).filter(|v| !v.allowed), permissions.asks_quality())
                 }

@@ -223,24 +223,42 @@ fn the_points_that_influxdb_3_names_become_dead_letters_without_a_second_request
 }
 
 #[test]
-fn a_message_whose_dead_letter_is_refused_waits() {
-    for (action, topic) in [("publish", "dead"), ("all", "dead"), ("all", "retry")] {
-        let server = Server::start(|_| Response::ok(""));
-        let broker = Broker::start();
-        let api = Api::bootstrap(&broker);
-        let topics = [format!("$SYS-connector/c/{topic}")];
-        let deny = json!({ "name": "letters", "effect": "deny", "action": action, "topics": topics });
-        let allow = json!({ "name": "rest", "effect": "allow", "action": "all" });
-        api.put("/api/v1/rules", &json!({ "rules": [deny, allow] })).ok();
-        create(&api, json!({ "url": [server.url("/")], "topics": ["t"], "where": "payload.missing" }));
-        send_numbers(&broker, 5, |_| "t".into());
-        broker.until("the refusal", || {
-            let view = api.get(PATH).ok();
-            assert_eq!(view["dropped"], 0);
-            view["last_error"].to_string().contains("so the backlog waits") && view["backlog"] == 5
-        });
-        api.put("/api/v1/rules", &json!({ "rules": [allow] })).ok();
-        until_counts(&broker, &api, 0, 5);
-        assert_eq!(dead_letters(&api).len(), 5);
-    }
+fn node_rules_do_not_refuse_a_connectors_own_dead_letters() {
+    let server = Server::start(|_| Response::ok(""));
+    let broker = Broker::with(
+        "[[rule]]\neffect = 'allow'\naction = 'publish'\ntopics = ['t']\n\
+         [[rule]]\neffect = 'allow'\ntopics = ['t']\nclient_ids = ['$connector/c']\n\
+         [[rule]]\neffect = 'deny'\n",
+    );
+    let api = Api::bootstrap(&broker);
+    create(&api, json!({ "url": [server.url("/")], "topics": ["t"], "where": "payload.missing" }));
+    send_numbers(&broker, 5, |_| "t".into());
+    until_counts(&broker, &api, 0, 5);
+    sh(&broker, "mast connector set c where=; mast connector resend c");
+    until_counts(&broker, &api, 5, 5);
+}
+
+#[test]
+fn a_message_whose_only_dead_letter_is_refused_waits() {
+    let server = Server::start(|_| Response::ok(""));
+    let broker = Broker::start();
+    let api = Api::bootstrap(&broker);
+    let deny = json!({ "name": "letters", "effect": "deny", "action": "publish", "topics": ["dead"] });
+    let allow = json!({ "name": "rest", "effect": "allow", "action": "all" });
+    api.put("/api/v1/rules", &json!({ "rules": [deny, allow] })).ok();
+    create(
+        &api,
+        json!({
+            "url": [server.url("/")], "topics": ["t"], "where": "payload.missing",
+            "keep_dead_letters": false, "dead_letter_topic": "dead",
+        }),
+    );
+    send_numbers(&broker, 5, |_| "t".into());
+    broker.until("the refusal", || {
+        let view = api.get(PATH).ok();
+        assert_eq!(view["dropped"], 0);
+        view["last_error"].to_string().contains("so the backlog waits") && view["backlog"] == 5
+    });
+    api.put("/api/v1/rules", &json!({ "rules": [allow] })).ok();
+    until_counts(&broker, &api, 0, 5);
 }

@@ -66,6 +66,9 @@ impl Session {
     /// Checks a filter as it is stored. A replay and a service's group are nobody else's, and an anchor receives nothing, so
     /// those take no messages from others.
     pub fn check_subscription(&self, raw: &str, qos: QoS) -> Verdict {
+        if self.owns_dead_letter_topic(raw) {
+            return Verdict::OPEN;
+        }
         let alone = topic::split_share(raw).ok().flatten().filter(|shared| {
             Replay::of_group(shared.group).is_some()
                 || is_service_group(shared.group)
