@@ -13,8 +13,9 @@ use super::index::{DISK_OVERHEAD, Index};
 use super::journal::Journal;
 use super::shared::Shared;
 use arc_swap::ArcSwap;
-use mast_base::shares::{Entitlement, RecentRefusals, StorageRoom, storage_share};
+use mast_base::shares::{DEAD_LETTER_WEIGHT, Entitlement, RecentRefusals, StorageRoom, storage_share};
 use mast_core::SessionGrowth;
+use mast_core::connector::DeadLetter;
 use mast_core::ids::TenantId;
 use mast_core::store::key::Key;
 use mast_core::store::port::{Append, Write};
@@ -37,6 +38,8 @@ pub(super) struct NewData<'a> {
     tenant: TenantId,
     name: &'a str,
     has_message: bool,
+    /// Each of its messages is a dead letter, without which a connector cannot drain its backlog.
+    is_dead_letter: bool,
     sessions: Option<SessionGrowth<'a>>,
     /// The part that the checkpoint stores again.
     checkpointed: Amounts,
@@ -61,17 +64,21 @@ impl<'a> NewData<'a> {
         let sessions = SessionGrowth::of(writes, |key, _| !exists(key), entry_bytes);
         let mut checkpointed = Amounts { sessions: sessions.map_or(0, |growth| growth.bytes), retained: 0 };
         let mut publisher = None;
+        let mut is_dead_letter = true;
         for write in writes {
             if let Write::Append(append) = write
                 && !is_deletion(append)
             {
                 publisher = publisher.or(Some(append.message.tenant));
+                is_dead_letter = is_dead_letter && DeadLetter::is_queue_topic(append.message.topic());
                 checkpointed.retained += if append.retain { retained_bytes(&append.message) } else { 0 };
             }
         }
         let tenant = publisher.or_else(|| registry.id(sessions?.tenant))?;
         let name = registry.name(tenant)?;
-        Some(NewData { tenant, name, has_message: publisher.is_some(), sessions, checkpointed })
+        let has_message = publisher.is_some();
+        is_dead_letter &= has_message;
+        Some(NewData { tenant, name, has_message, is_dead_letter, sessions, checkpointed })
     }
 
     /// Whether it has a will that exceeds the tenant's `log_bytes`. If so, this counts as a hit of that limit.
@@ -274,8 +281,9 @@ impl RecentWrites {
             return true;
         }
         let has_room_for_copy = new.checkpointed.total() == 0 || size + new.checkpointed.total() <= left;
+        let has_reserve = journal.has_room((size + segment / 2) as usize);
         if !has_several_tenants(shared) {
-            return !is_full && has_room_for_copy;
+            return if is_full { new.is_dead_letter && has_reserve } else { has_room_for_copy };
         }
         let (logged, is_restored) = {
             let index = shared.index();
@@ -286,10 +294,13 @@ impl RecentWrites {
         let recent = [&self.since_checkpoint, &self.before_checkpoint]
             .map(|writes| writes.get(&new.tenant).copied().unwrap_or(0));
         let usage = (logged + stored.retained + sessions).max(recent[0] + recent[1]) + size;
-        let entitlement = space.entitlements.load().get(&new.tenant).copied().unwrap_or_default();
+        let mut entitlement = space.entitlements.load().get(&new.tenant).copied().unwrap_or_default();
+        if new.is_dead_letter {
+            entitlement.weight = entitlement.weight.saturating_mul(DEAD_LETTER_WEIGHT);
+        }
         let fits = |room: StorageRoom| room.admits(usage, entitlement, segment / SMALL_TENANT);
         let admitted = if is_full {
-            fits(StorageRoom::Reserve) && journal.has_room((size + segment / 2) as usize)
+            fits(StorageRoom::Reserve) && has_reserve
         } else {
             let is_minor = has_room_for_copy && usage <= (used / MINOR_TENANT).max(segment / 2);
             is_minor || is_restored || fits(StorageRoom::Free { contested })

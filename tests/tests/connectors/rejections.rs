@@ -262,3 +262,27 @@ fn a_message_whose_only_dead_letter_is_refused_waits() {
     api.put("/api/v1/rules", &json!({ "rules": [allow] })).ok();
     until_counts(&broker, &api, 0, 5);
 }
+
+#[test]
+fn a_backlog_that_fills_a_node_or_its_tenants_share_gets_past_a_rejected_message() {
+    for has_neighbour in [false, true] {
+        let server = Server::start(|_| Response::ok(""));
+        let broker = Broker::with("[store]\nsegment_size = '1MiB'\nmax_bytes = '16MiB'\n");
+        let api = Api::bootstrap(&broker);
+        if has_neighbour {
+            api.run(&["tenant", "create", "other"]);
+        }
+        create(
+            &api,
+            json!({ "url": [server.url("/")], "topics": ["t"], "where": "payload.good", "enabled": false }),
+        );
+        let padding = " ".repeat(30_000);
+        let mut device = broker.client("");
+        assert_eq!(device.publish("t", format!("1{padding}"), 1), 0);
+        let good = json!({ "good": true }).to_string() + &padding;
+        let stored = (0..1000).take_while(|_| device.publish("t", &good, 1) == 0).count();
+        assert!(stored < 1000, "the store is not full");
+        sh(&broker, "mast connector enable c");
+        until_counts(&broker, &api, stored, 1);
+    }
+}

@@ -14,7 +14,9 @@ use crate::lane::MESSAGE_OVERHEAD;
 use crate::log::Log;
 use crate::log::format::names::tenant_name;
 use crate::log::format::pack;
-use mast_base::shares::{Entitlement, RecentRefusals, STORED_PER_FREE, StorageRoom, storage_share};
+use mast_base::shares::{
+    DEAD_LETTER_WEIGHT, Entitlement, RecentRefusals, STORED_PER_FREE, StorageRoom, storage_share,
+};
 use mast_base::sync::lock;
 use mast_core::SessionGrowth;
 use mast_core::connector::DeadLetter;
@@ -32,8 +34,6 @@ use tokio::time::Instant;
 pub(in crate::log) const MAX_COPIES: usize = 3;
 /// A tenant is very small while it uses at most the reserve divided by this.
 const SMALL_TENANT: u64 = 16;
-/// Multiplies a tenant's weight for a dead letter, which lets a connector drain the backlog that fills the tenant's share.
-const DEAD_LETTER_WEIGHT: u32 = 2;
 /// A deletion with more bytes of properties than this counts as an ordinary message.
 const MAX_DELETION_PROPS: usize = 1024;
 /// Publishers are refused once they have waited this long without a trim being completed.
