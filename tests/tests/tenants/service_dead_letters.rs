@@ -2,32 +2,38 @@
 
 use super::services::{LISTENER, assert_next, device, replica, set_up};
 use crate::support::{assert_contains, node_and_cluster};
-use mast_tests::Api;
+use mast_tests::{Api, Broker, Client};
 
 const LETTERS: &str = "/api/v1/tenants/acme/connectors/@$service:backend/dead-letters";
+
+/// Returns the backend's last connection.
+fn crash_until_dead_letter(broker: &Broker, api: &Api, secret: &str) -> Client {
+    let mut acme = device(broker, "acme");
+    acme.publish("tele/1", "poison", 1);
+    acme.publish("tele/1", "innocent", 1);
+    let mut crashes = 0;
+    let mut backend = replica(broker, secret);
+    while crashes < 8 {
+        let message = backend.expect_publish();
+        if message.text() == "poison" {
+            crashes += 1;
+            backend.reset();
+            backend = replica(broker, secret);
+        } else {
+            backend.acknowledge(&message);
+        }
+    }
+    assert_next(&mut backend, "acme/tele/1", "innocent");
+    broker.until("the dead letter", || api.get(LETTERS).json()["total"] == 1);
+    backend
+}
 
 #[test]
 fn a_message_that_crashes_the_backend_becomes_a_dead_letter_and_is_resent() {
     for broker in node_and_cluster(LISTENER) {
         let api = Api::bootstrap(&broker);
         let secret = set_up(&api);
-        let mut acme = device(&broker, "acme");
-        acme.publish("tele/1", "poison", 1);
-        acme.publish("tele/1", "innocent", 1);
-        let mut crashes = 0;
-        let mut backend = replica(&broker, &secret);
-        while crashes < 8 {
-            let message = backend.expect_publish();
-            if message.text() == "poison" {
-                crashes += 1;
-                backend.reset();
-                backend = replica(&broker, &secret);
-            } else {
-                backend.acknowledge(&message);
-            }
-        }
-        assert_next(&mut backend, "acme/tele/1", "innocent");
-        broker.until("the dead letter", || api.get(LETTERS).json()["total"] == 1);
+        let mut backend = crash_until_dead_letter(&broker, &api, &secret);
         let listed = api.run(&["service", "dead-letters", "backend", "-t", "acme"]);
         assert_contains(&listed, &["tele/1", "kept disconnecting"]);
         api.for_tenant("acme").get(LETTERS).is(403, "owned_by_operator");
@@ -41,4 +47,19 @@ fn a_message_that_crashes_the_backend_becomes_a_dead_letter_and_is_resent() {
         });
         broker.until("its removal", || api.get(LETTERS).json()["total"] == 0);
     }
+}
+
+#[test]
+fn a_deleted_service_leaves_no_dead_letters_in_a_tenant_that_it_had_left() {
+    let broker = Broker::with(LISTENER);
+    let api = Api::bootstrap(&broker);
+    let secret = set_up(&api);
+    let mut backend = crash_until_dead_letter(&broker, &api, &secret);
+    backend.ping();
+    let sessions = || api.run(&["session", "list", "-t", "acme"]);
+    api.run(&["service", "set", "backend", "--plans", "", "--tenants", "other"]);
+    broker.until("the end of the group", || !sessions().contains("$group"));
+    assert_eq!(api.get(LETTERS).json()["total"], 1);
+    api.run(&["service", "delete", "backend", "--yes"]);
+    broker.until("the end of the dead letters", || !sessions().contains("backend/dead"));
 }

@@ -200,6 +200,11 @@ pub(crate) async fn store(
     }
 }
 
+/// Whether the collecting session may be on this node.
+pub(crate) async fn may_be_here(admin: &Admin, tenant: TenantId, name: &str) -> bool {
+    !matches!(Collector::new(admin, tenant, name).count_here().await, Ok(None))
+}
+
 /// Ends the collecting session, and with it the dead letters.
 pub(crate) async fn discard(admin: &Admin, tenant: TenantId, name: &str) -> Result<(), ClientError> {
     let _turn = admin.connectors.collector_turn(tenant).await;

@@ -110,6 +110,24 @@ async fn store(admin: Arc<Admin>, service: String, shared: Arc<Shared>, rejectio
     }
 }
 
+/// Discards a deleted service's dead letters on this node. No membership leads to those in the tenants that it had left.
+pub(super) async fn discard_all(admin: Arc<Admin>, service: String) {
+    let name = connector_name(&service);
+    for tenant in admin.control.tenant_names() {
+        let Some(id) = admin.control.tenant(&tenant) else { continue };
+        if !dead_letters::may_be_here(&admin, id, &name).await {
+            continue;
+        }
+        let is_created_again = admin.state().service(&service).is_some();
+        if is_created_again {
+            return;
+        }
+        if let Err(error) = dead_letters::discard(&admin, id, &name).await {
+            mast_base::warn!(service, tenant, %error, "failed to discard a deleted service's dead letters");
+        }
+    }
+}
+
 /// Returns once a backend on this node has acknowledged the dead letter's message.
 async fn deliver(shared: &Shared, tenant: TenantId, letter: &Bytes) -> Result<(), ClientError> {
     let connections = lock(&shared.connections).clone();

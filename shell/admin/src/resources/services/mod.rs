@@ -62,6 +62,9 @@ impl Resource for ServiceObject {
             }
         }
         apply_logins(admin);
+        for service in cause.deleted::<Self>(admin).into_iter().flatten() {
+            mast_base::task::spawn(dead_letters::discard_all(Arc::clone(admin), service));
+        }
         admin.control.note_change();
         if cause.changed::<Self>().is_empty() { Ok(()) } else { admin.apply_tenant_policies().await }
     }
