@@ -115,6 +115,24 @@ async fn hash_of(caller: &Caller, password: Option<String>) -> Result<Option<Str
     super::users::hash_of(caller, password, None).await
 }
 
+/// Precedes the storing of an account, within the same change. A demoted account's tokens go first, so that the request can be
+/// repeated after a failure.
+pub(super) async fn prepare(caller: &Caller, account: &OperatorObject) -> Result<(), Problem> {
+    account.tenant().map(|tenant| caller.tenant(tenant)).transpose()?;
+    let former = caller
+        .admin
+        .state()
+        .get::<OperatorObject>(&[&account.id])
+        .map(|stored| (stored.value.role, stored.revision));
+    if let Some((role, revision)) = former
+        && account.role < role
+    {
+        caller.check_match(revision)?;
+        personal_tokens::revoke_above_role(&caller.admin, &caller.who, account).await?;
+    }
+    Ok(())
+}
+
 /// Stores what `build` returns, with no other change in between.
 async fn store(
     caller: Caller,
@@ -124,8 +142,9 @@ async fn store(
     caller
         .requester()
         .change(|admin| async move {
+            super::tokens::check_still_valid(&caller)?;
             let account = build(&caller)?;
-            account.tenant().map(|tenant| caller.tenant(tenant)).transpose()?;
+            prepare(&caller, &account).await?;
             let revision = caller.store(&admin, account.clone()).await?;
             Ok(json_with_etag(status, revision, &view(&account, revision)))
         })
@@ -166,7 +185,8 @@ async fn create_operator(caller: Caller, Body(new): Body<NewOperator>) -> Result
     .await
 }
 
-/// Changes an account's role or password. This also applies to its current logins.
+/// Changes an account's role or password. This also applies to its current logins. A lower role revokes the
+/// account's API tokens that exceed it.
 #[utoipa::path(patch, path = "/api/v1/operators/{id}", tag = "operators", request_body = OperatorChange,
     params(("id" = String, Path, description = "Account ID")),
     responses((status = 200, body = OperatorView), (status = "4XX", body = Problem)))]

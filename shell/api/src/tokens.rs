@@ -154,10 +154,11 @@ pub async fn create(caller: Caller, Body(new): Body<NewToken>) -> Result<Respons
     Ok(json_response(201, &CreatedToken { token, about, bootstrap_revoked }))
 }
 
-/// Fails if the caller was removed while its change was queued, because its new token would outlast it.
-fn check_still_valid(caller: &Caller) -> Result<(), Problem> {
+/// Fails if the caller was removed or demoted while its change was queued, because the access that it grants would outlast it.
+pub(super) fn check_still_valid(caller: &Caller) -> Result<(), Problem> {
     let is_recovery = caller.credential.is_empty();
-    if is_recovery || Principal::find(&caller.admin, &caller.credential).is_some() {
+    let current = Principal::find(&caller.admin, &caller.credential);
+    if is_recovery || current.is_some_and(|current| current.role >= caller.role) {
         Ok(())
     } else {
         Err(super::wire::unknown())

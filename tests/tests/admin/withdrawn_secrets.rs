@@ -58,3 +58,21 @@ fn an_account_stays_while_it_has_the_last_permanent_token() {
     last.delete("/api/v1/operators/admin").is(409, "last_token");
     assert_eq!(last.get("/api/v1/operators").items("id"), ["admin"]);
 }
+
+#[test]
+fn a_demoted_account_loses_the_tokens_that_exceed_its_role() {
+    for demotion in [
+        "mast operator set acme:admin --role viewer",
+        "mast export git; sed -i 's/^role = .admin./role = \"viewer\"/; /^.token/,$d' git/tenants/acme.toml; mast apply -f git",
+    ] {
+        let broker = mast_tests::Broker::with("");
+        sh(&broker, "mast tenant create acme");
+        let browser = Browser::with_role(&broker, Some("acme"), "admin");
+        let tokens = ["admin", "operator", "viewer"].map(|role| {
+            let created = browser.send("POST", "/tokens", &json!({ "role": role }).to_string()).ok();
+            Api::at(&broker, created["token"].as_str().expect("a token"))
+        });
+        sh(&broker, demotion);
+        assert_eq!(tokens.map(|api| api.get("/api/v1/scope").status), [401, 401, 200], "{demotion}");
+    }
+}

@@ -2,8 +2,9 @@
 
 use crate::Admin;
 use crate::state::State;
+use mast_base::model::operators::OperatorObject;
 use mast_base::model::problem::Problem;
-use mast_base::model::records::TokenObject;
+use mast_base::model::records::{Object, TokenObject};
 use std::collections::BTreeMap;
 
 /// Each also takes an audit record, and may evict one.
@@ -67,7 +68,23 @@ pub async fn revoke(
     person: &str,
 ) -> Result<usize, Problem> {
     let tokens = tokens_of(&admin.state(), person, tenant);
-    check_not_last(&admin.state(), person, &tokens)?;
+    delete(admin, caller, person, &tokens).await
+}
+
+/// Revokes the tokens of an account that exceed its new role. Call it only within [`Admin::change`].
+pub async fn revoke_above_role(
+    admin: &Admin,
+    caller: &str,
+    account: &OperatorObject,
+) -> Result<usize, Problem> {
+    let person = format!("operator:{}", account.id);
+    let mut tokens = tokens_of(&admin.state(), &person, account.tenant());
+    tokens.retain(|token| token.role() > account.role);
+    delete(admin, caller, &person, &tokens).await
+}
+
+async fn delete(admin: &Admin, caller: &str, person: &str, tokens: &[TokenObject]) -> Result<usize, Problem> {
+    check_not_last(&admin.state(), person, tokens)?;
     for part in tokens.chunks(TOKENS_PER_COMMIT) {
         let mut batch = admin.batch(caller);
         part.iter().for_each(|token| batch.delete(token));

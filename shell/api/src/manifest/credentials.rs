@@ -188,6 +188,22 @@ impl Declarable for OperatorObject {
         person.is_some_and(|person| person.strip_prefix("operator:") == Some(self.id.as_str()))
     }
 
+    async fn store(caller: &Caller, changes: Vec<Change<Self>>) -> Result<(), Problem> {
+        let caller = caller.duplicate();
+        let stored = caller.requester().change(|admin| async move {
+            routes::check_still_valid(&caller)?;
+            for change in &changes {
+                operators::prepare(&caller, &change.object).await?;
+            }
+            let mut batch = admin.batch(&caller.who);
+            for change in changes {
+                batch.put(&admin.state(), change.object)?;
+            }
+            admin.commit(batch).await
+        });
+        stored.await.map(drop)
+    }
+
     async fn delete(caller: &Caller, objects: Vec<Self>) -> Result<(), Problem> {
         for account in objects {
             operators::delete(caller.duplicate(), account.id).await?;
