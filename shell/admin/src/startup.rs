@@ -121,6 +121,7 @@ impl Admin {
             created: self.now(),
             bootstrap: true,
             created_by: None,
+            created_with: None,
         };
         if let Err(problem) = self.store_bootstrap_token(&object).await {
             if !problem.is_write_conflict() {

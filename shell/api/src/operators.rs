@@ -115,6 +115,20 @@ async fn hash_of(caller: &Caller, password: Option<String>) -> Result<Option<Str
     super::users::hash_of(caller, password, None).await
 }
 
+/// Fails if a token with an expiry would create an account, set its password or raise its role, because accounts never expire.
+pub(super) fn check_grant(
+    caller: &Caller,
+    former: Option<&OperatorObject>,
+    account: &OperatorObject,
+) -> Result<(), Problem> {
+    let grants_access = former.is_none_or(|former| account.hash != former.hash || account.role > former.role);
+    if grants_access && super::tokens::own_expiry(caller).is_some() {
+        let message = "a token that expires cannot create an account, set its password or raise its role";
+        return Err(Problem::new(403, "scope", message, "use an account, or a token without an expiry"));
+    }
+    Ok(())
+}
+
 /// Precedes the storing of an account, within the same change. A demoted account's tokens go first, so that the request can be
 /// repeated after a failure.
 pub(super) async fn prepare(caller: &Caller, account: &OperatorObject) -> Result<(), Problem> {
@@ -144,6 +158,7 @@ async fn store(
         .change(|admin| async move {
             super::tokens::check_still_valid(&caller)?;
             let account = build(&caller)?;
+            check_grant(&caller, find(&caller, &account.id).ok().as_ref(), &account)?;
             prepare(&caller, &account).await?;
             let revision = caller.store(&admin, account.clone()).await?;
             Ok(json_with_etag(status, revision, &view(&account, revision)))

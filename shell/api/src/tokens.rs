@@ -32,6 +32,9 @@ pub struct TokenView {
     /// The person whose removal revokes the token: `operator:ID` or `oidc:NAME`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub created_by: Option<String>,
+    /// The ID of the token that has created this one. Revoking that token leaves this one valid.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub created_with: Option<String>,
 }
 
 /// A token to create.
@@ -44,7 +47,7 @@ pub struct NewToken {
     pub tenant: Option<String>,
     #[serde(default)]
     pub read_only: bool,
-    /// The token's lifetime, in seconds. If absent, it never expires.
+    /// The token's lifetime, in seconds. If absent, it never expires. It never outlives a token that creates it.
     #[schema(minimum = 1)]
     pub expires_in: Option<u64>,
     /// The default is `admin`, or `viewer` with `read_only`.
@@ -72,12 +75,23 @@ fn view(token: &TokenObject) -> TokenView {
         created: token.created,
         role: token.role(),
         created_by: token.created_by.clone(),
+        created_with: token.created_with.clone(),
     }
 }
 
 /// A tenant's caller sees only that tenant's tokens.
 fn sees(caller: &Caller, token: &TokenObject) -> bool {
     caller.tenant.is_none() || caller.tenant == token.tenant
+}
+
+/// The token with which the caller has authenticated or logged in, if any.
+pub(super) fn own_token(caller: &Caller) -> Option<TokenObject> {
+    caller.admin.state().get::<TokenObject>(&[&caller.who]).map(|stored| stored.value.clone())
+}
+
+/// When the caller's token expires. The administrative access that it grants must not last longer.
+pub(super) fn own_expiry(caller: &Caller) -> Option<u64> {
+    own_token(caller)?.expires
 }
 
 pub(super) fn routes() -> Routes {
@@ -123,7 +137,9 @@ pub async fn create(caller: Caller, Body(new): Body<NewToken>) -> Result<Respons
     let (token, digest) = secret::generate().map_err(random)?;
     let id = secret::generate_id().map_err(random)?;
     let created = caller.admin.now();
-    let expires = new.expires_in.map(|secs| created.saturating_add(secs.saturating_mul(1000)));
+    let requested = new.expires_in.map(|secs| created.saturating_add(secs.saturating_mul(1000)));
+    let expires = requested.into_iter().chain(own_expiry(&caller)).min();
+    let created_with = own_token(&caller).map(|own| own.id);
     let created_by = personal_tokens::creator(&caller.admin.state(), &caller.who, tenant.as_deref());
     let object = TokenObject {
         id,
@@ -136,6 +152,7 @@ pub async fn create(caller: Caller, Body(new): Body<NewToken>) -> Result<Respons
         created,
         bootstrap: false,
         created_by,
+        created_with,
     };
     let about = view(&object);
     let bootstrap_revoked = caller

@@ -76,3 +76,38 @@ fn a_demoted_account_loses_the_tokens_that_exceed_its_role() {
         assert_eq!(tokens.map(|api| api.get("/api/v1/scope").status), [401, 401, 200], "{demotion}");
     }
 }
+
+#[test]
+fn a_token_that_expires_grants_no_longer_access() {
+    let broker = mast_tests::Broker::with("");
+    let api = Api::bootstrap(&broker);
+    sh(&broker, "echo password | mast operator create bob --role operator");
+    let parent = api.post("/api/v1/tokens", &json!({ "expires_in": 3600 })).ok();
+    let own = api.with(parent["token"].as_str().expect("a token"));
+    for request in [json!({}), json!({ "expires_in": 7200 }), json!({ "tenant": "default" })] {
+        assert_eq!(own.post("/api/v1/tokens", &request).ok()["expires"], parent["expires"], "{request}");
+    }
+    let short = own.post("/api/v1/tokens", &json!({ "expires_in": 600 })).ok();
+    assert!(short["expires"].as_u64() < parent["expires"].as_u64());
+
+    let account = json!({ "name": "eve", "role": "admin", "password": "password" });
+    own.post("/api/v1/operators", &account).is(403, "scope");
+    for change in [json!({ "role": "admin" }), json!({ "password": "another one" })] {
+        own.patch("/api/v1/operators/bob", &change).is(403, "scope");
+    }
+    own.patch("/api/v1/operators/bob", &json!({ "role": "viewer" })).ok();
+
+    let apply = format!("MAST_TOKEN={} mast apply -f git", own.token());
+    assert_contains(&sh(&broker, &format!("mast export git; {apply}")), &["No changes."]);
+    let digest = "7".repeat(64);
+    let additions = format!(
+        "[token.late]\nrole = 'admin'\ndigest = '{digest}'\n[operator.eve]\nrole = 'admin'\nhash = {{ file = 'secrets/broker/operator.bob.hash' }}\n"
+    );
+    broker.write("additions", &additions);
+    let refusal = sh_fails(&broker, &format!("cat additions >> git/broker.toml; {apply}"));
+    assert_contains(&refusal, &["it must expire by", "cannot create an account"]);
+
+    let [parent_id, short_id] = [&parent, &short].map(|token| token["id"].as_str().expect("an ID"));
+    assert_contains(&sh(&broker, &format!("mast token revoke {parent_id}")), &["4 tokens", short_id]);
+    api.with(short["token"].as_str().expect("a token")).get("/api/v1/scope").ok();
+}

@@ -102,6 +102,7 @@ mod tests {
             created: 0,
             bootstrap: false,
             created_by: None,
+            created_with: None,
         };
         state.tokens.insert(vec!["a".into()], Stored { value, revision: 1 });
         assert!(find(&state, &token, 999).is_some());

@@ -164,12 +164,17 @@ impl Declarable for OperatorObject {
         let hash =
             mistakes.check("hash", hash_of(wanted, password, hash, former.map(|former| &*former.hash)).await);
         let role = mistakes.check("", role.ok_or_else(|| Mistakes::at("", "role is required")));
-        mistakes.or(OperatorObject {
+        let account = OperatorObject {
             id: operator_id(wanted.resource),
             hash: hash.unwrap_or_default(),
             role: role.unwrap_or(Role::Viewer),
             created: former.map_or(wanted.caller.admin.now(), |former| former.created),
-        })
+        };
+        // Any other role only checks for drift.
+        if wanted.caller.role == Role::Admin {
+            mistakes.check("", operators::check_grant(wanted.caller, former, &account));
+        }
+        mistakes.or(account)
     }
 
     fn id(&self) -> (Option<String>, String) {
@@ -288,9 +293,28 @@ impl Declarable for TokenObject {
             bootstrap: false,
             // The files own it, and not whoever applies them.
             created_by: former.and_then(|former| former.created_by.clone()),
+            created_with: match former {
+                Some(former) => former.created_with.clone(),
+                None => routes::own_token(wanted.caller).map(|own| own.id),
+            },
         };
         if collides(admin, &token) {
             mistakes.add("", TOKEN_IN_USE);
+        }
+        let grants_access = former.is_none_or(|former| {
+            token.digest != former.digest
+                || token.role() > former.role()
+                || token.expires.map(rfc3339) != former.expires.map(rfc3339)
+        });
+        if grants_access
+            && wanted.caller.role == Role::Admin
+            && let Some(limit) = routes::own_expiry(wanted.caller)
+            && token.expires.is_none_or(|at| at > limit)
+        {
+            mistakes.add(
+                "expires",
+                format!("it must expire by {}, as the token that applies it does", rfc3339(limit)),
+            );
         }
         let is_weaker = |former: &Self| {
             token.digest != former.digest

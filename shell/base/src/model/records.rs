@@ -178,6 +178,9 @@ pub struct TokenObject {
     /// The person whose removal revokes the token: `operator:ID` or `oidc:NAME`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub created_by: Option<String>,
+    /// The ID of the token that has created this one. It may no longer exist.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub created_with: Option<String>,
 }
 
 impl Object for TokenObject {
@@ -370,6 +373,7 @@ mod tests {
             created: 0,
             bootstrap: false,
             created_by: None,
+            created_with: None,
         };
         assert!(
             !user.shown().to_string().contains("secret") && !token.shown().to_string().contains("secret")

@@ -469,7 +469,10 @@ pub fn token(args: TokenArgs) -> Result<(), Failure> {
             if tenant.is_some() {
                 job()?.find(&of_tenant("/api/v1/tokens", tenant), "id", &id)?;
             }
-            job()?.remove(&format!("/api/v1/tokens/{}", escape(&id)), format!("revoked the token {id}"))
+            let job = job()?;
+            // First, because the token may be the caller's own.
+            let tokens: Vec<Value> = job.all("/api/v1/tokens", u64::MAX)?;
+            job.remove(&format!("/api/v1/tokens/{}", escape(&id)), report::revoked_token(&id, &tokens))
         }
     }
 }

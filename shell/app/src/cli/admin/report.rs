@@ -12,6 +12,20 @@ pub(super) fn counted(count: impl Display, noun: &str) -> String {
     if count == "1" { format!("1 {noun}") } else { format!("{count} {noun}s") }
 }
 
+/// Reports the revocation of a token, and names those of `tokens` that it has created.
+pub(super) fn revoked_token(id: &str, tokens: &[Value]) -> String {
+    let created = tokens.iter().filter(|token| token["created_with"] == id);
+    let ids = Vec::from_iter(created.filter_map(|token| token["id"].as_str()));
+    if ids.is_empty() {
+        return format!("revoked the token {id}");
+    }
+    format!(
+        "revoked the token {id}, but not the {} that it has created: {}",
+        counted(ids.len(), "token"),
+        ids.join(", ")
+    )
+}
+
 /// Whether a request would only repeat the values of `current`. A secret never does, because responses hide it.
 fn repeats(method: &str, request: &Value, current: &Value) -> bool {
     request.as_object().is_some_and(|fields| {
