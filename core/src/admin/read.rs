@@ -120,6 +120,7 @@ fn session_info(clients: &mut Clients, id: SessionId) -> Option<SessionInfo> {
     let mut info = SessionInfo {
         client: Box::<str>::from(session.client_id()),
         user: session.principal().map(Box::from),
+        source: session.claims().source,
         connection: None,
         away_since: session.away().map(|away| clients.system_time(away.since)),
         persistent: session.is_persistent(),

@@ -232,6 +232,8 @@ pub struct SessionInfo {
     pub client: Box<str>,
     /// The user that owns it; `None` if anonymous.
     pub user: Option<Box<str>>,
+    /// The address of its last connection, if known.
+    pub source: Option<core::net::IpAddr>,
     /// Its connection, if it has one.
     pub connection: Option<ConnectionInfo>,
     /// When it went offline.

@@ -203,3 +203,51 @@ fn a_device_that_a_restart_has_forgotten_loses_its_user_or_the_command_asks_for_
         assert_eq!(login(&broker, "acme:ann", "old"), 0x8A);
     }
 }
+
+/// Ending the sessions would publish any will that they still have.
+#[test]
+fn a_banned_client_loses_its_delayed_will() {
+    for broker in node_and_cluster("") {
+        sh(&broker, &format!("{SETUP}; echo pw | mast user create -t acme bob"));
+        let open = |connect: Connect, name: &str| {
+            connect
+                .will_with(&format!("door/{name}"), "open", 1, true, &[Property::WillDelay(300)])
+                .open(&broker)
+        };
+        open(Connect::v5("of-bob").persistent().login("acme:bob", "pw"), "of-bob").reset();
+        for name in ["lost-1", "kept"] {
+            open(device(name, "old"), name).reset();
+        }
+        let mut clean = open(Connect::v5("clean").login("acme:ann", "old"), "clean");
+        let mut observer = device("observer", "old").open(&broker);
+        observer.subscribe("door/#", 1);
+        sh(
+            &broker,
+            "mast ban add -t acme --user bob; mast ban add --client-id 'lost-*'; mast ban add -t acme --client-id clean",
+        );
+        clean.expect_closed();
+        broker.until("the drops are counted", || broker.dropped("not_authorized") >= 3.0);
+        for name in ["of-bob", "lost-1", "kept"] {
+            let command = format!("mast session delete -t acme {name}");
+            broker.until("the session is deleted", || try_sh(&broker, &command).0);
+        }
+        assert_eq!(observer.message().topic, "door/kept");
+        observer.assert_quiet();
+    }
+}
+
+#[test]
+fn a_configured_ban_of_an_address_drops_the_delayed_will_of_an_offline_client() {
+    let mut broker = Broker::with("");
+    Connect::v5("gone")
+        .persistent()
+        .will_with("door", "open", 1, true, &[Property::WillDelay(300)])
+        .open(&broker)
+        .reset();
+    broker.restart();
+    broker.configure("[[ban]]\naddress = '127.0.0.0/8'");
+    assert!(broker.reload());
+    broker.until("the drop is counted", || broker.dropped("not_authorized") >= 1.0);
+    broker.until("the session is deleted", || try_sh(&broker, "mast session delete -t default gone").0);
+    assert!(Api::bootstrap(&broker).get("/api/v1/tenants/default/retained").items("topic").is_empty());
+}

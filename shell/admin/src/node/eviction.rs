@@ -2,7 +2,7 @@
 
 use super::shard_rpc::TimedOut;
 use crate::Admin;
-use crate::objects::bans::REVOCATION_PREFIX;
+use crate::objects::bans::{REVOCATION_PREFIX, SUSPENSION_PREFIX};
 use mast_core::admin_request::lockout::{Lockout, LockoutAction};
 use mast_core::admin_request::{AdminRequest, AdminResponse, SessionFilter};
 use mast_core::codec::Reason;
@@ -30,7 +30,10 @@ pub async fn evict(admin: &Arc<Admin>, bans: &Bans, of: Option<&str>) -> Result<
         let Some(tenant) = admin.control.tenant(&name) else { continue };
         for shard in 0..admin.shard_rpc().shards() {
             for ask in evictions_on(admin, bans, (&name, tenant), ShardIx(shard)).await? {
-                if matches!(admin.shard_rpc().request(ShardIx(shard), ask).await?.0, AdminResponse::Done) {
+                let disconnects =
+                    !matches!(ask, AdminRequest::Lockout(Lockout { action: LockoutAction::DiscardWill, .. }));
+                let (response, _) = admin.shard_rpc().request(ShardIx(shard), ask).await?;
+                if disconnects && matches!(response, AdminResponse::Done) {
                     disconnected += 1;
                 }
             }
@@ -71,6 +74,11 @@ async fn evictions_on(
             };
             let Some(ban) = bans.find(&suspect, now) else { continue };
             let client = session.client;
+            // First, because the end of a clean session would publish a delayed will.
+            if session.will && !ban.id.starts_with(SUSPENSION_PREFIX) {
+                let action = LockoutAction::DiscardWill;
+                found.push(AdminRequest::Lockout(Lockout { tenant, client: client.clone(), action }));
+            }
             found.push(if ban.id.starts_with(REVOCATION_PREFIX) {
                 AdminRequest::Lockout(Lockout { tenant, client, action: LockoutAction::Revoke })
             } else {

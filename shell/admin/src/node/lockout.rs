@@ -1,16 +1,19 @@
-//! Keeps the sessions of revoked devices, and of deleted or disabled users, from acting for them later. Each node changes the
+//! Keeps the sessions of banned clients, and of deleted or disabled users, from acting for them later. Each node changes the
 //! sessions that it holds.
 
 use super::shard_rpc::TimedOut;
 use crate::Admin;
-use crate::objects::bans::REVOCATION_PREFIX;
+use crate::objects::bans::{REVOCATION_PREFIX, SUSPENSION_PREFIX};
 use mast_base::model::records::UserObject;
 use mast_config::bans::{Ban, Banned};
 use mast_core::admin_request::lockout::{Lockout, LockoutAction, Publishers};
-use mast_core::admin_request::{AdminRequest, AdminResponse, SessionFilter};
+use mast_core::admin_request::{AdminRequest, AdminResponse, SessionFilter, SessionInfo};
 use mast_core::identity::{DELAY_QUEUE_PREFIX, is_delay_queue, publisher_of};
 use mast_core::ids::ShardIx;
+use mast_core::time::Wall;
+use mast_net::auth::{BanCandidate, BanSource, Bans};
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::time::Duration;
 
 const SESSIONS_PER_REQUEST: u32 = 1000;
@@ -25,15 +28,42 @@ struct Targets {
     users: BTreeSet<String>,
     /// A subset of `users`.
     deleted_users: BTreeSet<String>,
+    /// The clients that these apply to lose their delayed wills.
+    bans: Option<Arc<Bans>>,
 }
 
-/// Discards the delayed wills and publishes of the clients that the revocations among `bans` apply to.
+impl Targets {
+    fn is_banned(&self, tenant: &str, session: &SessionInfo, now: Wall) -> bool {
+        let candidate = BanCandidate {
+            tenant: Some(tenant),
+            client_id: &session.client,
+            user: session.user.as_deref(),
+            address: session.source.map(|address| address.to_canonical()),
+        };
+        // Such a session's will is a delayed publish.
+        let is_holder = publisher_of(&session.client) != &*session.client;
+        !is_holder && self.bans.as_ref().is_some_and(|bans| bans.find(&candidate, now).is_some())
+    }
+}
+
+/// Discards the delayed wills of the clients that `bans` apply to, and the delayed publishes of the revoked ones. A suspension
+/// discards nothing.
 ///
 /// # Errors
 /// A shard or the store did not respond in time.
 pub async fn follow_bans(admin: &Admin, bans: &[Ban]) -> Result<(), TimedOut> {
+    let bans = Vec::from_iter(bans.iter().filter(|ban| !ban.id.starts_with(SUSPENSION_PREFIX)).cloned());
+    let index = Arc::new(Bans::default());
+    index.replace(BanSource::Administration, bans.clone());
+    let mut names = BTreeSet::from_iter(bans.iter().filter_map(|ban| ban.tenant.clone()));
+    if bans.iter().any(|ban| ban.tenant.is_none()) {
+        names.extend(admin.control.tenant_names());
+    }
     let mut tenants = BTreeMap::<String, Targets>::new();
-    for ban in bans {
+    for name in names {
+        tenants.insert(name, Targets { bans: Some(Arc::clone(&index)), ..Targets::default() });
+    }
+    for ban in &bans {
         if ban.id.starts_with(REVOCATION_PREFIX)
             && let Some(tenant) = &ban.tenant
         {
@@ -98,7 +128,9 @@ async fn requests_for(
 ) -> Result<Vec<(ShardIx, Lockout)>, TimedOut> {
     let mut requests = Vec::new();
     let Some(tenant) = admin.control.tenant(name) else { return Ok(requests) };
-    let filters = if targets.clients.is_empty() && targets.users.len() == 1 {
+    let now = Wall(admin.now());
+    let has_publishers = !targets.clients.is_empty() || !targets.users.is_empty();
+    let filters = if targets.bans.is_none() && targets.users.len() == 1 {
         let user = targets.users.first().map(|user| Box::from(user.as_str()));
         let queues = SessionFilter { client_prefix: DELAY_QUEUE_PREFIX.into(), ..SessionFilter::default() };
         vec![SessionFilter { user, ..SessionFilter::default() }, queues]
@@ -131,12 +163,12 @@ async fn requests_for(
                     let action = LockoutAction::NoteDeletedUser;
                     requests.push((shard, Lockout { tenant, client: session.client.clone(), action }));
                 }
-                if is_delay_queue(&session.client) {
+                if has_publishers && is_delay_queue(&session.client) {
                     let publishers =
                         Publishers { clients: targets.clients.clone(), users: targets.users.clone() };
                     let action = LockoutAction::DiscardDelayed(Box::new(publishers));
                     requests.push((shard, Lockout { tenant, client: session.client, action }));
-                } else if is_target && session.will {
+                } else if session.will && (is_target || targets.is_banned(name, &session, now)) {
                     let action = LockoutAction::DiscardWill;
                     requests.push((shard, Lockout { tenant, client: session.client, action }));
                 }

@@ -46,10 +46,27 @@ impl Resource for BanObject {
         if cause == Cause::Reload {
             count += evict(admin, &admin.control.auth.bans, None).await.map_err(|_| Problem::slow())?;
         }
+        if matches!(cause, Cause::Ready | Cause::Reload) {
+            follow_configured_bans(admin).await;
+        }
         if count > 0 {
             mast_base::info!(count, "banned clients were disconnected");
         }
         Ok(())
+    }
+}
+
+/// A failure must not stop the node or the reload, because the bans already apply.
+async fn follow_configured_bans(admin: &Admin) {
+    let all = admin.control.auth.bans.list_of(None, Wall(admin.now()));
+    let mut bans = Vec::new();
+    for (source, ban) in all {
+        if source == BanSource::Configuration {
+            bans.push(Arc::unwrap_or_clone(ban));
+        }
+    }
+    if crate::node::lockout::follow_bans(admin, &bans).await.is_err() {
+        mast_base::warn!("failed to drop the delayed wills of banned clients; reload to try again");
     }
 }
 
