@@ -48,9 +48,6 @@ pub(crate) fn drop_will(cx: &mut Context, id: SessionId) -> bool {
 }
 
 fn note_deleted_user(cx: &mut Context, tenant: TenantId, client: &str) -> AdminResponse {
-    if cx.policies.of(tenant).service.is_none() {
-        return AdminResponse::Done;
-    }
     let Some(id) = cx.tenants.client(tenant, client) else { return AdminResponse::Missing };
     let Some(session) = cx.clients.session(id) else { return AdminResponse::Missing };
     if session.is_busy() {

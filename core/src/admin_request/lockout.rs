@@ -21,7 +21,8 @@ pub struct Lockout {
 pub enum LockoutAction {
     /// Drops the will if it has a delay, and counts it.
     DiscardWill,
-    /// Marks the session, so that a later user with the same name does not inherit the decisions of an authorization service.
+    /// Marks the session, so that a later user with the same name does not inherit the decisions of an authorization service,
+    /// and a device that enrolls with that name does not inherit the session.
     NoteDeletedUser,
     /// Refuses the CONNECT of this [`Applicant`](crate::conn::applicant::Applicant) as banned.
     RefuseConnect(ConnId),

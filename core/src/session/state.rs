@@ -480,6 +480,14 @@ impl Session {
         self.claims = core::mem::take(&mut self.claims).with_deleted_user(true);
     }
 
+    /// Whether it is the session of this enrolled device, and not of an earlier holder of its name or client ID.
+    pub fn is_of_device(&self, principal: Option<&str>, claims: &Claims) -> bool {
+        // An earlier release marked a device's session only if the device had logged in with its code.
+        let is_of_other_user =
+            claims.is_enrollment() && !self.claims.is_enrollment() && self.claims.enrolled().is_none();
+        self.principal() == principal && !self.claims.has_deleted_user() && !is_of_other_user
+    }
+
     /// Whether `principal` owns the session (MQTT 5, 5.4.2). An imported session may have no owner yet.
     pub fn may_be_claimed_for(&self, principal: Option<&str>) -> bool {
         self.claims.is_unowned() || self.principal() == principal

@@ -162,6 +162,10 @@ impl Shard {
                     OwnerStatus::Displaced => may_resume = false,
                 }
             }
+            // An enrollment code grants a name, but nothing that its earlier holder has left.
+            if identity.claims.enrolled().is_some() && !session.is_of_device(user, &identity.claims) {
+                may_resume = false;
+            }
             // A connector that leaves the configuration file can uncover a tenant's connector of the same name.
             if identity.claims.is_tenant_connector() && session.claims().is_file_connector() {
                 may_resume = false;

@@ -386,3 +386,38 @@ fn a_backup_keeps_codes_use_counts_and_assignments() {
     assert_eq!(["SN1", "SN3"].map(|serial| kit.enroll(&broker, serial, SECRET)), [0, WRONG]);
     assert_eq!(factory.enroll(&broker, "SN2", SECRET), 0);
 }
+
+#[test]
+fn a_device_that_enrolls_inherits_no_queue() {
+    for mut broker in node_and_cluster("") {
+        broker.write("rules.json", r#"{"rules": [{"effect": "allow", "topics": ["commands"]}]}"#);
+        sh(&broker, "mast tenant create acme; mast rule set -t acme rules.json");
+        sh(&broker, "for name in SN1 other; do echo pw | mast user create -t acme $name; done");
+        let kit = Code::create(&broker, "-t acme kit --uses 4");
+        let persistent = |serial: &str| Connect::v5(serial).persistent();
+        for connect in [
+            persistent("SN1").login("acme:SN1", "pw"),
+            persistent("SN2").login("acme:other", "pw"),
+            kit.login(persistent("SN3"), OTHER),
+        ] {
+            let mut former = connect.open(&broker);
+            assert_eq!(former.subscribe("commands", 1), 1);
+            former.disconnect();
+        }
+        let command = json!({ "topic": "commands", "payload": "unlock", "qos": 1 });
+        Api::bootstrap(&broker).post("/api/v1/tenants/acme/publish", &command).ok();
+        sh(&broker, "mast user delete -t acme SN1 other SN3");
+        broker.restart();
+
+        for serial in ["SN1", "SN2", "SN3"] {
+            let mut device = kit.login(persistent(serial), SECRET).open(&broker);
+            assert!(!device.connack().session_present(), "{serial}");
+            device.assert_quiet();
+            device.disconnect();
+            let own = persistent(serial).login(&format!("acme:{serial}"), SECRET);
+            for connect in [own, kit.login(persistent(serial), SECRET)] {
+                assert!(connect.open(&broker).connack().session_present(), "{serial}");
+            }
+        }
+    }
+}
