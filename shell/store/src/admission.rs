@@ -17,6 +17,7 @@ use mast_base::shares::{DEAD_LETTER_WEIGHT, Entitlement, RecentRefusals, Storage
 use mast_core::SessionGrowth;
 use mast_core::connector::DeadLetter;
 use mast_core::ids::TenantId;
+use mast_core::shard::moves_delayed_publishes;
 use mast_core::store::key::Key;
 use mast_core::store::port::{Append, Write};
 use mast_core::tenant::registry::Registry;
@@ -37,6 +38,7 @@ const SESSION_RESERVE_SEGMENTS: u64 = 2;
 pub(super) struct NewData<'a> {
     tenant: TenantId,
     name: &'a str,
+    writes: &'a [Write],
     has_message: bool,
     /// Each of its messages is a dead letter, without which a connector cannot drain its backlog.
     is_dead_letter: bool,
@@ -78,7 +80,7 @@ impl<'a> NewData<'a> {
         let name = registry.name(tenant)?;
         let has_message = publisher.is_some();
         is_dead_letter &= has_message;
-        Some(NewData { tenant, name, has_message, is_dead_letter, sessions, checkpointed })
+        Some(NewData { tenant, name, writes, has_message, is_dead_letter, sessions, checkpointed })
     }
 
     /// Whether it has a will that exceeds the tenant's `log_bytes`. If so, this counts as a hit of that limit.
@@ -109,6 +111,24 @@ impl<'a> NewData<'a> {
         let has_room = space.unmeasured() + growth.bytes <= space.session_reserve.load(Ordering::Relaxed);
         is_restored || has_room && growth.is_assured(stored.sessions, logged + stored.total(), small)
     }
+
+    /// Whether it only moves delayed publishes, and its `size` bytes fit. The journal must be able to reach its next segment,
+    /// because only a sealed one is freed.
+    fn fits_as_move(&self, shared: &Shared, size: u64) -> bool {
+        let space = &shared.space;
+        if !self.has_message || !moves_delayed_publishes(self.writes) {
+            return false;
+        }
+        if !has_several_tenants(shared) {
+            return space.has_room_for_moves.load(Ordering::Relaxed);
+        }
+        let logged: u64 =
+            shared.index().tenants.iter().map(|tenant| tenant.bytes + tenant.count * DISK_OVERHEAD).sum();
+        let needed = logged + space.unmeasured() + space.reserved.load(Ordering::Relaxed) + size;
+        // The reserved segment stays free, and so does half of the one for the other tenants.
+        let segment = shared.options.segment_bytes;
+        !shared.low_space.load(Ordering::Relaxed) && needed + segment + segment / 2 <= space.capacity()
+    }
 }
 
 fn logged_by(index: &Index, tenant: TenantId) -> u64 {
@@ -132,6 +152,8 @@ pub(super) struct Space {
     reserved: AtomicU64,
     /// The bytes that sessions can take even if the store is full.
     session_reserve: AtomicU64,
+    /// The store has not exceeded its limits by a segment yet, and the disk has room for the next one.
+    has_room_for_moves: AtomicBool,
     /// The disk limits the store, rather than its maximum size.
     is_disk_bound: AtomicBool,
     /// Data was refused for which a checkpoint may find room.
@@ -151,6 +173,7 @@ impl Space {
             capacity: AtomicU64::new(u64::MAX),
             reserved: AtomicU64::new(0),
             session_reserve: AtomicU64::new(u64::MAX),
+            has_room_for_moves: AtomicBool::new(false),
             is_disk_bound: AtomicBool::new(false),
             wants_checkpoint: AtomicBool::new(false),
             entitlements: ArcSwap::default(),
@@ -209,6 +232,10 @@ impl Space {
         // Half a segment stays free for checkpoints and the next start.
         let session_reserve = overfull.saturating_sub(used).min(free.saturating_sub(segment / 2));
         self.session_reserve.store(session_reserve, Ordering::Relaxed);
+        let disk_has_room = free.saturating_add(segment) >= shared.options.min_free_bytes
+            && free.saturating_add(u64::from(has_spare) * segment) >= segment + segment / 2;
+        let is_within_size = taken <= shared.options.max_bytes / segment;
+        self.has_room_for_moves.store(disk_has_room && is_within_size, Ordering::Relaxed);
         self.full_at_segment.store(active.saturating_add(left), Ordering::Relaxed);
         self.measured.store(written.charged, Ordering::Relaxed);
         left <= taken
@@ -255,7 +282,10 @@ impl RecentWrites {
         let space = &shared.space;
         if new.hits_limit(shared) {
             space.refusals.note(new.name, "its wills have reached its log_bytes; raise that limit");
-        } else if self.take_room(shared, journal, new, size) || new.fits_reserve(shared) {
+        } else if self.take_room(shared, journal, new, size)
+            || new.fits_reserve(shared)
+            || new.fits_as_move(shared, size)
+        {
             space.checkpoint.charge(new.name, new.checkpointed);
             return true;
         } else if has_several_tenants(shared) || !shared.low_space.load(Ordering::Relaxed) {

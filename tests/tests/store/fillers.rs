@@ -167,6 +167,40 @@ fn wills_and_retained_messages_count_against_the_maximum_size_of_a_node() {
     fill_and_delete(&mut broker, &[Way::Wills, Way::Retained], 16 << 20);
 }
 
+/// Has the tenants fill their shares with delayed publishes, all of which must arrive.
+fn fill_with_delayed_and_receive(broker: &Broker, tenants: &[&str], steps: usize, bytes: usize) {
+    let api = Api::bootstrap(broker);
+    let mut writers = Vec::new();
+    for tenant in tenants {
+        create_tenant(&api, tenant);
+        let mut reader = of_tenant(tenant, "reader").persistent().open(broker);
+        assert_eq!(reader.subscribe("t", 1), 1);
+        reader.disconnect();
+        writers.push((of_tenant(tenant, "writer").open(broker), 0_usize));
+    }
+    for _ in 0..steps {
+        for (writer, accepted) in &mut writers {
+            *accepted += usize::from(writer.publish("$delayed/5/t", vec![b'x'; bytes], 1) == 0);
+        }
+    }
+    assert!(writers.iter().all(|(_, accepted)| *accepted > 0));
+    let mut readers =
+        Vec::from_iter(tenants.iter().map(|tenant| of_tenant(tenant, "reader").persistent().open(broker)));
+    for step in 0..steps {
+        for (reader, (_, accepted)) in readers.iter_mut().zip(&writers) {
+            if step < *accepted {
+                assert_eq!(reader.message().text().len(), bytes);
+            }
+        }
+    }
+}
+
+#[test]
+fn delayed_publishes_that_fill_the_shares_of_a_node_are_published() {
+    let broker = Broker::with(&format!("{COMMON}{NODE}max_bytes = '8MiB'\n"));
+    fill_with_delayed_and_receive(&broker, &["first", "second"], 70, STEP_BYTES);
+}
+
 #[test]
 fn large_wills_are_bounded_by_log_bytes_and_their_clients_can_return() {
     for broker in node_and_cluster("[tenant.default.limits]\nlog_bytes = '1MiB'") {

@@ -137,6 +137,7 @@ fn admit(
         topic: publish.topic,
         rank: queue.next_rank(Wall(now.after_secs(delay_secs.into()).0 + MARGIN_MS)),
         stored_at: now,
+        is_copy: false,
         delay_secs,
         qos: publish.qos,
         retain: publish.retain,

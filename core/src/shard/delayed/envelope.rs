@@ -21,6 +21,7 @@ use alloc::vec::Vec;
 const CANCELLED: u8 = 0xFD;
 const RETAIN: u8 = 4;
 const HAS_EXPIRY: u8 = 8;
+const IS_COPY: u8 = 16;
 
 /// What a delayed publish needs besides its origin and payload.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -29,6 +30,8 @@ pub(super) struct Envelope<'a> {
     pub rank: Rank,
     /// When it was last appended, in steady time.
     pub stored_at: Wall,
+    /// It replaces an earlier message of its queue.
+    pub is_copy: bool,
     pub delay_secs: u32,
     pub qos: QoS,
     pub retain: bool,
@@ -98,7 +101,8 @@ impl<'a> Envelope<'a> {
         out.u32(self.delay_secs);
         let retain = if self.retain { RETAIN } else { 0 };
         let has_expiry = if self.expiry_secs.is_some() { HAS_EXPIRY } else { 0 };
-        out.u8(self.qos as u8 | retain | has_expiry);
+        let is_copy = if self.is_copy { IS_COPY } else { 0 };
+        out.u8(self.qos as u8 | retain | has_expiry | is_copy);
         out.u32(self.expiry_secs.unwrap_or(0));
         out.bytes(self.publisher);
         out.0.extend_from_slice(self.props);
@@ -109,7 +113,8 @@ impl<'a> Envelope<'a> {
     pub fn append_again(self, message: &Message, now: Wall) -> Append {
         let queue = MountedMessage::of(message).tenant_topic();
         let origin = origin::split(message.stored_props()).0;
-        Envelope { stored_at: now, ..self }.append(queue, message.publisher, origin, message.payload())
+        let copy = Envelope { stored_at: now, is_copy: true, ..self };
+        copy.append(queue, message.publisher, origin, message.payload())
     }
 
     /// `None` for a cancellation or a blank.
@@ -128,6 +133,7 @@ impl<'a> Envelope<'a> {
             topic,
             rank,
             stored_at,
+            is_copy: flags & IS_COPY != 0,
             delay_secs,
             qos,
             retain,
@@ -173,6 +179,7 @@ mod tests {
             topic: "lamp/a",
             rank: RANK,
             stored_at: Wall(4),
+            is_copy: false,
             delay_secs: 5,
             qos: QoS::ExactlyOnce,
             retain: true,
@@ -186,6 +193,8 @@ mod tests {
         assert_eq!((Envelope::of(&message), message.payload()), (Some(envelope), &b"on"[..]));
         assert_eq!(Publisher::decode(envelope.publisher).as_ref(), Some(&publisher));
         assert_eq!(cancelled_by(&message).count(), 0);
+        let copy = envelope.append_again(&message, Wall(4)).message;
+        assert_eq!(Envelope::of(&copy), Some(Envelope { is_copy: true, ..envelope }));
         for (filter, expected) in [("lamp/#", true), ("door/#", false)] {
             let erasures = [Erasure::new(None, Some(filter), Boundary::Number(1))];
             assert_eq!(is_covered(&erasures, message.topic(), message.stored_props()), expected);

@@ -130,6 +130,7 @@ fn begin_move(shard: &mut Shard, queue: &mut Queue, id: SessionId, due: Wall) ->
         topic: &will.topic,
         rank: queue.next_rank(due),
         stored_at: now,
+        is_copy: false,
         delay_secs: session.expiry_secs(),
         qos: will.qos,
         retain: will.retain,

@@ -21,15 +21,18 @@ pub(super) use accept::{accept, appended, may_proceed};
 pub(super) use review::{discard_erased, discard_of};
 pub(super) use schedule::{commit_done, read_done, timer_due};
 
+use self::envelope::Envelope;
 use self::holders::Holders;
 use self::queue::Queue;
 use self::schedule::Step;
 use crate::delivery::pages;
-use crate::identity::is_delay_queue;
+use crate::identity::{DELAYED_CLIENT_PREFIX, is_delay_queue};
 use crate::ids::{ConnId, SessionId, ShardIx, TenantId};
 use crate::peer::PeerMsg;
 use crate::pending::ops::Op;
 use crate::shard::Shard;
+use crate::store::key::Space;
+use crate::store::port::Write;
 use crate::store::position::Position;
 use crate::tenant::limits::Row;
 use crate::time::Mono;
@@ -171,6 +174,19 @@ pub(super) fn resume(shard: &mut Shard, id: SessionId) {
         }
         schedule::wake_soon(shard, tenant, own);
     });
+}
+
+/// Whether the messages of a commit replace delayed publishes that are stored already. Their space is freed only after such a
+/// commit, so a store must admit it beyond the tenant's share.
+#[must_use]
+pub fn moves_delayed_publishes(writes: &[Write]) -> bool {
+    writes.iter().any(|write| match write {
+        Write::Append(append) => Envelope::of(&append.message).is_some_and(|envelope| envelope.is_copy),
+        Write::Put { key, .. } => key.split().is_some_and(|(space, _, client_id)| {
+            space == Space::Session && client_id.starts_with(DELAYED_CLIENT_PREFIX.as_bytes())
+        }),
+        Write::Delete { .. } | Write::Check { .. } => false,
+    })
 }
 
 /// The position up to which the log may discard a queue's messages.
