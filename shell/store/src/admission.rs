@@ -13,7 +13,7 @@ use super::index::{DISK_OVERHEAD, Index};
 use super::journal::Journal;
 use super::shared::Shared;
 use arc_swap::ArcSwap;
-use mast_base::shares::{DEAD_LETTER_WEIGHT, Entitlement, RecentRefusals, StorageRoom, storage_share};
+use mast_base::shares::{DRAINING_WEIGHT, Entitlement, RecentRefusals, StorageRoom, storage_share};
 use mast_core::SessionGrowth;
 use mast_core::connector::DeadLetter;
 use mast_core::ids::TenantId;
@@ -326,7 +326,7 @@ impl RecentWrites {
         let usage = (logged + stored.retained + sessions).max(recent[0] + recent[1]) + size;
         let mut entitlement = space.entitlements.load().get(&new.tenant).copied().unwrap_or_default();
         if new.is_dead_letter {
-            entitlement.weight = entitlement.weight.saturating_mul(DEAD_LETTER_WEIGHT);
+            entitlement.weight = entitlement.weight.saturating_mul(DRAINING_WEIGHT);
         }
         let fits = |room: StorageRoom| room.admits(usage, entitlement, segment / SMALL_TENANT);
         let admitted = if is_full {

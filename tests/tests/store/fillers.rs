@@ -1,11 +1,12 @@
 //! Whatever a tenant stores, it cannot take the whole store, and its deletion makes room.
 
-use crate::support::node_and_cluster;
+use crate::support::{edge, node_and_cluster};
 use mast_tests::broker::fresh_ip;
 use mast_tests::chaos::disk::Disk;
 use mast_tests::client::qos;
 use mast_tests::cluster::{core_config, member};
 use mast_tests::http::{Response, Server};
+use mast_tests::nats::Servers;
 use mast_tests::{Api, Broker, Client, Connect, Property, SubOptions};
 use serde_json::json;
 
@@ -199,6 +200,25 @@ fn fill_with_delayed_and_receive(broker: &Broker, tenants: &[&str], steps: usize
 fn delayed_publishes_that_fill_the_shares_of_a_node_are_published() {
     let broker = Broker::with(&format!("{COMMON}{NODE}max_bytes = '8MiB'\n"));
     fill_with_delayed_and_receive(&broker, &["first", "second"], 70, STEP_BYTES);
+}
+
+#[test]
+fn delayed_publishes_that_fill_a_share_of_a_cluster_are_published() {
+    const BYTES: usize = 500_000;
+    let servers = Servers::start(1);
+    let broker = edge(&servers, "a", 2, &format!("max_bytes = '64MiB'\n{COMMON}"));
+    let api = Api::bootstrap(&broker);
+    create_tenant(&api, "idle");
+    api.run(&["limit", "set", "reserved_storage", "32MiB", "-t", "idle"]);
+    create_tenant(&api, "planner");
+    let mut reader = of_tenant("planner", "reader").persistent().open(&broker);
+    assert_eq!(reader.subscribe("t", 1), 1);
+    reader.disconnect();
+    let mut writer = of_tenant("planner", "writer").open(&broker);
+    let accepted = (0..70).take_while(|_| writer.publish("$delayed/15/t", vec![b'x'; BYTES], 1) == 0).count();
+    assert!((3..70).contains(&accepted), "{accepted}");
+    let mut reader = of_tenant("planner", "reader").persistent().open(&broker);
+    assert!(reader.messages(3).iter().all(|message| message.text().len() == BYTES));
 }
 
 #[test]

@@ -13,7 +13,7 @@ mod turns;
 pub use pool::{Charge, Pool};
 pub use refusals::RecentRefusals;
 pub(crate) use resumptions::Resumptions;
-pub use storage::{DEAD_LETTER_WEIGHT, STORED_PER_FREE, StorageRoom, storage_share};
+pub use storage::{DRAINING_WEIGHT, STORED_PER_FREE, StorageRoom, storage_share};
 pub use turns::{Turn, Turns};
 
 use arc_swap::ArcSwap;

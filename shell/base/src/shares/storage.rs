@@ -6,7 +6,7 @@ use super::Entitlement;
 pub const STORED_PER_FREE: u64 = 9;
 
 /// Multiplies a tenant's weight for a dead letter, which lets a connector drain the backlog that fills the tenant's share.
-pub const DEAD_LETTER_WEIGHT: u32 = 2;
+pub const DRAINING_WEIGHT: u32 = 2;
 
 /// The bytes that a tenant may store while tenants compete for `contested` free bytes.
 pub fn storage_share(contested: u64, weight: u32) -> u64 {

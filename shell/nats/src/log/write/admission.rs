@@ -15,12 +15,13 @@ use crate::log::Log;
 use crate::log::format::names::tenant_name;
 use crate::log::format::pack;
 use mast_base::shares::{
-    DEAD_LETTER_WEIGHT, Entitlement, RecentRefusals, STORED_PER_FREE, StorageRoom, storage_share,
+    DRAINING_WEIGHT, Entitlement, RecentRefusals, STORED_PER_FREE, StorageRoom, storage_share,
 };
 use mast_base::sync::lock;
 use mast_core::SessionGrowth;
 use mast_core::connector::DeadLetter;
 use mast_core::ids::TenantId;
+use mast_core::shard::moves_delayed_publishes;
 use mast_core::store::key::{Key, Space};
 use mast_core::store::port::{Append, Expect, Refusal, Write};
 use mast_obs::log::RateLimited;
@@ -274,8 +275,8 @@ impl Log {
         unused.fold(0, u64::saturating_add)
     }
 
-    /// Decides whether a tenant's message may be stored, and if so charges it to the tenant.
-    pub(in crate::log) fn admit(&self, token: &Arc<str>, append: &Append) -> Admission {
+    /// Decides whether a tenant's message may be stored, and if so charges it to the tenant. `writes` is its commit.
+    pub(in crate::log) fn admit(&self, token: &Arc<str>, append: &Append, writes: &[Write]) -> Admission {
         let message = &append.message;
         // A retained message is stored again in the bucket.
         let cost = (message.size() + MESSAGE_OVERHEAD) as u64 * (1 + u64::from(append.retain));
@@ -293,8 +294,8 @@ impl Log {
             self.quotas.session_usage.request_count(token, NEGLIGIBLE_BYTES);
             let usage = self.usage_of(token, charges.held_by_tenant.get(token).copied().unwrap_or(0), room);
             let mut entitlement = charges.entitlements.get(tenant_name(token)).copied().unwrap_or_default();
-            if DeadLetter::is_queue_topic(message.topic()) {
-                entitlement.weight = entitlement.weight.saturating_mul(DEAD_LETTER_WEIGHT);
+            if DeadLetter::is_queue_topic(message.topic()) || moves_delayed_publishes(writes) {
+                entitlement.weight = entitlement.weight.saturating_mul(DRAINING_WEIGHT);
             }
             if !room.admits(usage, cost, entitlement) {
                 let trim_helps = (room.logged > room.min_trim || room.partition_left == 0)

@@ -306,7 +306,7 @@ impl Log {
             };
         };
         if commit.charge.is_none() {
-            match self.token(message.tenant).map(|token| self.admit(&token, append)) {
+            match self.token(message.tenant).map(|token| self.admit(&token, append, &commit.writes)) {
                 Ok(Admission::Granted(charge)) => commit.charge = Some(charge),
                 Ok(Admission::Wait) if commit.waits < MAX_TRIM_WAITS => {
                     commit.waits += 1;
