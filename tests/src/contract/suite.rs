@@ -89,7 +89,7 @@ macro_rules! contract_suite {
     (@single_node $store:expr) => {
         $crate::contract_suite!(@not_partitioned $store,
             commits::a_commit_with_several_messages_stores_all_or_none:
-                "it refuses a commit with several messages, which could belong to different partitions"
+                "it refuses a commit with the messages of several tenants"
             log::a_spilled_message_is_read_regardless_of_the_sessions_filters:
                 "it finds messages by topic, so a session reads only those that match its filters"
             commits::commits_without_messages_are_not_announced:

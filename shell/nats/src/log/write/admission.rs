@@ -9,6 +9,7 @@
 //! Other edges' writes are known only after a delay, so the free space can still run out. Very small tenants, those within
 //! their reservation, and deletions of retained messages may then use a part of the reserve.
 
+use super::commit::appends;
 use super::session_usage::NEGLIGIBLE_BYTES;
 use crate::lane::MESSAGE_OVERHEAD;
 use crate::log::Log;
@@ -275,21 +276,26 @@ impl Log {
         unused.fold(0, u64::saturating_add)
     }
 
-    /// Decides whether a tenant's message may be stored, and if so charges it to the tenant. `writes` is its commit.
+    /// Decides whether a tenant's messages may be stored, and if so charges them to it. `append` is the first one in `writes`.
     pub(in crate::log) fn admit(&self, token: &Arc<str>, append: &Append, writes: &[Write]) -> Admission {
         let message = &append.message;
         // A retained message is stored again in the bucket.
-        let cost = (message.size() + MESSAGE_OVERHEAD) as u64 * (1 + u64::from(append.retain));
+        let cost_of = |append: &Append| {
+            (append.message.size() + MESSAGE_OVERHEAD) as u64 * (1 + u64::from(append.retain))
+        };
+        let cost: u64 = appends(writes).map(cost_of).sum();
         let mut charges = lock(&self.quotas.admissions.charges);
         let unmeasured = charges.admitted - charges.measured;
         let room = charges.room.after(unmeasured);
-        let is_deletion = (append.retain || !append.log)
-            && append.spill.is_none()
-            && message.payload().is_empty()
-            && message.props().len() <= MAX_DELETION_PROPS;
+        let is_deletion = |append: &Append| {
+            (append.retain || !append.log)
+                && append.spill.is_none()
+                && append.message.payload().is_empty()
+                && append.message.props().len() <= MAX_DELETION_PROPS
+        };
         // A tenant's own usage matters only near the limit.
         if !(room.admits(room.total_usage(), cost, Entitlement::default())
-            || is_deletion && room.admits_deletion(append))
+            || appends(writes).all(|append| is_deletion(append) && room.admits_deletion(append)))
         {
             self.quotas.session_usage.request_count(token, NEGLIGIBLE_BYTES);
             let usage = self.usage_of(token, charges.held_by_tenant.get(token).copied().unwrap_or(0), room);

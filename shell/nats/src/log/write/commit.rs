@@ -2,7 +2,7 @@
 //!
 //! A commit with only keys goes to a lane, and one with only a message goes to its partition's writer. JetStream cannot
 //! write to two streams atomically, so a commit with both stores the message with the keys, as an outbox entry, and the
-//! writer forwards it from there.
+//! writer forwards it from there. Several messages in one commit each get an entry.
 
 use super::admission::Charge;
 use super::transit::Slot;
@@ -24,6 +24,8 @@ use tokio::sync::oneshot;
 /// The recipient of a message's commit result.
 pub(in crate::log) enum Reply {
     Shard(CommitOrigin),
+    /// A shard whose commit has several messages. Each has the result of the keys, and the last to finish delivers it.
+    Joint(Arc<CommitOrigin>),
     /// A task that needs no result, such as one that forwards another commit's outbox entry.
     Helper(oneshot::Sender<()>),
 }
@@ -45,25 +47,27 @@ impl Admitted {
     }
 }
 
-/// The messages of a commit, with their indexes.
-fn appends(writes: &[Write]) -> impl Iterator<Item = (usize, &Append)> {
-    writes.iter().enumerate().filter_map(|(at, write)| match write {
-        Write::Append(append) => Some((at, append)),
+/// The messages of a commit.
+pub(super) fn appends(writes: &[Write]) -> impl Iterator<Item = &Append> {
+    writes.iter().filter_map(|write| match write {
+        Write::Append(append) => Some(append),
         _ => None,
     })
 }
 
 impl Log {
-    /// Checks that a commit's message, if it has one, can be stored.
+    /// Checks that a commit's messages can be stored.
     pub(in crate::log) fn check_message(&self, writes: &[Write]) -> Result<(), Refusal> {
-        let mut appends = appends(writes);
-        let Some((_, append)) = appends.next() else { return Ok(()) };
-        // Refuse a second message, and a deleted tenant's message.
-        if appends.next().is_some() || lock(&self.state.deletions).contains(append.message.tenant) {
+        let Some(first) = appends(writes).next() else { return Ok(()) };
+        let tenant = first.message.tenant;
+        // Refuse the messages of several tenants, and those of a deleted one.
+        if appends(writes).any(|append| append.message.tenant != tenant)
+            || lock(&self.state.deletions).contains(tenant)
+        {
             return Err(Refusal::Unavailable);
         }
-        let token = self.token(append.message.tenant).map_err(|_| Refusal::Unavailable)?;
-        if self.fits(&token, append) { Ok(()) } else { Err(Refusal::TooLarge) }
+        let token = self.token(tenant).map_err(|_| Refusal::Unavailable)?;
+        if appends(writes).all(|append| self.fits(&token, append)) { Ok(()) } else { Err(Refusal::TooLarge) }
     }
 
     /// Queues a commit that the [intake](super::intake) has released. If it has both keys and a message, the message goes
@@ -74,7 +78,7 @@ impl Log {
         mut writes: Vec<Write>,
         admitted: Admitted,
     ) -> Result<(), Refusal> {
-        let Some((at, append)) = appends(&writes).next().map(|(at, append)| (at, append.clone())) else {
+        let Some(append) = appends(&writes).next().cloned() else {
             // Deleting a tenant's record also gives its name a new token, in the same commit.
             let deleted = writes.iter().find_map(|write| match write {
                 Write::Delete { key, .. } => tenant_of(key),
@@ -89,6 +93,9 @@ impl Log {
         };
         let token = self.token(append.message.tenant).map_err(|_| Refusal::Unavailable)?;
         self.state.reserve(asker.bytes)?;
+        if appends(&writes).nth(1).is_some() {
+            return self.accept_several(&token, Request { asker, writes }, admitted);
+        }
         // Without key writes, nothing is committed until the message is in the log.
         let only_checks = writes.len() > 1
             && writes.iter().all(|write| matches!(write, Write::Append(_) | Write::Check { .. }));
@@ -105,12 +112,36 @@ impl Log {
             _admitted: admitted,
         };
         if writes.len() > 1 {
-            item.entry = Some(
-                self.stage(&item, at, dependent, Request { asker, writes })
-                    .inspect_err(|_| self.state.release(asker.bytes))?,
-            );
+            item.entry = self
+                .stage(&item.token, dependent, Request { asker, writes })
+                .inspect_err(|_| self.state.release(asker.bytes))?
+                .pop();
         }
         self.commits.writers.push(item);
+        Ok(())
+    }
+
+    /// Commits several messages at once as outbox entries. Each partition gets its messages in their order.
+    fn accept_several(&self, token: &Arc<str>, request: Request, admitted: Admitted) -> Result<(), Refusal> {
+        let asker = request.asker;
+        let messages = Vec::from_iter(appends(&request.writes).cloned());
+        let entries = self.stage(token, false, request).inspect_err(|_| self.state.release(asker.bytes))?;
+        // Only the items may hold the reply once a writer can finish them.
+        let replies = Vec::from_iter(std::iter::repeat_n(Arc::new(asker), entries.len()));
+        let mut admitted = Some(admitted);
+        let count = entries.len();
+        for (index, ((append, entry), reply)) in messages.into_iter().zip(entries).zip(replies).enumerate() {
+            let _unstored = Some(self.commits.outbox.track(&append.message));
+            self.commits.writers.push(Item {
+                token: Arc::clone(token),
+                append,
+                reply: Reply::Joint(reply),
+                entry: Some(entry),
+                condition: None,
+                _unstored,
+                _admitted: admitted.take_if(|_| index + 1 == count).unwrap_or_default(),
+            });
+        }
         Ok(())
     }
 
@@ -136,12 +167,17 @@ impl Log {
     pub(in crate::log) fn complete(&self, completions: impl IntoIterator<Item = Completion>) {
         let mut events: BTreeMap<ShardIx, Vec<Event>> = BTreeMap::new();
         for (reply, result) in completions {
-            match reply {
-                Reply::Shard(CommitOrigin { shard, op, bytes, .. }) => {
-                    self.state.release(bytes);
-                    events.entry(shard).or_default().push(Event::CommitDone { op, result });
+            let origin = match reply {
+                Reply::Shard(origin) => Some(origin),
+                Reply::Joint(origin) => Arc::into_inner(origin),
+                Reply::Helper(sender) => {
+                    sender.send(()).unwrap_or_default();
+                    None
                 }
-                Reply::Helper(sender) => sender.send(()).unwrap_or_default(),
+            };
+            if let Some(CommitOrigin { shard, op, bytes, .. }) = origin {
+                self.state.release(bytes);
+                events.entry(shard).or_default().push(Event::CommitDone { op, result });
             }
         }
         events.into_iter().for_each(|(shard, events)| self.state.deliver(shard, events));

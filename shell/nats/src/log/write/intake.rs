@@ -226,7 +226,7 @@ impl Log {
             || intake.sequential_tenant.load(Ordering::Relaxed) == u64::from(tenant.0) + 1
     }
 
-    /// Accepts a commit with at most one message.
+    /// Accepts a commit. Its messages must have the same tenant and publisher.
     pub(crate) fn commit(&self, origin: CommitOrigin, writes: Vec<Write>) -> Result<(), Refusal> {
         let held = &mut *lock(&self.commits.intake.held);
         if *self.state.closed.borrow() {

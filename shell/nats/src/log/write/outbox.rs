@@ -110,53 +110,56 @@ impl Outbox {
 }
 
 impl Log {
-    /// Commits the keys of `request`, with an outbox entry in place of the message at index `at`.
+    /// Commits the keys of `request`, with an outbox entry in place of each message. `token` is that of their tenant.
     pub(in crate::log) fn stage(
         &self,
-        item: &Item,
-        at: usize,
+        token: &str,
         dependent: bool,
         mut request: Request,
-    ) -> Result<Entry, Refusal> {
+    ) -> Result<Vec<Entry>, Refusal> {
         let session = request.writes.iter().find_map(|write| match write {
             Write::Put { key, .. } | Write::Delete { key, .. } | Write::Check { key, .. } => {
                 key.split().filter(|(space, ..)| *space == Space::Session)
             }
             Write::Append(_) => None,
         });
-        let client = session.map(|(_, _, client)| client).unwrap_or_default();
-        let id = format!(
-            "{}-{}{}",
-            self.state.life,
-            self.writes.state.connection().unique_id(),
-            if dependent { DEPENDENT } else { "" }
-        );
-        let key = Key::new(
-            Space::Outbox,
-            crate::log::format::names::tenant_name(&item.token),
-            &[client, id.as_bytes()],
-        );
-        let partition =
-            self.commits.writers.generation().partition_of(&item.token, item.append.message.topic());
-        let subject = self.names().state.key(&key).ok_or(Refusal::TooLarge)?;
-        let verified = Some(EpochId { partition, seq: self.feeds.epoch(partition).seq });
-        let entry = Entry { subject, stored: Arc::default(), verified };
-        let mut message = Vec::new();
-        pack::push(&mut message, None, &item.append);
-        // The key is unique. Without a condition of its own, the entry can carry the check of the session's record.
+        let client = session.map(|(_, _, client)| client.to_vec()).unwrap_or_default();
+        // An entry's key is unique. Without a condition of its own, the entry can carry the check of the session's record.
         let checks_record = request
             .writes
             .iter()
             .any(|write| matches!(write, Write::Check { expect: Expect::Revision(_), .. }));
-        request.writes[at] = Write::Put {
-            key,
-            value: [item.token.as_bytes(), b" ", &message].concat().into(),
-            expect: if checks_record { Expect::Any } else { Expect::Absent },
-        };
+        let stored = KeysResult::default();
+        let mut entries = Vec::new();
+        for write in &mut request.writes {
+            let Write::Append(append) = &*write else { continue };
+            let id = format!(
+                "{}-{}{}",
+                self.state.life,
+                self.writes.state.connection().unique_id(),
+                if dependent { DEPENDENT } else { "" }
+            );
+            let key = Key::new(
+                Space::Outbox,
+                crate::log::format::names::tenant_name(token),
+                &[client.as_slice(), id.as_bytes()],
+            );
+            let partition = self.commits.writers.generation().partition_of(token, append.message.topic());
+            let subject = self.names().state.key(&key).ok_or(Refusal::TooLarge)?;
+            let verified = Some(EpochId { partition, seq: self.feeds.epoch(partition).seq });
+            entries.push(Entry { subject, stored: Arc::clone(&stored), verified });
+            let mut message = Vec::new();
+            pack::push(&mut message, None, append);
+            *write = Write::Put {
+                key,
+                value: [token.as_bytes(), b" ", &message].concat().into(),
+                expect: if checks_record { Expect::Any } else { Expect::Absent },
+            };
+        }
         let commit = (request.asker.shard, request.asker.op);
-        lock(&self.commits.outbox.staged).insert(commit, Arc::clone(&entry.stored));
+        lock(&self.commits.outbox.staged).insert(commit, stored);
         self.state.push(request).inspect_err(|_| drop(lock(&self.commits.outbox.staged).remove(&commit)))?;
-        Ok(entry)
+        Ok(entries)
     }
 
     /// Takes the result of a commit with an outbox entry. Returns false for other commits.
