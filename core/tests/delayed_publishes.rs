@@ -75,6 +75,73 @@ fn waiting_messages_share_one_session_which_uses_no_limit_and_ends_with_them() {
     }
 }
 
+/// A node on which `count` messages are due at once in two seconds, their subscriber, and their payloads.
+fn due_together(cluster: Option<ClusterConfig>, count: u32) -> (Node, Client, Vec<String>) {
+    let mut node = Node::in_cluster(1, Settings { store_deadline_ms: 1000, ..settings() }, cluster);
+    let (app, lamp) = clients(&mut node);
+    let texts = Vec::from_iter((0..count).map(|number| number.to_string()));
+    for text in &texts {
+        assert_eq!(publish(&mut node, app, 2, text).0, 0);
+    }
+    (node, lamp, texts)
+}
+
+#[test]
+fn messages_that_are_due_together_share_a_bounded_commit() {
+    for (cluster, count, commits) in [(None, 300, 2), (Some(CLUSTER), 100, 1), (Some(CLUSTER), 300, 3)] {
+        let (mut node, lamp, texts) = due_together(cluster, count);
+        let before = node.appends;
+        node.advance_ms(2500);
+        assert_eq!(node.appends - before, commits, "{count} messages in {cluster:?}");
+        assert_eq!(node.messages(lamp), texts);
+    }
+}
+
+#[test]
+fn a_message_that_is_too_large_does_not_take_its_batch_with_it() {
+    for cluster in [None, Some(CLUSTER)] {
+        let (mut node, lamp, mut texts) = due_together(cluster, 10);
+        node.oversized.insert(texts.remove(4).into());
+        node.advance_ms(2500);
+        assert_eq!(node.messages(lamp), texts);
+    }
+}
+
+#[test]
+fn a_cluster_publishes_a_batch_once_after_a_conflict_or_a_timeout() {
+    let faults: [fn(&mut Node); 2] = [
+        |node| node.message_refusal = Some(Refusal::Conflict { part: 0, current: None }),
+        |node| node.loses_next_result = true,
+    ];
+    for fault in faults {
+        let (mut node, lamp, texts) = due_together(Some(CLUSTER), 200);
+        fault(&mut node);
+        node.advance_ms(2500);
+        let mut received = node.messages(lamp);
+        assert!(received.len() < texts.len());
+        node.message_refusal = None;
+        node.advance_ms(30_000);
+        received.extend(node.messages(lamp));
+        assert_eq!(received, texts);
+    }
+}
+
+#[test]
+fn a_crash_after_a_batch_publishes_only_the_rest() {
+    for cluster in [None, Some(CLUSTER)] {
+        let (mut node, lamp, texts) = due_together(cluster, 300);
+        node.loses_next_result = true;
+        node.advance_ms(2500);
+        let mut received = node.messages(lamp);
+        assert!((1..texts.len()).contains(&received.len()));
+        node.crash();
+        let (_, lamp) = clients(&mut node);
+        node.advance_ms(30_000);
+        received.extend(node.messages(lamp));
+        assert_eq!(received, texts, "{cluster:?}");
+    }
+}
+
 #[test]
 fn a_full_store_refuses_new_messages_and_a_due_one_waits_for_room() {
     let mut node = Node::new(1, settings());

@@ -107,6 +107,10 @@ pub struct Node {
     pub refused_space: Option<Space>,
     /// The store refuses commits with a message, for this reason.
     pub message_refusal: Option<mast_core::store::port::Refusal>,
+    /// The payloads of messages whose commits the store refuses as too large.
+    pub oversized: BTreeSet<Vec<u8>>,
+    /// The store applies the next commit with a message, but its result is lost.
+    pub loses_next_result: bool,
     /// If `Some`, reads are queued here until [`Node::resume_reads`].
     pub delayed_reads: Option<Vec<(u16, OpId, Read)>>,
     /// Another node deletes the keys that contain this text between the next commit and its result.
@@ -206,6 +210,8 @@ impl Node {
             cluster,
             refused_space: None,
             message_refusal: None,
+            oversized: BTreeSet::new(),
+            loses_next_result: false,
             delayed_reads: None,
             deleted_after_commit: None,
             store_unresponsive: false,
@@ -512,7 +518,11 @@ impl Node {
             Effect::Peer { to, msg } => self.post(to.0, MailboxMessage::Peer(ShardIx(shard), msg)),
             Effect::Commit { .. } | Effect::Read { .. } if self.store_unresponsive => {}
             Effect::Commit { op, writes, .. } => {
+                let appends = self.appends;
                 let result = self.commit(writes);
+                if self.appends > appends && std::mem::take(&mut self.loses_next_result) {
+                    return;
+                }
                 if let Some(part) = self.deleted_after_commit.take() {
                     self.delete_elsewhere(part);
                 }

@@ -42,6 +42,12 @@ impl Node {
         if let Some(refusal) = self.message_refusal.clone().filter(|_| appends) {
             return CommitResult::Refused(refusal);
         }
+        if writes
+            .iter()
+            .any(|w| matches!(w, Write::Append(a) if self.oversized.contains(a.message.payload())))
+        {
+            return CommitResult::Refused(Refusal::TooLarge);
+        }
         self.appends += usize::from(appends);
         let (mut entries, mut records) = (Vec::new(), Vec::new());
         for write in writes {

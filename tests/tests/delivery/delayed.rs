@@ -119,6 +119,23 @@ fn waiting_messages_keep_their_order_when_their_edge_restarts() {
 }
 
 #[test]
+fn messages_that_are_due_together_arrive_once_and_in_order_from_each_partition() {
+    let servers = Servers::start(1);
+    let broker = edge(&servers, "a", 8, &format!("partitions = 4\n{PREFIXES}"));
+    let mut lamp = Connect::v5("lamp").persistent().open(&broker);
+    lamp.subscribe("lamp/#", 1);
+    let mut app = broker.client("app");
+    publish_many(&mut app, 200, |number, id| {
+        publish(&format!("$delayed/2/lamp/{}", number / 25), id, &number.to_string())
+    });
+    let mut received = lamp.messages(200);
+    received.sort_by(|a, b| a.topic.cmp(&b.topic));
+    let received = Vec::from_iter(received.iter().map(|message| message.text().to_owned()));
+    assert_eq!(received, Vec::from_iter((0..200).map(|number| number.to_string())));
+    lamp.assert_quiet();
+}
+
+#[test]
 fn a_message_can_be_delayed_over_http() {
     const PUBLISH: &str = "/api/v1/tenants/default/publish";
     for broker in node_and_cluster(PREFIXES) {

@@ -1,7 +1,7 @@
 //! A queue's session, and the writes of its record. Each is conditional on the previous one, so no message is published twice.
 
 use super::queue::{Queue, Rank};
-use super::release::{self, Due, Loss};
+use super::release::{self, Loss};
 use super::schedule::{Progress, Step};
 use super::sweep;
 use crate::codec::SubOptions;
@@ -23,7 +23,6 @@ use crate::sys::Drop;
 use crate::tenant::mount::Mount;
 use crate::time::Wall;
 use alloc::boxed::Box;
-use alloc::collections::VecDeque;
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -139,14 +138,8 @@ fn position_write(shard: &mut Shard, id: SessionId) -> Option<Write> {
     Some(Write::Put { key, value: filter_record(shard, start).encode(uid), expect: Expect::Any })
 }
 
-/// Commits a change. `rest` are the due messages that follow it.
-pub(super) fn begin(
-    shard: &mut Shard,
-    tenant: TenantId,
-    queue: &mut Queue,
-    change: Change,
-    rest: VecDeque<Due>,
-) -> Progress {
+/// Commits a change.
+pub(super) fn begin(shard: &mut Shard, tenant: TenantId, queue: &mut Queue, change: Change) -> Progress {
     let id = queue.session;
     queue.is_new = false;
     let Some(session) = shard.cx.clients.session(id).filter(|s| change.is_repeated || !s.is_busy()) else {
@@ -162,7 +155,7 @@ pub(super) fn begin(
     set_released(shard, id, queue.released);
     let durability = shard.cx.durability();
     shard.cx.commit(Op::DelayedCommit { tenant }, writes, durability);
-    Progress::Awaits(Step::Record { change, rest })
+    Progress::Awaits(Step::Record(change))
 }
 
 /// Keeps a change that has to be repeated. A release that has certainly failed is prepared anew.
@@ -177,7 +170,7 @@ pub(super) fn stored(
     shard: &mut Shard,
     tenant: TenantId,
     queue: &mut Queue,
-    (mut change, rest): (Change, VecDeque<Due>),
+    mut change: Change,
     result: CommitResult,
 ) -> Progress {
     let result = match result {
@@ -194,10 +187,15 @@ pub(super) fn stored(
         return failed(queue, change);
     }
     shard.offline_record_stored(queue.session, &result);
+    // The refusal may not apply to each message.
+    if change.appends.len() > 1 && matches!(result, CommitResult::Refused(Refusal::Full | Refusal::TooLarge))
+    {
+        return release::begin_first(shard, tenant, queue, change.upto).into();
+    }
     if result == CommitResult::Refused(Refusal::TooLarge) && !change.appends.is_empty() {
         let refused = change.appends.drain(..).map(|append| Loss::of(Drop::StoreRefused, append.message));
         change.losses.extend(refused);
-        return begin(shard, tenant, queue, change, rest);
+        return begin(shard, tenant, queue, change);
     }
     if !is_done {
         return failed(queue, change);
@@ -210,5 +208,5 @@ pub(super) fn stored(
     if change.upto != Rank::default() {
         sweep::request(shard, queue);
     }
-    release::publish(shard, tenant, queue, rest)
+    Progress::Done
 }

@@ -19,20 +19,18 @@ use crate::sys::Drop;
 use crate::sys::drops::{Lost, Party, Role};
 use crate::tenant::mount::{Content, Mount, MountedMessage};
 use crate::time::Wall;
-use alloc::collections::{BTreeMap, VecDeque};
+use alloc::collections::BTreeMap;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 
 const BATCH_MESSAGES: usize = 256;
-/// A cluster takes one message per commit, and publishers wait for the whole batch.
-const CLUSTER_BATCH_MESSAGES: usize = 32;
+/// A cluster stores each message with the keys first, where other tenants' commits wait behind the batch.
+const CLUSTER_BATCH_MESSAGES: usize = 128;
 /// The smallest store accepts a commit of this size. A larger message has its own.
 const BATCH_BYTES: u64 = 64 << 10;
 
 /// A message that is due, in its stored form, or why the log no longer has it.
-#[derive(Debug)]
-pub(super) struct Due {
-    rank: Rank,
+struct Due {
     stored: Option<Arc<Message>>,
     is_damaged: bool,
 }
@@ -45,10 +43,7 @@ pub(super) struct Loss {
     verdict: Option<Verdict>,
 }
 
-crate::field::fields! {
-    Due { rank, stored, is_damaged }
-    Loss { reason, message, verdict }
-}
+crate::field::fields! { Loss { reason, message, verdict } }
 
 impl Loss {
     pub const fn of(reason: Drop, message: Arc<Message>) -> Loss {
@@ -85,6 +80,16 @@ pub(super) fn begin(shard: &mut Shard, tenant: TenantId, queue: &Queue, until: W
         }
         entries.push(*entry);
     }
+    read(shard, tenant, queue, entries)
+}
+
+/// Reads only the first message of a refused batch that ends at `upto`.
+pub(super) fn begin_first(shard: &mut Shard, tenant: TenantId, queue: &Queue, upto: Rank) -> Option<Step> {
+    let first = queue.index.iter().next().filter(|entry| entry.rank() <= upto)?;
+    read(shard, tenant, queue, alloc::vec![*first])
+}
+
+fn read(shard: &mut Shard, tenant: TenantId, queue: &Queue, entries: Vec<Entry>) -> Option<Step> {
     let mut seqs = Vec::from_iter(entries.iter().map(|entry| entry.seq));
     seqs.sort_unstable();
     let topic = record::stored_topic(shard, queue)?;
@@ -93,6 +98,7 @@ pub(super) fn begin(shard: &mut Shard, tenant: TenantId, queue: &Queue, until: W
     Some(Step::Bodies(entries))
 }
 
+/// Publishes the messages in one commit.
 pub(super) fn bodies_read(
     shard: &mut Shard,
     tenant: TenantId,
@@ -104,35 +110,16 @@ pub(super) fn bodies_read(
     let cursor = cursor_of(shard, queue);
     let queued = page.entries.into_iter().filter(|read| !cursor.covers(read.seq.partition(), read.seq));
     let mut found = BTreeMap::from_iter(queued.map(|read| (read.seq, read.message)));
-    let due = entries.iter().map(|entry| Due {
-        rank: entry.rank(),
-        stored: found.remove(&entry.seq),
-        is_damaged: page.lost.contains(&entry.seq),
-    });
-    publish(shard, tenant, queue, due.collect())
-}
-
-/// Commits as many of the messages as one commit can take.
-pub(super) fn publish(
-    shard: &mut Shard,
-    tenant: TenantId,
-    queue: &mut Queue,
-    mut rest: VecDeque<Due>,
-) -> Progress {
-    if rest.is_empty() || !shard.cx.serves(tenant) {
-        return Progress::Done;
-    }
     let mut change = Change::default();
-    while (change.appends.is_empty() || !shard.cx.is_clustered())
-        && let Some(due) = rest.pop_front()
-    {
-        change.upto = due.rank;
+    for entry in entries {
+        let due = Due { stored: found.remove(&entry.seq), is_damaged: page.lost.contains(&entry.seq) };
+        change.upto = entry.rank();
         match append_of(shard, queue.session, &due) {
             Ok(append) => change.appends.push(append),
             Err(loss) => change.losses.push(loss),
         }
     }
-    record::begin(shard, tenant, queue, change, rest)
+    record::begin(shard, tenant, queue, change)
 }
 
 fn append_of(shard: &mut Shard, queue: SessionId, due: &Due) -> Result<Append, Loss> {

@@ -5,8 +5,7 @@
 
 use super::queue::{Entry, Queue};
 use super::record::{self, Change};
-use super::release::{self, Due};
-use super::{TenantDelays, holders, max_bytes, review, scan, sweep, with_tenant};
+use super::{TenantDelays, holders, max_bytes, release, review, scan, sweep, with_tenant};
 use crate::admin_request::AdminResponse;
 use crate::ids::TenantId;
 use crate::pending::timer::Timer;
@@ -15,7 +14,6 @@ use crate::store::port::CommitResult;
 use crate::store::position::Position;
 use crate::store::read::ReadResult;
 use crate::time::{Mono, Now, Wall};
-use alloc::collections::VecDeque;
 use alloc::vec::Vec;
 
 const RETRY_MS: u64 = 1000;
@@ -33,10 +31,7 @@ pub(super) enum Step {
     Cancellation(usize),
     /// The messages that are due.
     Bodies(Vec<Entry>),
-    Record {
-        change: Change,
-        rest: VecDeque<Due>,
-    },
+    Record(Change),
     /// The page after the cursor.
     Sweep,
     /// The copies with which the cursor can move to `upto`.
@@ -49,7 +44,7 @@ pub(super) enum Step {
 
 crate::field::variants! {
     Step {
-        0 Barrier, 1 Scan(head), 2 Review(after), 3 Cancellation(count), 4 Bodies(entries), 5 Record { change, rest }, 6 Sweep,
+        0 Barrier, 1 Scan(head), 2 Review(after), 3 Cancellation(count), 4 Bodies(entries), 5 Record(change), 6 Sweep,
         7 Copies { left, has_failed, upto }
     }
 }
@@ -238,7 +233,7 @@ fn begin(shard: &mut Shard, tenant: TenantId, queue: &mut Queue, work: Work) -> 
     match work {
         Work::Record => {
             let change = queue.change.take().unwrap_or_default();
-            record::begin(shard, tenant, queue, change, VecDeque::new())
+            record::begin(shard, tenant, queue, change)
         }
         Work::Scan => scan::begin(shard, tenant, queue).into(),
         Work::Review => review::next_page(shard, tenant, queue).into(),
@@ -288,9 +283,7 @@ pub(in crate::shard) fn read_done(shard: &mut Shard, tenant: TenantId, result: R
             Step::Bodies(entries) => release::bodies_read(shard, tenant, queue, &entries, page),
             Step::Sweep => sweep::page_read(shard, tenant, queue, &page),
             // These read no page.
-            Step::Barrier | Step::Cancellation(_) | Step::Record { .. } | Step::Copies { .. } => {
-                Progress::Failed
-            }
+            Step::Barrier | Step::Cancellation(_) | Step::Record(_) | Step::Copies { .. } => Progress::Failed,
         }
     });
 }
@@ -298,7 +291,7 @@ pub(in crate::shard) fn read_done(shard: &mut Shard, tenant: TenantId, result: R
 pub(in crate::shard) fn commit_done(shard: &mut Shard, tenant: TenantId, result: CommitResult) {
     let is_stored = matches!(result, CommitResult::Done { .. });
     continue_job(shard, tenant, |shard, queue, step| match step {
-        Step::Record { change, rest } => record::stored(shard, tenant, queue, (change, rest), result),
+        Step::Record(change) => record::stored(shard, tenant, queue, change, result),
         Step::Cancellation(count) => review::cancellation_stored(shard, queue, count, is_stored),
         Step::Copies { left: 1, has_failed, upto } => {
             sweep::copies_stored(shard, queue, has_failed || !is_stored, &upto)
