@@ -19,6 +19,8 @@ use mast_core::{
 
 /// How long a test waits for anything before it fails.
 const TEST_TIMEOUT: Duration = Duration::from_secs(60);
+/// Only a request with `admin.token` gets the metrics of tenants.
+const METRICS_TOKEN: &str = "metrics-token-for-tests";
 
 pub struct Broker {
     child: Child,
@@ -61,6 +63,7 @@ impl Broker {
         std::fs::write(&file, text).expect("write");
         let mut child = mast(dir)
             .args(["-c", "mast.toml", "--port", "0", "--log-level", "debug"])
+            .env("MAST__ADMIN__TOKEN", METRICS_TOKEN)
             .stdin(Stdio::null())
             .stdout(Stdio::null())
             .stderr(Stdio::piped())
@@ -130,7 +133,9 @@ impl Broker {
     /// failure.
     pub fn get(&self, path: &str) -> String {
         let Ok(mut socket) = TcpStream::connect(("127.0.0.1", self.admin)) else { return String::new() };
-        let request = format!("GET {path} HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n");
+        let request = format!(
+            "GET {path} HTTP/1.1\r\nHost: x\r\nAuthorization: Bearer {METRICS_TOKEN}\r\nConnection: close\r\n\r\n"
+        );
         let mut response = String::new();
         let done = socket.write_all(request.as_bytes()).and_then(|()| socket.read_to_string(&mut response));
         if done.is_ok() { response } else { String::new() }

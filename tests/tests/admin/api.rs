@@ -129,10 +129,10 @@ fn tenant_and_user_changes_apply_at_runtime_and_survive_a_kill() {
     assert_eq!(connack_reason(&broker, "cleo", "c1"), 0x85);
     api.patch(&format!("{users}/ann"), &json!({ "enabled": false })).ok();
     assert_eq!(connack_reason(&broker, "ann", "c2"), 0x86);
+    ann.expect_end(0x87);
     api.patch(&format!("{users}/ann"), &json!({ "enabled": true, "password": "new" })).ok();
     assert_eq!(connack_reason(&broker, "ann", "c2"), 0x86);
     Connect::v5("c2").login("ann", "new").open(&broker).ping();
-    ann.ping();
     api.delete(&format!("{users}/ann")).ok();
     broker.crash();
     assert!(

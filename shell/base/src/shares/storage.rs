@@ -5,7 +5,7 @@ use super::Entitlement;
 /// A tenant of weight 1 may store this many times the space that is still free, so it can fill nine tenths of a store.
 pub const STORED_PER_FREE: u64 = 9;
 
-/// Multiplies a tenant's weight for a dead letter, which lets a connector drain the backlog that fills the tenant's share.
+/// Multiplies a tenant's weight for a write that drains the backlog that fills its share, such as a dead letter.
 pub const DRAINING_WEIGHT: u32 = 2;
 
 /// The bytes that a tenant may store while tenants compete for `contested` free bytes.
