@@ -30,10 +30,10 @@ fn the_cli_creates_and_shows_tenants_users_and_rules() {
     let dropped = run(&["drops", "-t", "acme", "--topic", "b"], "");
     assert!(dropped.contains("not_authorized  publisher  c1      b      1    1"), "{dropped}");
     assert!(run(&["drops", "-t", "acme", "--totals"], "").contains("not_authorized: 1"));
-    run(&["user", "disable", "ann", "-t", "acme"], "");
     run(&["session", "disconnect", "c1", "-t", "acme"], "");
     ann.take_publishes();
     ann.expect_end(0x98);
+    run(&["user", "disable", "ann", "-t", "acme"], "");
     let json = run(&["user", "show", "ann", "-t", "acme", "--json"], "");
     assert!(json.contains("\"enabled\":false"), "{json}");
     assert!(run(&["audit"], "").contains("user/acme/ann"));
