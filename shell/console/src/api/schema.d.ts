@@ -3435,6 +3435,7 @@ export interface components {
             items: {
                 created: number;
                 created_by?: string | null;
+                created_with?: string | null;
                 description: string;
                 expires?: number | null;
                 id: string;
@@ -3949,6 +3950,7 @@ export interface components {
         TokenView: {
             created: number;
             created_by?: string | null;
+            created_with?: string | null;
             description: string;
             expires?: number | null;
             id: string;
