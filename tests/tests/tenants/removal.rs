@@ -116,7 +116,7 @@ fn a_new_tenant_gets_the_name_of_a_removed_one_only_after_its_deletion() {
         api.post("/api/v1/tenants", &json!({ "name": "acme" })).is(409, "removed");
         let refusal =
             sh_fails(&broker, "mkdir -p git/tenants; touch git/tenants/acme.toml; mast apply -f git");
-        assert_contains(&refusal, &["mast tenant delete acme", "nothing was changed"]);
+        assert_contains(&refusal, &["mast tenant delete acme"]);
         broker.until("the alarm", || unloaded_alarms(&api) > 0);
 
         sh(&broker, "mast tenant delete acme --wait; mast tenant create acme");

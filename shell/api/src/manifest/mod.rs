@@ -84,6 +84,11 @@ struct ExportQuery {
 #[utoipa::path(get, path = "/api/v1/export", tag = "apply", params(ExportQuery),
     responses((status = 200, body = Page<Resource>), (status = "4XX", body = Problem)))]
 async fn export(caller: Caller, Params(query): Params<ExportQuery>) -> Result<Response, Problem> {
+    if let Some(name) = query.tenant.as_deref().filter(|name| caller.sees(name))
+        && mast_admin::jobs::removed_tenants::is_removed(&caller.admin, name)
+    {
+        return Err(mast_admin::jobs::removed_tenants::problem(name));
+    }
     let tenant = caller.selected_tenant(query.tenant)?;
     let after: Option<Vec<String>> =
         query.after.map(|text| serde_json::from_str(&text).map_err(|_| bad_cursor())).transpose()?;
