@@ -5,6 +5,8 @@ use crate::support::{assert_contains, node_and_cluster};
 use mast_tests::{Api, Broker, Client};
 
 const LETTERS: &str = "/api/v1/tenants/acme/connectors/@$service:backend/dead-letters";
+/// Each node counts failures for itself, and the backend's connections alternate between the nodes.
+const CRASHES_PER_NODE: usize = 8;
 
 /// Returns the backend's last connection.
 fn crash_until_dead_letter(broker: &Broker, api: &Api, secret: &str) -> Client {
@@ -13,7 +15,7 @@ fn crash_until_dead_letter(broker: &Broker, api: &Api, secret: &str) -> Client {
     acme.publish("tele/1", "innocent", 1);
     let mut crashes = 0;
     let mut backend = replica(broker, secret);
-    while crashes < 8 {
+    while crashes < CRASHES_PER_NODE * broker.addresses().len() {
         let message = backend.expect_publish();
         if message.text() == "poison" {
             crashes += 1;
