@@ -12,6 +12,7 @@ use crate::pending::ops::AdminCommit;
 use crate::shard::Shard;
 use crate::store::key::{Key, Space};
 use crate::store::port::{Append, Expect, Write};
+use crate::store::portions::{key_deletions, topic_groups};
 use crate::store::position::EMBEDDED;
 use crate::tenant::mount::{Content, Mount, MountedMessage, TenantTopic};
 use alloc::boxed::Box;
@@ -19,8 +20,6 @@ use alloc::vec::Vec;
 
 /// Maximum number of sessions ended per step.
 const SESSIONS_PER_STEP: usize = 256;
-/// Maximum number of retained messages removed per step.
-const TOPICS_PER_STEP: usize = 1024;
 
 /// The append that removes a retained message [MQTT-3.3.1-6].
 pub(super) fn retained_delete(topic: TenantTopic<'_>) -> Append {
@@ -48,11 +47,15 @@ impl Shard {
             self.commits.tenant_deletions.push((self.commits.announced, token, tenant));
             return;
         }
-        let mut writes = self.end_sessions(tenant);
+        let keys = self.end_sessions(tenant);
+        let mut writes = Vec::new();
         if self.cx.is_clustered() {
-            writes.clear();
             self.cancel_takeovers(tenant);
         } else {
+            // The last portion joins this step's commit. A later step of the deletion removes what a failure leaves.
+            for portion in key_deletions(keys) {
+                self.commit_end(core::mem::replace(&mut writes, portion));
+            }
             writes.extend(self.end_retained(tenant));
         }
         let name = self.cx.tenants.state_mut(tenant).map(|t| t.name.clone()).unwrap_or_default();
@@ -61,7 +64,8 @@ impl Shard {
         self.commit_admin(token, AdminCommit::Tenant(tenant), writes);
     }
 
-    fn end_sessions(&mut self, tenant: TenantId) -> Vec<Write> {
+    /// Ends some of the tenant's sessions, and returns their stored keys.
+    fn end_sessions(&mut self, tenant: TenantId) -> Vec<Key> {
         let own = self.cx.clients.sessions.of_tenant(tenant);
         let ids = Vec::from_iter(own.map(|(id, _)| id).take(SESSIONS_PER_STEP));
         let mut writes = Vec::new();
@@ -85,8 +89,10 @@ impl Shard {
                 writes.extend(self.end_session_writes(id));
             }
         }
-        writes.retain(|write| !matches!(write, Write::Append(_)));
-        writes
+        Vec::from_iter(writes.into_iter().filter_map(|write| match write {
+            Write::Delete { key, .. } => Some(key),
+            Write::Append(_) | Write::Put { .. } | Write::Check { .. } => None,
+        }))
     }
 
     fn end_retained(&mut self, tenant: TenantId) -> Vec<Write> {
@@ -95,7 +101,7 @@ impl Shard {
         }
         let Some(state) = self.cx.tenants.state_mut(tenant) else { return Vec::new() };
         let topics: Vec<Box<str>> =
-            state.retained.iter().take(TOPICS_PER_STEP).map(|(t, _)| Box::from(t)).collect();
+            topic_groups(state.retained.iter().map(|(t, _)| Box::<str>::from(t))).next().unwrap_or_default();
         let mut writes = Vec::new();
         for topic in topics {
             if state.retained.get(&topic).is_some_and(|retained| retained.seq.0 == 0) {

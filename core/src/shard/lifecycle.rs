@@ -20,6 +20,7 @@ use crate::session::{Session, Sub, SubKey};
 use crate::shard::{Shard, unstored};
 use crate::store::key::{Key, Space};
 use crate::store::port::{CommitResult, Durability, Expect, Refusal, Write};
+use crate::store::portions::{PORTION_BYTES, key_deletions};
 use crate::store::position::Seq;
 use crate::sys::Drop;
 use crate::sys::discards::Cause;
@@ -29,9 +30,6 @@ use crate::topic;
 use alloc::boxed::Box;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
-
-/// The size of the keys that one commit of [`Shard::delete_in_portions`] deletes.
-const MAX_PORTION_KEY_BYTES: usize = 128 << 10;
 
 /// Whether a session counts as one of its tenant's. Those of the HTTP API, shared connectors and services do not.
 fn is_counted_session(client_id: &str) -> bool {
@@ -357,7 +355,7 @@ impl Shard {
             let id_keys = Vec::from_iter(session.inbound().iter().map(id_key));
             let bytes: usize = id_keys.iter().map(|key| key.as_bytes().len()).sum();
             // A cluster's store divides a large commit itself, and keeps its condition.
-            if bytes <= MAX_PORTION_KEY_BYTES || self.cx.is_clustered() {
+            if bytes <= PORTION_BYTES || self.cx.is_clustered() {
                 writes.extend(id_keys.into_iter().map(|key| Write::Delete { key, expect: Expect::Any }));
             } else {
                 self.delete_in_portions(id_keys);
@@ -369,16 +367,7 @@ impl Shard {
     /// Deletes the keys of ended sessions, in commits that the smallest store accepts. Keys that a failure leaves are
     /// deleted at the next start.
     pub(super) fn delete_in_portions(&mut self, keys: Vec<Key>) {
-        let mut keys = keys.into_iter().peekable();
-        while keys.peek().is_some() {
-            let mut writes = Vec::new();
-            let mut bytes = 0;
-            while bytes < MAX_PORTION_KEY_BYTES
-                && let Some(key) = keys.next()
-            {
-                bytes += key.as_bytes().len();
-                writes.push(Write::Delete { key, expect: Expect::Any });
-            }
+        for writes in key_deletions(keys) {
             self.cx.commit(Op::End { fallback: Default::default(), will: None }, writes, Durability::Stored);
         }
     }

@@ -9,6 +9,7 @@ pub mod needs;
 pub mod notice;
 pub mod partitioned;
 pub mod port;
+pub mod portions;
 pub mod position;
 pub mod read;
 pub(crate) mod reader;

@@ -168,6 +168,21 @@ fn wills_and_retained_messages_count_against_the_maximum_size_of_a_node() {
     fill_and_delete(&mut broker, &[Way::Wills, Way::Retained], 16 << 20);
 }
 
+#[test]
+fn a_tenant_is_deleted_although_its_retained_topics_exceed_a_commit() {
+    let broker = Broker::with(&format!("{COMMON}{NODE}"));
+    let api = Api::bootstrap(&broker);
+    create_tenant(&api, "wordy");
+    let mut writer = of_tenant("wordy", "writer").open(&broker);
+    let level = "x".repeat(3000);
+    for number in 0..200 {
+        assert_eq!(writer.retain(&format!("{number}/{level}"), vec![b'x'], 1), 0);
+    }
+    let path = "/api/v1/tenants/wordy";
+    assert_eq!(api.delete(path).status, 202);
+    broker.until("the deletion", || api.get(path).status == 404);
+}
+
 /// Has the tenants fill their shares with delayed publishes, all of which must arrive.
 fn fill_with_delayed_and_receive(broker: &Broker, tenants: &[&str], steps: usize, bytes: usize) {
     let api = Api::bootstrap(broker);

@@ -12,7 +12,8 @@ use mast_base::task;
 use mast_cluster::members::{DeletionStep, Question, Recipients, Reply, token_of};
 use mast_core::admin_request::AdminResponse;
 use mast_core::ids::{NodeId, TenantId};
-use mast_core::store::port::{CommitResult, Expect, Write};
+use mast_core::store::port::CommitResult;
+use mast_core::store::portions::key_deletions;
 use mast_core::store::position::Seq;
 use mast_jobs::tenant_deletion::{Action, Deletion, Milestone, Outcome, Store};
 use mast_nats::NatsClient;
@@ -27,8 +28,6 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 /// An edge that has not reached a milestone within this time responds with 202, and is asked again.
 const HOLD_TIMEOUT: Duration = Duration::from_millis(500);
 const HOLD_POLL_INTERVAL: Duration = Duration::from_millis(10);
-/// The most keys that one commit removes.
-const KEYS_PER_COMMIT: usize = 1000;
 /// The most admin records that one commit removes. A cluster's store accepts at most 1000 writes at once.
 const RECORDS_PER_COMMIT: usize = 400;
 
@@ -210,11 +209,11 @@ pub async fn reply(admin: &Arc<Admin>, name: &str, step: DeletionStep) -> Reply 
 /// Removes the keys that remain after the sessions have ended: watermarks, groups and leftovers of failed deletes.
 async fn remove_keys(admin: &Admin, name: &str) -> Result<Outcome, Problem> {
     let keys = admin.control.keys_of(name).await?;
-    for keys in keys.chunks(KEYS_PER_COMMIT) {
-        let writes = keys.iter().map(|key| Write::Delete { key: key.clone(), expect: Expect::Any });
-        admin.commit_raw(writes.collect()).await?;
+    let count = keys.len() as u64;
+    for writes in key_deletions(keys) {
+        admin.commit_raw(writes).await?;
     }
-    Ok(Outcome::Remaining(keys.len() as u64))
+    Ok(Outcome::Remaining(count))
 }
 
 /// Removes some of the tenant's admin objects; its own record goes last.

@@ -11,14 +11,10 @@ use mast_base::task;
 use mast_core::ids::{SessionUid, TenantId};
 use mast_core::message::{Message, MessageParts, QoS};
 use mast_core::store::port::{Append, Write};
+use mast_core::store::portions::topic_groups;
 use mast_core::store::position::Partition;
 use mast_runtime::store_handle::StoreHandle;
 use std::io;
-
-/// A commit ends once it has about this size, which fits into the smallest segment.
-const COMMIT_BYTES: usize = 128 << 10;
-/// An upper bound on the size of a deletion's record, without its topic.
-const RECORD_BYTES: usize = 256;
 
 /// The error for a request that needs an unloaded tenant.
 pub fn problem(name: &str) -> Problem {
@@ -48,15 +44,9 @@ pub(crate) async fn delete_retained(admin: &Admin, tenant: TenantId) -> Result<(
         message: format!("failed to list the retained messages: {error}"),
         ..Problem::slow()
     })?;
-    let mut writes = Vec::new();
-    let mut bytes = 0;
-    for (index, topic) in topics.iter().enumerate() {
-        writes.push(retained_deletion(tenant, topic));
-        bytes += RECORD_BYTES + topic.len();
-        if bytes >= COMMIT_BYTES || index + 1 == topics.len() {
-            admin.commit_raw(std::mem::take(&mut writes)).await?;
-            bytes = 0;
-        }
+    for topics in topic_groups(topics.into_iter()) {
+        let writes = Vec::from_iter(topics.iter().map(|topic| retained_deletion(tenant, topic)));
+        admin.commit_raw(writes).await?;
     }
     Ok(())
 }
