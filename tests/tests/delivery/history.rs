@@ -269,7 +269,8 @@ fn a_streams_limits_and_its_deletion_free_the_store() {
         broker.until("the size limit", || {
             stream()["bytes"].as_u64().is_some_and(|bytes| (1..=1 << 20).contains(&bytes))
         });
-        assert_eq!(history(&broker, "m/7/v").last(), Some(&2997));
+        // A trim can still cut the start while this reads, which the command then reports.
+        assert_eq!(history(&broker, "m/7/v 2>/dev/null").last(), Some(&2997));
         sh(&broker, "mast stream set m --keep 1s --yes");
         until_trimmed(&broker, 0);
         sh(&broker, "mast stream set m --keep 1d");
