@@ -35,6 +35,7 @@ PATTERNS = (
     # Larger sizes and further topologies.
     r"broker::admin::schema::.*global_token",
     r"broker::cluster::interest::an_edge_with_5000",
+    r"broker::store::fillers::as_root_no_way_of_storing_fills_the_disk_of_a_cluster",
     r"broker::cluster::store::.*with_32_shards",
     r"broker::cluster_store::contract::three_servers::",
     r"(oldest|newest)_nats::.*damage_to_any_one_file",
