@@ -34,6 +34,7 @@ pub enum Stream {
     Actions = 102,
     Service = 103,
     Jobs = 104,
+    Strain = 105,
 }
 
 /// A stream of random numbers for one purpose.

@@ -151,6 +151,9 @@ pub struct Publication {
     pub will: bool,
     /// Will Delay Interval, seconds.
     pub delay_secs: u32,
+    /// It is sent to `$delayed` with this delay, unless that is 0.
+    #[serde(skip)]
+    pub publish_delay_secs: u32,
     /// When it was first sent, µs.
     #[serde(skip)]
     pub sent_at: Option<u64>,

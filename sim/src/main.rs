@@ -71,6 +71,9 @@ struct Options {
     /// Turn receipts on in the scenarios.
     #[arg(long, conflicts_with_all = ["quiet", "declared", "operated", "background", "presence", "replay"])]
     receipts: bool,
+    /// Add a full store, a long outage, byte limits and delayed publishes to the scenarios.
+    #[arg(long, conflicts_with_all = ["quiet", "declared", "operated", "background", "presence", "receipts", "replay"])]
+    strained: bool,
     /// Inject a cluster bug, which the run is then expected to find. Needs a debug build or the feature `planted`.
     #[arg(long, value_name = "NAME", value_parser = cluster_bug)]
     inject: Option<ClusterBug>,
@@ -248,14 +251,16 @@ fn run_seeds(options: &Options) -> Totals {
 /// All scenarios of a seed, each with the arguments that reproduce it.
 fn scenarios_of(options: &Options, seed: u64) -> Vec<(String, Scenario)> {
     let mut runs = plain_scenarios_of(options, seed);
-    if options.presence || options.receipts {
+    if options.presence || options.receipts || options.strained {
         runs.retain(|(name, _)| {
             !["--quiet", "--declared", "--operated"].iter().any(|kind| name.contains(kind))
         });
         return runs
             .into_iter()
             .map(|(name, scenario)| {
-                if options.receipts {
+                if options.strained {
+                    (format!("--strained {name}"), scenario.strained())
+                } else if options.receipts {
                     (format!("--receipts {name}"), scenario.with_receipts())
                 } else {
                     (format!("--presence {name}"), scenario.with_presence())

@@ -15,6 +15,7 @@ use crate::permissions::AccessModel;
 use crate::scenario::{ClientSpec, FilterSpec};
 use crate::session_facts::AbandonedOwner;
 use crate::subscription::is_shared;
+use mast_core::settings::{OfflineLimits, Settings};
 
 /// A session with a shorter expiry interval may expire before its client notices the disconnect.
 const SHORT_EXPIRY_SECS: u32 = 1_000;
@@ -54,16 +55,15 @@ pub struct DeliveryTracker {
     pub quiet: bool,
     /// QoS 0 messages are stored for QoS 1 and 2 subscriptions, like other messages.
     pub keeps_qos0: bool,
-    /// Offline queues are small enough to overflow.
-    pub offline_limited: bool,
+    /// The limits of each offline queue.
+    pub offline_limits: OfflineLimits,
     /// The shared filters that each client has ever subscribed to.
     worker_filters: Vec<Vec<String>>,
     /// The store has refused an operation or failed to respond.
     pub store_failed: bool,
     /// The time of the last store failure, in µs.
     harmed_at: u64,
-    /// Undelivered messages may have been deleted: by a storage limit, or because the cluster trimmed its log without
-    /// waiting for an edge node.
+    /// A tenant's storage limit or the maximum age may have deleted undelivered messages.
     pub log_was_cut: bool,
     /// When the last injected stall or slowdown of an edge node's link to the cluster ends, in µs.
     pub links_delayed_until: u64,
@@ -75,6 +75,8 @@ pub struct DeliveryTracker {
     pub(crate) max_inflight_out: u16,
     /// The sum of all forward changes of the wall clock, in µs.
     pub clock_forward: u64,
+    /// The part of `clock_forward` in which all nodes were off.
+    pub outage_us: u64,
     /// The sum of all backward changes of the wall clock, in µs.
     pub clock_back: u64,
     /// Wall clock changes affect session expiry. This is so after a restart and in a cluster, where only the wall clock can
@@ -101,7 +103,7 @@ impl DeliveryTracker {
             moves_clients: false,
             quiet: false,
             keeps_qos0: false,
-            offline_limited: false,
+            offline_limits: Settings::default().offline,
             worker_filters: clients.iter().map(|_| Vec::new()).collect(),
             store_failed: false,
             harmed_at: 0,
@@ -111,6 +113,7 @@ impl DeliveryTracker {
             interventions: Interventions::default(),
             max_inflight_out: u16::MAX,
             clock_forward: 0,
+            outage_us: 0,
             clock_back: 0,
             wall_clock_affects_expiry: false,
         }
@@ -184,8 +187,10 @@ impl DeliveryTracker {
             // certainly expired shortly after that only if the server must have `noticed` the disconnect promptly and
             // the store has not failed. Changes of the wall clock widen the uncertain period.
             (Known::Yes, Some((left, noticed))) => {
+                // Only mast's own retention ends an MQTT 3.1.1 session, and that pauses during an outage.
+                let paused = if self.clients[client].v5 { 0 } else { self.outage_us };
                 let (forward, back) = if self.wall_clock_affects_expiry {
-                    (self.clock_forward, self.clock_back)
+                    (self.clock_forward - paused, self.clock_back)
                 } else {
                     (0, 0)
                 };

@@ -115,3 +115,11 @@ fn receipts_are_true_and_complete(part: Part) {
     assert!(marks.count("receipt: delivered") > 0);
 }
 test_in_parts!(receipts_are_true_and_complete);
+
+fn a_full_store_and_a_long_outage_lose_nothing(part: Part) {
+    for (seed, nodes) in part.of((0..20).map(|seed| (seed, 1)).chain((0..8).map(|seed| (seed, 3)))) {
+        let failure = run(&generate(seed, nodes, SHARDS).strained()).failure;
+        assert_eq!(failure.map(|failure| failure.how), None, "seed {seed} of {nodes} nodes");
+    }
+}
+test_in_parts!(a_full_store_and_a_long_outage_lose_nothing);

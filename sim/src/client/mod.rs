@@ -234,6 +234,7 @@ impl Client {
             clear: false,
             will,
             delay_secs: 0,
+            publish_delay_secs: 0,
             sent_at: None,
             link: None,
             acked_at: None,

@@ -237,7 +237,11 @@ impl Client {
         let body = if publication.clear { Vec::new() } else { payload(&publication, pad) };
         ctx.tracker.publications[uid as usize].size = body.len();
         let mut props = PropsBuf::new();
-        let mut topic = publication.topic.as_str();
+        let name = match publication.publish_delay_secs {
+            0 => publication.topic.clone(),
+            secs => format!("$delayed/{secs}/{}", publication.topic),
+        };
+        let mut topic = name.as_str();
         let mut broken = false;
         if self.spec.v5 {
             if publication.expiry_secs > 0 {

@@ -3,16 +3,20 @@
 //!
 //! The broker may drop messages at a limit, but must count them by reason. Each missing message uses up one counted
 //! drop of that session whose reason can apply: expiry, an erasure, a purge, log trimming, a full offline queue or a refusal
-//! by the store. A missing message for which no such drop is left is a violation.
+//! by the store. A full queue explains only the messages that enough newer ones follow. A missing message for which no such drop is
+//! left is a violation.
 
 use super::removals::Removals;
 use super::{FinalState, Oracle};
 use crate::facts::{Fact, Publication};
 use crate::interventions::service::Attempt;
+use crate::subscription::is_shared;
 use crate::tracker::{DeliveryTracker, Known, SessionFacts};
 use mast_core::authz::Access;
 use mast_core::conn::service::Decision;
+use mast_core::settings::WhenFull;
 use mast_core::sys::Drop;
+use mast_core::topic::naive::naive_matches;
 
 /// An upper bound on the bytes of a PUBLISH other than its topic and payload, in these scenarios.
 pub const OVERHEAD: usize = 80;
@@ -54,7 +58,10 @@ impl Oracle for Loss {
                 if use_up(&mut trimmed) {
                     continue;
                 }
-                if session.was_offline && use_up(&mut over_limit) {
+                if session.was_offline
+                    && may_exceed_queue(session, publication, tracker)
+                    && use_up(&mut over_limit)
+                {
                     continue;
                 }
                 // A slow clean session's overflow is spilled to the store after the publisher's acknowledgement, so the
@@ -67,6 +74,32 @@ impl Oracle for Loss {
         }
         Ok(())
     }
+}
+
+/// Whether a session's own limits can have dropped this message: it does not fit its queue together with those that may be newer.
+pub(super) fn may_exceed_queue(session: &SessionFacts, message: &Publication, tracker: &DeliveryTracker) -> bool {
+    let limits = tracker.offline_limits;
+    if limits.when_full == WhenFull::RefuseNew {
+        return false;
+    }
+    let sent = message.sent_at.unwrap_or(0);
+    let may_be_newer = |other: &&Publication| {
+        let is_older = other.publish_delay_secs == 0 && other.acked_at.is_some_and(|acked| acked < sent);
+        let mut filters = session.ever_qos.keys().filter(|filter| !is_shared(filter));
+        other.tenant == message.tenant
+            && (other.qos > 0 || tracker.keeps_qos0)
+            && !is_older
+            && filters.any(|filter| naive_matches(filter, &other.topic))
+    };
+    let mut count = 0;
+    let mut bytes = 0;
+    for other in tracker.publications.iter().filter(may_be_newer) {
+        // Each resend may be stored again, and so may a will after a crash.
+        let copies = u64::from(if other.will { 1 + tracker.crashes } else { other.sends });
+        count += copies;
+        bytes += copies * (other.topic.len() + other.size + OVERHEAD) as u64;
+    }
+    count > limits.max_messages || bytes > limits.max_bytes
 }
 
 /// Whether the acknowledgement may stand for a denial by the authorization service, which MQTT 3.1.1 cannot express.

@@ -103,6 +103,7 @@ fn predates_subscriptions(delivery: &Delivery, matching: &[&SubFacts], tracker: 
     // The last two conditions say that every matching filter ever requested is still subscribed, and that each was
     // first requested (`asked`) after the message was acknowledged.
     !delivery.retain
+        && publication.publish_delay_secs == 0
         && !may_lack_store_access
         && !was_unsubscribed
         && publication.qos > 0

@@ -14,6 +14,7 @@
 
 pub mod auth;
 mod backlogs;
+mod delays;
 mod dup_flag;
 pub mod duplicates;
 mod erasure;
@@ -133,6 +134,7 @@ impl Default for Oracles {
                 Box::new(pipelining::LastValue::default()),
                 Box::new(pipelining::PacketOrder),
                 Box::new(pipelining::SentBeforeClose::default()),
+                Box::new(delays::Delays),
                 Box::new(dup_flag::DupFlag),
                 Box::new(erasure::Erased),
                 Box::new(backlogs::Backlogs::default()),

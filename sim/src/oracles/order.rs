@@ -6,6 +6,7 @@
 //! publisher sent more than once (`sends > 1`): if the first copy did not reach the subscriber, the resend arrives
 //! late.
 
+use super::loss::may_exceed_queue;
 use super::{FinalState, Oracle};
 use crate::facts::{Delivery, Fact, Uid};
 use crate::interventions::service::Attempt;
@@ -135,7 +136,7 @@ impl Order {
             }
             // Resends also arrive out of order if the store loses one write and accepts the next, if an offline limit drops
             // the first copies, or if it refuses one and that PUBACK is lost.
-            if (tracker.store_failed || tracker.offline_limited)
+            if (tracker.store_failed || may_exceed_queue(session, publication, tracker))
                 && (publication.sends > 1 || earlier.sends > 1)
             {
                 return Ok(());

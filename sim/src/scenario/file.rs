@@ -122,7 +122,7 @@ impl Scenario {
 fn validate_op(op: &Op) -> Result<(), String> {
     let qos = |qos: u8| if qos > 2 { Err(format!("`qos` must be 0, 1 or 2, not {qos}")) } else { Ok(()) };
     match op {
-        Op::Publish { topic, qos: of, .. } => {
+        Op::Publish { topic, qos: of, .. } | Op::PublishDelayed { topic, qos: of, .. } => {
             qos(*of)?;
             topic::check_name(topic, &topic::Limits::default())
                 .map_err(|why| format!("topic {topic:?}: {why:?}"))

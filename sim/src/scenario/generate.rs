@@ -154,6 +154,7 @@ fn knobs(d: &mut Draw, swarm: Swarm) -> Knobs {
         stall_ms: *d.pick(&[5_000, 30_000]),
         durability: if d.chance(80) { 2 } else { d.below(2) as u8 },
         offline_messages: if d.chance(15) { d.range(1, 20) } else { 10_000 },
+        offline_bytes: None,
         share_absence_ms: *d.pick(&[500, 2_000, 30_000]),
         offline_refuse_new: false,
         keep_qos0: false,

@@ -7,6 +7,8 @@ use crate::draw::{Draw, Stream};
 use serde::{Deserialize, Serialize};
 
 const NODES: u16 = 3;
+/// No run has this much uptime, even with its clock steps.
+const UNREACHABLE_AGE_MS: u64 = 24 * 3_600_000;
 /// One seed in this many runs the scenario in which a node dies right after shared subscriptions were acknowledged.
 const NEW_GROUPS_EVERY: u64 = 10;
 
@@ -42,8 +44,7 @@ pub struct JointKnobs {
 impl JointKnobs {
     /// Whether a tenant's own limit can delete queued messages. A full store never does.
     pub(crate) fn limits_queues(&self) -> bool {
-        let unlimited = JointKnobs::default();
-        self.tenant_bytes < unlimited.tenant_bytes || self.max_age_ms < unlimited.max_age_ms
+        self.tenant_bytes < u64::MAX || self.max_age_ms < UNREACHABLE_AGE_MS
     }
 }
 

@@ -15,6 +15,7 @@ pub mod pipelined;
 mod presence;
 pub mod quiet;
 pub(crate) mod receipts;
+mod strained;
 mod tenant_deletion;
 
 pub use joint::{JointKnobs, LinkFault};
@@ -142,6 +143,9 @@ pub struct Knobs {
     /// 0 memory, 1 stored, 2 synced.
     pub durability: u8,
     pub offline_messages: u64,
+    /// `offline.max_bytes`, unless it has its default.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub offline_bytes: Option<u64>,
     /// Refuse new publishes when an offline queue is full, instead of dropping its oldest messages.
     #[serde(default)]
     pub offline_refuse_new: bool,
@@ -239,6 +243,15 @@ pub enum Op {
         count: u32,
         /// Empty payload: removes the retained message.
         clear: bool,
+    },
+    /// Sends one PUBLISH to `$delayed/SECONDS/TOPIC`.
+    PublishDelayed {
+        /// The topic on which it is delivered.
+        topic: String,
+        /// 0, 1 or 2.
+        qos: u8,
+        /// How long it waits.
+        delay_secs: u32,
     },
     /// DISCONNECT, then close.
     Disconnect {
@@ -384,6 +397,11 @@ pub enum Fault {
     SetClock {
         /// The step; negative sets the clock back.
         by_ms: i64,
+    },
+    /// All nodes are off for a long time, which passes only on the wall clock.
+    Outage {
+        /// Duration.
+        ms: u64,
     },
     /// An operator or the shell acts on tenant 0. It needs the model store.
     Operator(operated::Action),

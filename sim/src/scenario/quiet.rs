@@ -338,6 +338,7 @@ fn knobs(d: &mut Draw, swarm: Swarm) -> Knobs {
         stall_ms: 30_000,
         durability: d.below(3) as u8,
         offline_messages: 10_000,
+        offline_bytes: None,
         share_absence_ms: *d.pick(&[500, 2_000, 30_000]),
         offline_refuse_new: false,
         keep_qos0: false,

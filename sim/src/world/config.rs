@@ -39,6 +39,7 @@ fn node_config(knobs: &Knobs) -> Config {
         _ => Durability::Synced,
     };
     config.offline.max_messages = knobs.offline_messages;
+    config.offline.max_bytes = knobs.offline_bytes.unwrap_or(config.offline.max_bytes);
     config.offline.when_full =
         if knobs.offline_refuse_new { WhenFull::RefuseNew } else { WhenFull::DropOldest };
     config.offline.keep_qos0 = knobs.keep_qos0;

@@ -19,6 +19,7 @@ mod net;
 mod node;
 mod operator;
 mod ops;
+mod outage;
 mod partitions;
 mod presence;
 mod probe;
@@ -259,7 +260,7 @@ impl World {
         world.tracker.max_inflight_out = scenario.knobs.max_inflight_out;
         world.tracker.quiet = scenario.quiet;
         world.tracker.keeps_qos0 = scenario.knobs.keep_qos0;
-        world.tracker.offline_limited = scenario.knobs.offline_messages < 1_000;
+        world.tracker.offline_limits = world.settings.offline;
         world
     }
 

@@ -21,6 +21,7 @@ use mast_core::store::port::{Restored, Write};
 use mast_core::store::read::Read;
 use mast_core::tenant::registry::Registry;
 use mast_core::time::{Mono, Now, Wall};
+use mast_core::timeline::Timeline;
 use std::collections::VecDeque;
 
 /// The simulated wall clock at time 0, in ms.
@@ -143,6 +144,7 @@ impl World {
             return self.open_edge(node);
         }
         self.create_node(node, &self.known());
+        self.set_timeline(node, &Timeline::default().with_downtime(self.store.downtime.clone()));
         let mut records = self.store.state.records();
         let head =
             self.restore_partitioned(node, &mut records).unwrap_or_else(|| self.store.state.position());
@@ -152,6 +154,14 @@ impl World {
         }
         records.push(Restored::End { head });
         self.restore_shards(node, &records);
+    }
+
+    /// Gives a node's shards the store's timeline, which causes no work.
+    pub(super) fn set_timeline(&mut self, node: usize, timeline: &Timeline) {
+        let now = self.clock();
+        for shard in self.nodes[node].iter_mut().flat_map(|node| &mut node.shards) {
+            shard.handle(now, Input::Timeline(timeline.clone()));
+        }
     }
 
     pub(super) fn restore_shards(&mut self, node: usize, records: &[Restored]) {

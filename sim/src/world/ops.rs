@@ -56,6 +56,11 @@ impl World {
                     });
                 }
             }
+            Op::PublishDelayed { topic, qos, delay_secs } => self.with_client(client, |client, ctx| {
+                let uid = client.publication(ctx.tracker, topic, *qos, false, false);
+                ctx.tracker.publications[uid as usize].publish_delay_secs = *delay_secs;
+                client.publish(ctx, Queued { uid, pad: 0, alias: false });
+            }),
             Op::Disconnect { with_will } if self.clients[client].online() => {
                 self.disconnect(client, *with_will, false);
             }
@@ -151,6 +156,7 @@ impl World {
             Fault::StandStill { client, ms } => self.stall_node(*client, *ms),
             Fault::Operator(action) => self.act(action),
             Fault::SetClock { by_ms } => self.set_clock(*by_ms),
+            Fault::Outage { ms } => self.outage(*ms),
             Fault::EndTenant { .. }
             | Fault::ChangeLeaders { .. }
             | Fault::LoseMessages { .. }

@@ -43,6 +43,7 @@ impl World {
             | Op::Subscribe { .. }
             | Op::Unsubscribe { .. }
             | Op::Publish { .. }
+            | Op::PublishDelayed { .. }
             | Op::Pipeline { .. }
             | Op::PublishAndClose { .. }
             | Op::Vanish

@@ -14,6 +14,7 @@ use mast_core::store::needs::LogNeeds;
 use mast_core::store::port::{Append, CommitResult, Durability, Expect, Refusal, Write};
 use mast_core::store::position::Seq;
 use mast_core::store::read::{LogEntry, LogPage, Read, ReadResult, SeekResult};
+use mast_core::timeline::Downtime;
 use std::collections::{BTreeMap, VecDeque};
 
 /// A queued commit or barrier.
@@ -79,6 +80,8 @@ pub struct SimStore {
     pub busy: bool,
     /// The injected faults.
     pub faults: StoreFaults,
+    /// The outages, which a real store finds when it opens.
+    pub downtime: Downtime,
     /// A watermark was in the last batch.
     pub passed_watermark: bool,
     /// The low-water mark of each shard and tenant. `None` means that the shard needs none of the tenant's log.

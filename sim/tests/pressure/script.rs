@@ -156,6 +156,7 @@ impl Script {
             stall_ms: settings.stall_ms,
             durability: 2,
             offline_messages: settings.offline.max_messages,
+            offline_bytes: None,
             offline_refuse_new: false,
             keep_qos0: false,
             share_absence_ms: settings.share_absence_ms,

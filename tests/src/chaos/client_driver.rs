@@ -448,9 +448,13 @@ impl Driver<'_> {
             | Op::Disconnect { .. }
             | Op::Garbage { .. }
             | Op::Ping => {}
-            // Raw and pipelined traffic is only generated in the simulator, and this broker has no enhanced
+            // Raw, pipelined and delayed traffic is only generated in the simulator, and this broker has no enhanced
             // authentication.
-            Op::Raw { .. } | Op::Pipeline { .. } | Op::PublishAndClose { .. } | Op::Reauthenticate => {}
+            Op::Raw { .. }
+            | Op::Pipeline { .. }
+            | Op::PublishAndClose { .. }
+            | Op::PublishDelayed { .. }
+            | Op::Reauthenticate => {}
         }
     }
 }

@@ -19,6 +19,7 @@ use mast_core::ids::{OpId, ShardIx, TenantId};
 use mast_core::shard::input::Input;
 use mast_core::store::port::{CommitResult, Refusal, Restored, Write};
 use mast_core::store::read::{LogEntry, ReadResult};
+use mast_core::timeline::Timeline;
 use mast_core::topic::Shapes;
 use mast_mailbox::{Mailbox, ShardMessage, StoreSink};
 use mast_nats::bus::Bus;
@@ -40,6 +41,8 @@ pub(super) struct Edge {
     running: Option<(NatsClient, Arc<Bus>)>,
     /// The operations that the store has not completed, by shard, each with whether it deletes a key.
     pending: BTreeMap<(u16, u32, u32), bool>,
+    /// The timeline that the shards have.
+    timeline: Arc<Timeline>,
 }
 
 impl Edge {
@@ -101,7 +104,8 @@ impl World {
                 Output::Opened(open_in_memory(transports, options, settings, tenants, sinks).await),
             );
         });
-        joint.edges[node] = Some(Edge { admin, mailboxes, running: None, pending: BTreeMap::new() });
+        joint.edges[node] =
+            Some(Edge { admin, mailboxes, running: None, pending: BTreeMap::new(), timeline: Arc::default() });
     }
 
     pub(super) fn store_opened(
@@ -137,6 +141,7 @@ impl World {
                 }
             });
         }
+        self.follow_timeline(node);
         self.restore_shards(node, &restored);
         admin.start(store);
         if self.now > self.started {
@@ -144,6 +149,16 @@ impl World {
         }
         if self.lives[node] == 1 {
             self.store_stream(true);
+        }
+    }
+
+    /// Passes a changed timeline to a running edge's shards, as the broker's driver does.
+    fn follow_timeline(&mut self, node: usize) {
+        let edge = self.edge(node);
+        let timeline = edge.store().expect("shards run on an open store").log().timeline();
+        if timeline != edge.timeline {
+            edge.timeline = Arc::clone(&timeline);
+            self.set_timeline(node, &timeline);
         }
     }
 
@@ -223,6 +238,7 @@ impl World {
             mailbox.take(&mut node_message);
             all.extend(node_message.into_iter().map(|node_message| (local as u16, node_message)));
         }
+        self.follow_timeline(node);
         for (local, node_message) in all {
             let shard = node as u16 * self.scenario.topology.shards + local;
             match node_message {

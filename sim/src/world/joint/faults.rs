@@ -152,6 +152,12 @@ impl World {
                 let shift = self.wall_shift;
                 self.joint().set_wall_shift(shift);
             }
+            Fault::Outage { .. } => {
+                let shift = self.wall_shift;
+                self.joint().set_wall_shift(shift);
+                // The leases of all edges have to expire.
+                self.disturb(LEASE_MS);
+            }
             Fault::Crash { .. } | Fault::SendAway { .. } | Fault::Operator(_) => {}
         }
     }
@@ -242,10 +248,7 @@ impl World {
                 let has_limit = self.joint().knobs.limits_queues();
                 self.tracker.log_was_cut |= has_limit;
             }
-            Write::ReaderRemoved => {
-                self.marks.hit("the log was trimmed without an edge");
-                self.tracker.log_was_cut = true;
-            }
+            Write::ReaderRemoved => self.marks.hit("the log was trimmed without an edge"),
             Write::LeaseDeleted => {
                 self.remark(format!("edge {node} has deleted an expired lease"));
                 self.tracker.died(&[self.now]);
