@@ -8,12 +8,13 @@ use crate::time::Mono;
 use alloc::collections::BTreeMap;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
+use core::cmp::Reverse;
 
 /// A message is sent alone after it was in flight at the end of this many connections.
 const MAX_INTERRUPTIONS: u8 = 2;
 /// A message becomes a dead letter after this many failures that count against it.
 const MAX_STRIKES: u8 = 3;
-/// Above this many records, the older half is forgotten.
+/// Above this many records, half are forgotten.
 const MAX_RECORDS: usize = 8192;
 /// Another node may have delivered the message, so its record expires.
 const RECORD_MS: u64 = 24 * 3_600_000;
@@ -128,6 +129,18 @@ impl Record {
     }
 }
 
+/// Keeps half of [`MAX_RECORDS`]. The tenants with the most records lose their oldest, so that none can displace a smaller one's.
+fn evict(records: &mut BTreeMap<MessageKey, Record>) {
+    let mut by_tenant = Vec::from_iter(records.iter().map(|(key, record)| (Reverse(record.failed_at), *key)));
+    by_tenant.sort_unstable_by_key(|(age, key)| (key.tenant, *age, key.id));
+    let tenants = by_tenant.chunk_by(|(_, one), (_, other)| one.tenant == other.tenant);
+    let mut by_rank = Vec::from_iter(tenants.flat_map(|own| own.iter().enumerate()));
+    by_rank.sort_unstable();
+    for (_, (_, key)) in by_rank.into_iter().skip(MAX_RECORDS / 2) {
+        records.remove(key);
+    }
+}
+
 /// The failed messages of one service on one node. A clone is a cheap snapshot.
 #[derive(Clone, Debug, Default)]
 pub struct Failures {
@@ -168,11 +181,7 @@ impl Failures {
         }
         records.retain(|_, record| now < record.failed_at.after_millis(RECORD_MS));
         if records.len() > MAX_RECORDS {
-            let mut by_age = Vec::from_iter(records.iter().map(|(key, record)| (record.failed_at, *key)));
-            by_age.sort_unstable();
-            for (_, key) in &by_age[..by_age.len() - MAX_RECORDS / 2] {
-                records.remove(key);
-            }
+            evict(records);
         }
     }
 
@@ -196,5 +205,23 @@ impl Failures {
         {
             record.stage = if is_stored { Stage::Stored } else { Stage::Rejected(fault) };
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_tenants_failures_evict_only_its_own_oldest_records() {
+        let quiet = MessageKey { tenant: TenantId(1), id: 0 };
+        let noisy = |id: usize| MessageKey { tenant: TenantId(0), id: id as u128 };
+        let mut failures = Failures::default();
+        failures.record(Mono(1), Vec::from([quiet, noisy(0)].map(|key| (key, Outcome::Interrupted))));
+        failures
+            .record(Mono(2), Vec::from_iter((1..MAX_RECORDS).map(|id| (noisy(id), Outcome::Interrupted))));
+        assert_eq!(failures.records.len(), MAX_RECORDS / 2);
+        assert_eq!(failures.next(quiet), Some(Next::Send));
+        assert_eq!(failures.next(noisy(0)), None);
     }
 }
