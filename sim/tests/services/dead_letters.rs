@@ -16,6 +16,8 @@ enum Reaction {
     /// It acknowledges after this many steps, and handles other messages meanwhile.
     Delay(u64),
     Crash,
+    /// It hangs for this many steps, and then crashes.
+    CrashAfter(u64),
     Hang,
 }
 
@@ -24,6 +26,8 @@ struct Run {
     world: World,
     relay: Option<u64>,
     is_hanging: bool,
+    /// The step at which it crashes.
+    crash_at: Option<u64>,
     step: u64,
     /// The step and packet ID of each PUBACK to come.
     delayed: Vec<(u64, u16)>,
@@ -50,7 +54,16 @@ impl Run {
             world.publish(0, payload.as_bytes());
         }
         let (delayed, acknowledged, dead_letters) = Default::default();
-        Run { world, relay: None, is_hanging: false, step: 0, delayed, acknowledged, dead_letters }
+        Run {
+            world,
+            relay: None,
+            is_hanging: false,
+            crash_at: None,
+            step: 0,
+            delayed,
+            acknowledged,
+            dead_letters,
+        }
     }
 
     /// With `has_traffic`, the second tenant publishes `other` once a second.
@@ -87,11 +100,18 @@ impl Run {
                 Reaction::Delay(steps) => self.delayed.push((step + steps, packet_id)),
                 Reaction::Hang => self.is_hanging = true,
                 Reaction::Crash => {
-                    self.world.relay(relay).input_ended();
-                    self.world.settle(relay, &[]);
-                    break;
+                    self.crash_at = Some(step);
+                    self.is_hanging = true;
+                }
+                Reaction::CrashAfter(steps) => {
+                    self.crash_at = Some(step + steps);
+                    self.is_hanging = true;
                 }
             }
+        }
+        if self.crash_at == Some(step) {
+            self.world.relay(relay).input_ended();
+            self.world.settle(relay, &[]);
         }
         for rejection in self.world.relay(relay).take_rejections() {
             let failures = self.world.failures.as_mut().expect("shared failures");
@@ -105,6 +125,7 @@ impl Run {
             self.world.crash(relay);
             self.relay = None;
             self.is_hanging = false;
+            self.crash_at = None;
             self.delayed.clear();
         }
     }
@@ -126,12 +147,24 @@ fn failing_with(reaction: Reaction) -> impl Fn(&str) -> Reaction {
 
 #[test]
 fn only_the_messages_that_stop_the_backend_become_dead_letters() {
-    for reaction in [Reaction::Crash, Reaction::Hang] {
+    for reaction in [Reaction::Crash, Reaction::CrashAfter(1_500 / STEP_MS), Reaction::Hang] {
         let mut run = Run::new(&["a", "bad 1", "bad 2", "b", "c"]);
         run.run(200, false, failing_with(reaction));
         assert_eq!(run.dead_letters, ["bad 1", "bad 2"]);
         assert_eq!(run.last_acknowledged(), ["a", "b", "c"]);
     }
+}
+
+#[test]
+fn the_trial_of_a_skipped_message_holds_back_other_tenants_only_briefly() {
+    let mut run = Run::new(&["bad"]);
+    for _ in 0..2 {
+        run.serve(&failing_with(Reaction::Crash));
+    }
+    run.run(1, true, failing_with(Reaction::Skip));
+    assert!(run.acknowledged.is_empty(), "the message is not on trial");
+    run.run(1, true, failing_with(Reaction::Skip));
+    assert_eq!(run.acknowledged, ["other", "other"]);
 }
 
 #[test]

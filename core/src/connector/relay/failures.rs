@@ -45,6 +45,15 @@ impl Fault {
     }
 }
 
+/// How long a trial holds back all other messages while the backend acknowledges nothing.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Hold {
+    #[default]
+    Brief,
+    /// Another connection has ended since the message first needed a trial, so it may take long to crash the backend.
+    Long,
+}
+
 /// What the next delivery of a message that has failed does.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Next {
@@ -52,6 +61,7 @@ pub(super) enum Next {
     /// With `pauses`, the backend first has to stay connected for a moment without a message.
     SendAlone {
         pauses: bool,
+        hold: Hold,
     },
     /// It waits until the backend has acknowledged another message, and is then sent alone.
     AwaitEvidence,
@@ -108,7 +118,7 @@ impl Record {
             Outcome::Acknowledged => {}
             Outcome::Interrupted => self.interruptions = self.interruptions.saturating_add(1),
             Outcome::FailedAlone { was_working: false } => {
-                self.interruptions = MAX_INTERRUPTIONS;
+                self.interruptions = self.interruptions.max(MAX_INTERRUPTIONS);
                 self.stage = Stage::AwaitingEvidence;
             }
             Outcome::FailedAlone { was_working: true } => {
@@ -153,7 +163,10 @@ impl Failures {
         let record = self.records.get(&key)?;
         Some(match record.stage {
             Stage::Retried if record.interruptions < MAX_INTERRUPTIONS => Next::Send,
-            Stage::Retried => Next::SendAlone { pauses: record.stops > 0 },
+            Stage::Retried => Next::SendAlone {
+                pauses: record.stops > 0,
+                hold: if record.interruptions > MAX_INTERRUPTIONS { Hold::Long } else { Hold::Brief },
+            },
             Stage::AwaitingEvidence => Next::AwaitEvidence,
             Stage::Rejected(fault) | Stage::Storing(fault) => Next::Reject(fault),
             Stage::Stored => Next::Acknowledge,

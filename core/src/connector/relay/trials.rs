@@ -5,7 +5,7 @@
 //! opposite. The tenant gets no PUBACK for that later one, and delivers both again in order.
 
 use super::Relay;
-use super::failures::{Failures, MessageKey, Next, Outcome};
+use super::failures::{Failures, Hold, MessageKey, Next, Outcome};
 use super::inbox::Received;
 use super::links::LinkId;
 use super::window::{Source, Unacknowledged};
@@ -17,6 +17,8 @@ use bytes::Bytes;
 
 /// A backend that stops by itself after a message does so within this time, and the next message is not blamed.
 const PAUSE_MS: u64 = 500;
+/// The length of [`Hold::Brief`]. No hold is longer than half of the service's `ack_timeout`.
+const BRIEF_HOLD_MS: u64 = 1_000;
 
 #[derive(Debug, Default)]
 enum Isolation {
@@ -26,7 +28,7 @@ enum Isolation {
     Draining(LinkId, Received),
     /// No message is sent until the one on trial is acknowledged.
     Alone,
-    /// No trial starts, because the backend may acknowledge only after further messages.
+    /// Only a trial with a longer hold starts, because the backend may acknowledge only after further messages.
     Suspended { until: Mono },
 }
 
@@ -49,6 +51,8 @@ pub(super) struct Trials {
     pub failures: Failures,
     outcomes: Vec<(MessageKey, Outcome)>,
     isolation: Isolation,
+    /// The hold of the latest trial.
+    hold: Hold,
     current: Option<Trial>,
     withheld: BTreeMap<LinkId, Withheld>,
     /// The backend's latest PUBACK on this connection.
@@ -98,13 +102,15 @@ impl Trials {
             let trial = self.current.take_if(|trial| trial.key == key);
             // A later message can crash the backend, but cannot keep it from acknowledging an earlier one.
             let is_only_cause = is_timeout || matches!(self.isolation, Isolation::Alone);
+            // If the backend has skipped it because its hold was too brief, it must get a longer one.
+            let needs_trial = matches!(self.failures.next(key), Some(Next::SendAlone { .. }));
             let outcome = match (message.skipped, trial) {
                 (Some(skipped), _) if is_timeout => skipped,
-                (Some(_), _) => continue,
+                (Some(_), _) if !needs_trial => continue,
                 (None, Some(Trial { was_working, .. })) if is_only_cause => {
                     Outcome::FailedAlone { was_working }
                 }
-                (None, _) => Outcome::Interrupted,
+                _ => Outcome::Interrupted,
             };
             self.outcomes.push((key, outcome));
         }
@@ -138,7 +144,11 @@ impl Relay {
             return self.inbox.pop(&mut self.links);
         }
         let timeout_ms = self.options.ack_timeout_ms;
-        let is_stuck = self.backend.window.has_unskipped() && self.backend.is_silent(now, timeout_ms / 2);
+        let hold_ms = match self.trials.hold {
+            Hold::Brief => BRIEF_HOLD_MS.min(timeout_ms / 2),
+            Hold::Long => timeout_ms / 2,
+        };
+        let is_stuck = self.backend.window.has_unskipped() && self.backend.is_silent(now, hold_ms);
         let suspended = Isolation::Suspended { until: now.after_millis(timeout_ms) };
         match core::mem::take(&mut self.trials.isolation) {
             Isolation::Draining(link, received) => {
@@ -169,7 +179,7 @@ impl Relay {
         let Some(key) = source.key else { return Turn::Send };
         let next = self.trials.failures.next(key);
         source.has_failed = next.is_some();
-        let pauses = match next {
+        let (pauses, hold) = match next {
             Some(Next::Acknowledge) => {
                 self.finish(*source, Reason::SUCCESS);
                 return Turn::Taken;
@@ -184,15 +194,18 @@ impl Relay {
                 withheld.or_insert(Withheld { keys: Vec::new(), until }).keys.push(key);
                 return Turn::Taken;
             }
-            Some(Next::AwaitEvidence) => true,
-            Some(Next::SendAlone { pauses }) => pauses,
+            Some(Next::AwaitEvidence) => (true, Hold::Long),
+            Some(Next::SendAlone { pauses, hold }) => (pauses, hold),
             // It overtakes a withheld message, and may be as bad.
-            Some(Next::Send) | None if self.trials.withheld.contains_key(&source.link) => false,
+            Some(Next::Send) | None if self.trials.withheld.contains_key(&source.link) => {
+                (false, Hold::Brief)
+            }
             Some(Next::Send) | None => return Turn::Send,
         };
-        if matches!(self.trials.isolation, Isolation::Suspended { .. }) {
+        if matches!(self.trials.isolation, Isolation::Suspended { .. }) && hold <= self.trials.hold {
             return Turn::Send;
         }
+        self.trials.hold = hold;
         let must_pause = pauses && !self.trials.has_paused(now);
         if must_pause || self.backend.window.has_unskipped() {
             return Turn::Later;
