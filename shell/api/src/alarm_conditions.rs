@@ -96,7 +96,7 @@ pub(super) fn node_alarms(admin: &Admin) -> Vec<Alarm> {
     if let Some(cause) = admin.services.group_failure() {
         raise("service", true, format!("{cause}; a new tenant stays closed until that succeeds"));
     }
-    for message in mast_admin::resources::services::timeout_warnings(admin) {
+    for message in mast_admin::resources::services::warnings(admin) {
         raise("service", false, message);
     }
     if let Some(cause) = admin.control.auth.database().and_then(|database| database.failure()) {

@@ -52,12 +52,18 @@ fn a_message_that_crashes_the_backend_becomes_a_dead_letter_and_is_resent() {
 }
 
 #[test]
-fn a_deleted_service_leaves_no_dead_letters_in_a_tenant_that_it_had_left() {
+fn a_dead_letter_raises_an_alarm_and_ends_with_its_service_even_in_a_former_tenant() {
     let broker = Broker::with(LISTENER);
     let api = Api::bootstrap(&broker);
     let secret = set_up(&api);
     let mut backend = crash_until_dead_letter(&broker, &api, &secret);
     backend.ping();
+    broker.until("the alarm", || {
+        let messages = api.get("/api/v1/alarms").items("message");
+        messages.iter().any(|text| text.contains("has new dead letters") && text.contains("tenant acme"))
+    });
+    let stored = "mast_service_messages_total{service=\"backend\",outcome=\"dead_lettered\"}";
+    broker.until("the metric", || broker.metric(stored) == 1.0);
     let sessions = || api.run(&["session", "list", "-t", "acme"]);
     api.run(&["service", "set", "backend", "--plans", "", "--tenants", "other"]);
     broker.until("the end of the group", || !sessions().contains("$group"));

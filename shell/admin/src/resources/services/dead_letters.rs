@@ -1,5 +1,6 @@
 //! A service's dead letters. Each tenant keeps them like those of a connector, and a connected replica gets those that are resent.
 
+use super::recent_tenants::RecentTenants;
 use super::statistics::Registration;
 use crate::Admin;
 use crate::node::internal_client::ClientError;
@@ -14,6 +15,7 @@ use mast_core::time::Mono;
 use mast_runtime::accept::local;
 use std::collections::BTreeMap;
 use std::io;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll};
 use std::time::Duration;
@@ -24,6 +26,8 @@ use tokio::time::Instant;
 const MAX_OFFERS: usize = 16;
 /// A request waits this long for the backend to acknowledge one dead letter.
 const ACK_TIMEOUT: Duration = Duration::from_secs(15);
+/// The alarm names a tenant for this long after its latest dead letter.
+const ALARM_MS: u64 = 3_600_000;
 
 /// The name under which a service's dead letters are kept.
 pub(crate) fn connector_name(service: &str) -> String {
@@ -43,6 +47,20 @@ struct Offer {
 pub(super) struct Shared {
     failures: Mutex<Failures>,
     connections: Mutex<Vec<mpsc::Sender<Offer>>>,
+    /// The number of dead letters that this node has stored.
+    pub stored: AtomicU64,
+    recent: Mutex<RecentTenants>,
+}
+
+impl Shared {
+    /// The alarm's text, if this node has recently stored a dead letter.
+    pub fn warning(&self, service: &str, now: Mono) -> Option<String> {
+        let tenants = lock(&self.recent).describe(now)?;
+        Some(format!(
+            "service {service} has new dead letters, which expire after offline.max_age; \
+             run `mast service dead-letters {service}` for {tenants}"
+        ))
+    }
 }
 
 /// One connection's part.
@@ -102,6 +120,8 @@ async fn store(admin: Arc<Admin>, service: String, shared: Arc<Shared>, rejectio
     lock(&shared.failures).finish_storing(rejection.key, result.is_ok());
     match result {
         Ok(()) => {
+            shared.stored.fetch_add(1, Ordering::Relaxed);
+            lock(&shared.recent).record([Box::<str>::from(tenant.as_str())], admin.clock.mono(), ALARM_MS);
             mast_base::warn!(service, tenant, "a message keeps failing; stored it as a dead letter");
         }
         Err(error) => {

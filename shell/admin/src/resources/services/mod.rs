@@ -5,9 +5,9 @@ mod connection;
 pub mod dead_letters;
 mod links;
 mod logins;
+mod recent_tenants;
 mod socket;
 mod statistics;
-mod timeouts;
 
 pub use statistics::Services;
 
@@ -80,11 +80,13 @@ impl Resource for ServiceGroupObject {
     }
 }
 
-/// An alarm's text for each service that has recently left messages unacknowledged on this node.
-pub fn timeout_warnings(admin: &Admin) -> Vec<String> {
+/// The alarms' texts for the services that have recently left messages unacknowledged, or got dead letters, on this node.
+pub fn warnings(admin: &Admin) -> Vec<String> {
     let names = Vec::from_iter(admin.state().services().map(|service| service.name.clone()));
     let now = admin.clock.mono();
-    names.iter().filter_map(|name| admin.services.timeout_warning(name, now)).collect()
+    let timeouts = names.iter().filter_map(|name| admin.services.timeout_warning(name, now));
+    let letters = names.iter().filter_map(|name| admin.services.dead_letters(name)?.warning(name, now));
+    timeouts.chain(letters).collect()
 }
 
 /// Checks that a service of this name can be created. Call it only within [`Admin::change`].

@@ -1,7 +1,7 @@
 //! A node's state for services: their connections, and the metrics of those.
 
 use super::dead_letters::Shared;
-use super::timeouts::Timeouts;
+use super::recent_tenants::RecentTenants;
 use mast_base::sync::lock;
 use mast_core::connector::relay::Counts;
 use mast_core::time::Mono;
@@ -17,6 +17,8 @@ const MAX_CONNECTIONS: u64 = 64;
 const AUDIT_INTERVAL_MS: u64 = 60_000;
 /// The most logins of a service that are audited in that time.
 const MAX_AUDITED: usize = 64;
+/// The alarm names a tenant for this long after its next timeout would have been due.
+const TIMEOUT_MARGIN_MS: u64 = 60_000;
 
 #[derive(Default)]
 struct Counters {
@@ -28,7 +30,7 @@ struct Counters {
     dropped: AtomicU64,
     link_failures: AtomicU64,
     missing_tenants: AtomicU64,
-    timeouts: Mutex<Timeouts>,
+    timeouts: Mutex<RecentTenants>,
     dead_letters: Arc<Shared>,
     /// When a login from each address was last audited.
     audited: Mutex<BTreeMap<Option<IpAddr>, u64>>,
@@ -116,6 +118,7 @@ impl Services {
                 ("published", &counters.published),
                 ("refused", &counters.refused),
                 ("dropped", &counters.dropped),
+                ("dead_lettered", &counters.dead_letters.stored),
             ] {
                 let help = "Messages to and from a service's connections.";
                 out.counter(
@@ -156,7 +159,7 @@ impl Registration {
 
     pub fn add_timeouts(&self, tenants: BTreeSet<Box<str>>, now: Mono, ack_timeout_ms: u64) {
         if !tenants.is_empty() {
-            lock(&self.counters.timeouts).record(tenants, now, ack_timeout_ms);
+            lock(&self.counters.timeouts).record(tenants, now, ack_timeout_ms + TIMEOUT_MARGIN_MS);
         }
     }
 

@@ -1,22 +1,21 @@
-//! The tenants whose messages a service has recently left unacknowledged. They outlast its connections, for the alarm.
+//! The tenants that an alarm of a service names. They outlast its connections.
 
 use mast_core::time::Mono;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
-/// A tenant stays listed for this long after its next timeout would have been due.
-const MARGIN_MS: u64 = 60_000;
 /// The most tenants that an alarm names.
 const MAX_NAMED: usize = 10;
 
 #[derive(Default)]
-pub(super) struct Timeouts {
+pub(super) struct RecentTenants {
     listed_until: BTreeMap<Box<str>, Mono>,
 }
 
-impl Timeouts {
-    pub fn record(&mut self, tenants: BTreeSet<Box<str>>, now: Mono, ack_timeout_ms: u64) {
+impl RecentTenants {
+    /// Lists these tenants for `millis`.
+    pub fn record(&mut self, tenants: impl IntoIterator<Item = Box<str>>, now: Mono, millis: u64) {
         self.remove_expired(now);
-        let until = now.after_millis(ack_timeout_ms).after_millis(MARGIN_MS);
+        let until = now.after_millis(millis);
         self.listed_until.extend(tenants.into_iter().map(|tenant| (tenant, until)));
     }
 
@@ -45,9 +44,9 @@ mod tests {
     #[test]
     fn a_tenant_is_listed_until_it_stops_timing_out() {
         let at = |seconds: u64| Mono(seconds * 1_000_000);
-        let mut timeouts = Timeouts::default();
-        timeouts.record(BTreeSet::from(["a".into(), "b".into()]), at(0), 30_000);
-        timeouts.record(BTreeSet::from(["b".into()]), at(30), 30_000);
+        let mut timeouts = RecentTenants::default();
+        timeouts.record(["a", "b"].map(Box::<str>::from), at(0), 90_000);
+        timeouts.record([Box::<str>::from("b")], at(30), 90_000);
         assert_eq!(timeouts.describe(at(89)).as_deref(), Some("tenants a, b"));
         assert_eq!(timeouts.describe(at(90)).as_deref(), Some("tenant b"));
         assert_eq!(timeouts.describe(at(120)), None);
