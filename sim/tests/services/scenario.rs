@@ -1,4 +1,4 @@
-//! One seed: replicas that are slow, hostile or crash, while tenants come and go and links fail.
+//! One seed: replicas that are slow, hostile or crash, while tenants come and go, links fail and the node crashes.
 
 use super::oracle::{Oracle, Sent};
 use super::world::{World, decode, encode};
@@ -13,6 +13,7 @@ use mast_core::rng::Rng;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 const TENANTS: u32 = 8;
+const SHARDS: [u16; 3] = [1, 3, 8];
 const STEPS: usize = 700;
 const NAMES: [&str; 3] = ["a", "ab", "b"];
 /// The filters that a backend tries, each with whether it is within the grants.
@@ -65,7 +66,7 @@ impl Scenario {
     pub fn run(seed: u64) -> [usize; 2] {
         let mut scenario = Scenario {
             rng: Rng::new(seed),
-            world: World::new(TENANTS),
+            world: World::with_shards(TENANTS, SHARDS[seed as usize % SHARDS.len()]),
             oracle: Oracle::default(),
             replicas: BTreeMap::new(),
             last_tenant: 0,
@@ -132,6 +133,10 @@ impl Scenario {
             197 => {
                 self.erasures += 1;
                 self.announce_tenants();
+            }
+            198 => {
+                self.world.crash_node();
+                self.replicas.clear();
             }
             _ => {}
         }

@@ -35,6 +35,13 @@ pub fn decode(mut bytes: &[u8], version: Version) -> Vec<Packet<'_>> {
     packets
 }
 
+fn connect_device(node: &mut Node, tenant: u32) -> Client {
+    node.tenant = TenantId(tenant);
+    let device = node.connect(Version::V5, "device", 0);
+    node.subscribe(device, "#", 0);
+    device
+}
+
 struct Pipe {
     /// `None` once the connection has ended.
     client: Option<Client>,
@@ -55,12 +62,16 @@ pub struct World {
 }
 
 impl World {
-    /// Every tenant has the service's group, whether a relay selects it or not.
     pub fn new(tenants: u32) -> World {
+        World::with_shards(tenants, 1)
+    }
+
+    /// Every tenant has the service's group, whether a relay selects it or not.
+    pub fn with_shards(tenants: u32, shards: u16) -> World {
         let names = Vec::from_iter((0..tenants).map(|number| format!("t{number:03}")));
-        let mut node = Node::new(1, Settings::default());
+        let mut node = Node::new(shards, Settings::default());
         node.tenancy.registry =
-            Registry::new(&Vec::from_iter(names.iter().map(String::as_str))).expect("valid names");
+            Registry::placed(&Vec::from_iter(names.iter().map(|name| (name.as_str(), true)))).expect("valid names");
         node.restart_with_tenancy();
         let group = service_group(SERVICE, DURABLE);
         let mut policy = GroupPolicy::new(DURABLE);
@@ -74,9 +85,7 @@ impl World {
             let anchor = node.connect(Version::V5, &anchor_id(&group), u32::MAX);
             node.subscribe(anchor, &format!("$share/{group}/{DURABLE}"), 1);
             node.drop_socket(anchor);
-            let device = node.connect(Version::V5, "device", 0);
-            node.subscribe(device, "#", 0);
-            devices.push(device);
+            devices.push(connect_device(&mut node, number));
         }
         World {
             node,
@@ -213,6 +222,16 @@ impl World {
             self.pipes.remove(&(number, link));
         }
         self.relays.remove(&number);
+    }
+
+    /// Kills the node with all of its relays, and starts it again.
+    pub fn crash_node(&mut self) {
+        self.relays.clear();
+        self.pipes.clear();
+        self.node.crash();
+        for (tenant, device) in (0..).zip(&mut self.devices) {
+            *device = connect_device(&mut self.node, tenant);
+        }
     }
 
     /// Moves at most `max` bytes of a ready link in each direction. Returns whether it was ready.
