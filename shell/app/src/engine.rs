@@ -512,6 +512,9 @@ impl Engine for AllInOne {
             self.loops.extend(self.acceptor.listen(listener).map_err(|e| e.to_string())?);
         }
         self.context.admin.reconcile(Cause::Ready).await.map_err(|problem| problem.message)?;
+        if let StoreHandle::Shared(store) = &self.context.store {
+            store.log().set_listening();
+        }
         let acceptor = Arc::clone(&self.acceptor);
         let limits = move || acceptor.active.load().config.limits.clone();
         let shards = self.mailboxes.clone();

@@ -137,6 +137,7 @@ impl Node {
         let opened = NatsStore::open(options, settings, &mut |_| Ok(super::registry()), sinks);
         let (store, restored) = opened.unwrap_or_else(|e| panic!("the store does not open: {e}"));
         let client = store.client();
+        client.log().set_listening();
         if let Some(Restored::End { head }) = restored.last() {
             self.head = head.get(LOG_PARTITION);
             for tenant in [ACME, ZETA] {

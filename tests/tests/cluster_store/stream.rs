@@ -5,6 +5,8 @@ use mast_core::ids::ShardIx;
 use mast_core::store::port::{CommitResult, Expect, Refusal, Restored};
 use mast_core::store::read::{LogPage, ReadResult};
 use mast_core::tenant::registry::Registry;
+use mast_core::time::Wall;
+use mast_core::timeline::Outage;
 use mast_nats::{NatsError, NatsOptions, NatsStore};
 use mast_tests::broker::DEADLINE;
 use mast_tests::contract::page_read;
@@ -13,10 +15,11 @@ use mast_tests::contract::{
 };
 use mast_tests::nats::Servers;
 use mast_tests::store::EventCollector;
-use mast_tests::store::shared::{Node, commit_streams, fresh_root, log_settings, options};
+use mast_tests::store::shared::{Node, commit_streams, fresh_root, log_settings, now, options};
 use serde_json::Value;
 use std::assert_matches;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 fn streams_of(options: &NatsOptions) -> Vec<String> {
@@ -157,6 +160,40 @@ fn messages_past_the_maximum_age_are_deleted_and_a_read_reports_how_many_it_miss
         std::thread::sleep(Duration::from_millis(100));
     }
     assert_eq!(bench.reopened_keys(), [("s".to_owned(), "kept".to_owned(), last)]);
+}
+
+#[test]
+fn an_outage_lasts_until_an_edge_listens() {
+    const STOPPED_MS: u64 = 3_600_000;
+    const STARTING_MS: u64 = 5000;
+    let servers = Servers::common(1);
+    let skipped_ms = Arc::new(AtomicU64::new(0));
+    let offset = Arc::clone(&skipped_ms);
+    let clock = Arc::new(move || Wall(now().0 + offset.load(Ordering::Relaxed)));
+    let options = NatsOptions { clock, ..options(&servers, &fresh_root(), "a") };
+    let open = || {
+        let sinks = EventCollector::default().sinks();
+        let opened =
+            NatsStore::open(options.clone(), log_settings(), &mut |_| Ok(Registry::default()), sinks);
+        opened.unwrap_or_else(|error| panic!("the store does not open: {error}")).0
+    };
+    open().shutdown();
+    skipped_ms.fetch_add(STOPPED_MS, Ordering::Relaxed);
+    // This start fails before it listens.
+    open().shutdown();
+    let store = open();
+    let client = store.client();
+    skipped_ms.fetch_add(STARTING_MS, Ordering::Relaxed);
+    client.log().set_listening();
+
+    let started = Instant::now();
+    while client.log().timeline().downtime().outages().iter().any(|outage| outage.until == Outage::ONGOING) {
+        assert!(started.elapsed() < DEADLINE, "the outage did not end");
+        std::thread::sleep(Duration::from_millis(10));
+    }
+    let outage_ms = client.log().timeline().downtime().millis_between(Wall(0), Outage::ONGOING);
+    assert!(outage_ms >= STOPPED_MS + STARTING_MS, "{outage_ms} ms");
+    store.shutdown();
 }
 
 #[test]

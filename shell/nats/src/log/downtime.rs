@@ -1,9 +1,9 @@
-//! Remembers when no edge could reach the store, and when each tenant was suspended, so that mast's own retention does not
-//! count that time.
+//! Remembers when no edge was listening and could reach the store, and when each tenant was suspended, so that mast's own
+//! retention does not count that time.
 //!
 //! Each edge's report holds a time at which the cluster was up. An edge that finds all of those old stores the outage before it
 //! reports a newer time. Every node reads the state bucket in order, so it knows an outage either from its record or, until
-//! then, from the old reports.
+//! then, from the old reports. An edge that does not listen yet only repeats the newest time.
 
 use crate::api::ApiError;
 use crate::log::Log;
@@ -67,6 +67,8 @@ struct State {
     deleted: BTreeSet<String>,
     /// All outages up to this time are stored.
     checked: Wall,
+    /// This edge accepts clients. An offline command, such as a restore, never does.
+    is_listening: bool,
 }
 
 impl State {
@@ -101,6 +103,11 @@ impl DowntimeRecords {
         };
         state.timeline = None;
         self.changed.notify_one();
+    }
+
+    /// Lets this edge end an outage.
+    pub fn set_listening(&self) {
+        lock(&self.state).is_listening = true;
     }
 
     /// The time for this edge's report.
@@ -156,10 +163,16 @@ async fn update(log: &Log, tenant: Option<&str>, change: impl Fn(&mut Downtime))
     put.after(stored.seq).store(&log.writes.state).await.map(drop)
 }
 
-/// Stores the outage that ends now, if there is one. The edge's next report must follow.
+/// Stores the outage that ends now, if there is one and this edge listens. The edge's next report must follow.
 pub(in crate::log) async fn end_outage(log: &Log) -> Result<(), ApiError> {
     let now = log.now();
     let mut reported = log.readers.newest_time().max(log.catalog.downtime.checked());
+    let is_listening = lock(&log.catalog.downtime.state).is_listening;
+    if !is_listening {
+        // This edge's report may replace the only one that shows when the outage began. A new cluster has none.
+        lock(&log.catalog.downtime.state).checked = if reported == Wall(0) { now } else { reported };
+        return Ok(());
+    }
     if is_outage(reported, now) {
         // Only this edge may have been cut off.
         let reports = log.keys(&[log.names().reader("*")], log.state.announced()).await?;

@@ -229,6 +229,12 @@ impl Log {
         }
     }
 
+    /// Notes that this edge accepts clients, which ends an outage of the cluster.
+    pub fn set_listening(&self) {
+        self.catalog.downtime.set_listening();
+        self.readers.changed.notify_one();
+    }
+
     /// The quality of this edge's link, where 0 is best. The classes are coarse, so that the janitor rarely changes.
     fn link_class(&self) -> u8 {
         let fastest = lock(&self.readers.renewal_times).iter().copied().min().unwrap_or(Duration::MAX);
