@@ -72,7 +72,7 @@ impl Timeline {
         Timeline { downtime, ..self }
     }
 
-    /// The times in which the node was stopped, or a tenant suspended.
+    /// The times in which the node was stopped or frozen, or a tenant suspended.
     pub const fn downtime(&self) -> &Downtime {
         &self.downtime
     }

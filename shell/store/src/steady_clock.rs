@@ -11,7 +11,7 @@ use bytes::{Buf, BufMut};
 use mast_base::clock::{Clock as SystemClock, EARLIEST_REAL_TIME};
 use mast_base::timestamp::rfc3339;
 use mast_core::time::Wall;
-use mast_core::timeline::{Downtime, MIN_STEP_MS, Period, Timeline};
+use mast_core::timeline::{Downtime, MIN_STEP_MS, Outage, Period, Timeline};
 use std::io;
 use std::sync::Arc;
 
@@ -21,6 +21,8 @@ const NEW_FILE: &str = "spare-clock";
 const PERIOD_BYTES: usize = 24;
 /// The oldest steps are forgotten beyond this.
 const MAX_PERIODS: usize = 256;
+/// Shards and maintenance each read the timeline every second. If none has for this long, the process was frozen.
+const MIN_FREEZE_MS: u64 = 3000;
 
 pub(super) struct SteadyClock {
     timeline: Arc<Timeline>,
@@ -28,6 +30,8 @@ pub(super) struct SteadyClock {
     system: Option<(SystemClock, Wall)>,
     /// The steady time up to which the current offset is known to hold.
     checked: Wall,
+    /// The steady time at which the process was last known to run.
+    running_at: Wall,
     is_saved: bool,
 }
 
@@ -94,8 +98,13 @@ impl SteadyClock {
         if !is_saved {
             periods.push(Period::new(Wall(0), 0));
         }
-        let mut clock =
-            SteadyClock { timeline: Arc::new(Timeline::new(None, periods)), system: None, checked, is_saved };
+        let mut clock = SteadyClock {
+            timeline: Arc::new(Timeline::new(None, periods)),
+            system: None,
+            checked,
+            running_at: steady,
+            is_saved,
+        };
         clock.compare(steady, system);
         clock
     }
@@ -146,13 +155,25 @@ impl SteadyClock {
         Some(step)
     }
 
-    /// All steps up to now.
+    /// Adds an outage if the process has been frozen, for example by SIGSTOP. Steady time continues through that.
+    fn note_running(&mut self, steady: Wall) {
+        let from = std::mem::replace(&mut self.running_at, steady);
+        if steady.millis_since(from) >= MIN_FREEZE_MS {
+            let mut downtime = self.downtime().clone();
+            downtime.add(Outage { from, until: steady });
+            self.set_downtime(downtime);
+        }
+    }
+
+    /// All steps and outages up to now.
     pub fn timeline(&mut self) -> Arc<Timeline> {
         if let Some((system, _)) = self.system {
             let now = system.now();
             // A pause between the readings of the two clocks would look like a step.
             let is_exact = system.mono().micros_since(now.mono) < 100 * MIN_STEP_MS;
-            if is_exact && self.compare(self.timeline.steady(now), now.wall).is_some() {
+            let steady = self.timeline.steady(now);
+            self.note_running(steady);
+            if is_exact && self.compare(steady, now.wall).is_some() {
                 self.log_step();
             }
         }
@@ -195,6 +216,17 @@ mod tests {
         time_at_start(&periods, TODAY, Wall(TODAY.0.saturating_add_signed(system * DAY))).millis_since(TODAY)
             as i64
             / DAY
+    }
+
+    #[test]
+    fn only_a_long_pause_of_the_process_is_an_outage() {
+        let timeline = Arc::default();
+        let mut clock =
+            SteadyClock { timeline, system: None, checked: Wall(0), running_at: Wall(0), is_saved: true };
+        for time in [1000, 3000, 5000, 65_000, 66_000] {
+            clock.note_running(Wall(time));
+        }
+        assert_eq!(clock.downtime().outages(), [Outage { from: Wall(5000), until: Wall(65_000) }]);
     }
 
     #[test]

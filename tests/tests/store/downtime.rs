@@ -4,6 +4,8 @@ use crate::support::{set_clock, sh, use_fake_clock};
 use mast_core::codec::Property;
 use mast_tests::nats::Servers;
 use mast_tests::{Api, Broker, Connect};
+use rustix::process::Signal;
+use std::time::Duration;
 
 const DAY: i64 = 86_400;
 const CLUSTER: &str = "[node]\nshards = 8\n[cluster]\ntrim_interval = '1s'\n";
@@ -158,5 +160,30 @@ fn assert_suspension_keeps_queues(mut broker: Broker) {
     broker.until("the resumption", || (0..2).all(|_| Connect::v5("").attempt(&broker).1.reason() == 0));
     for connect in without_own_expiry() {
         assert_queue_kept(&broker, &connect);
+    }
+}
+
+#[test]
+fn a_frozen_node_keeps_its_queues_beyond_their_retention() {
+    let broker = start_at(0, "[mqtt]\nsession_expiry_max = '6s'\n[offline]\nmax_age = '6s'");
+    assert_freeze_keeps_queues(&broker, Duration::from_secs(7));
+}
+
+#[test]
+fn a_frozen_cluster_keeps_its_queues_beyond_their_retention() {
+    let config = format!("{CLUSTER}[mqtt]\nsession_expiry_max = '12s'\n[offline]\nmax_age = '12s'");
+    assert_freeze_keeps_queues(&Broker::of_cluster(&config), Duration::from_secs(13));
+}
+
+fn assert_freeze_keeps_queues(broker: &Broker, time: Duration) {
+    fill(broker);
+    let api = Api::bootstrap(broker);
+    broker.signal(Signal::STOP);
+    std::thread::sleep(time);
+    broker.signal(Signal::CONT);
+    // This client's own interval was shortened to the lifetime of the others.
+    broker.until("an expiry", || api.get("/api/v1/tenants/default/sessions/timed").status == 404);
+    for connect in without_own_expiry() {
+        assert_queue_kept(broker, &connect);
     }
 }

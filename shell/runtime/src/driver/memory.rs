@@ -29,7 +29,6 @@ pub(super) async fn account(driver: Shared, setup: Arc<ShardSetup>) {
     loop {
         let is_tight = tokio::time::timeout(until_tick(POLL_INTERVAL), setup.pressure.tight()).await.is_ok();
         driver.lock().apply_restrictions();
-        driver.lock().follow_clock_steps();
         driver.lock().report_activity(0);
         if measured.elapsed() < if is_tight { pause.min(MAX_TIGHT_PAUSE) } else { pause * RELAXED_FACTOR } {
             continue;

@@ -58,6 +58,8 @@ const CONGESTED_DELIVERIES: usize = 64 * 1024;
 const MAX_UNREPORTED_FANOUTS: usize = 16;
 /// With several tenants, a shard that is behind reads its mailbox until this many messages wait for their fan-out.
 const MAX_WAITING_FANOUTS: usize = 256 * 1024;
+/// A shard's timeline is read again at this age. An idle shard reads the clock, and so the timeline, every second.
+const TIMELINE_MAX_AGE_MICROS: u64 = 500_000;
 
 /// A connection slot. Slots are reused, and the generation tells their connections apart.
 #[derive(Default)]
@@ -91,8 +93,10 @@ pub(crate) struct Driver {
     large_sessions: large_sessions::LargeSessions,
     input_meter: InputMeter,
     output_meter: OutputMeter,
-    /// The steps of the clock that the shard knows.
+    /// The steps of the clock and the downtime that the shard knows.
     timeline: Arc<mast_core::timeline::Timeline>,
+    /// The timeline is complete up to this time.
+    timeline_read: Mono,
     /// The shard has more to do than its slice allowed. That work waits for the next round, while inputs are still handled.
     has_deferred_work: bool,
     /// Other shards have been told that this one has too many deliveries waiting.
@@ -135,8 +139,12 @@ impl Shared {
 }
 
 impl Driver {
+    /// Reads the clock. After a freeze of the process, the shard learns of that outage before any session can expire.
     fn now(&mut self) -> Now {
         self.now = self.clock.now();
+        if self.now.mono.micros_since(self.timeline_read) >= TIMELINE_MAX_AGE_MICROS {
+            self.follow_timeline();
+        }
         self.now
     }
 
@@ -153,11 +161,11 @@ impl Driver {
     }
 
     /// Must precede the result of a read, whose messages may have been stamped after a step of the clock.
-    fn follow_clock_steps(&mut self) {
+    fn follow_timeline(&mut self) {
+        self.timeline_read = self.now.mono;
         let timeline = self.store.timeline();
         if timeline != self.timeline {
-            let now = self.now();
-            self.shard.handle(now, Input::Timeline(timeline.as_ref().clone()));
+            self.shard.handle(self.now, Input::Timeline(timeline.as_ref().clone()));
             self.timeline = timeline;
         }
     }

@@ -218,6 +218,7 @@ async fn run_shard(
         parked: VecDeque::new(),
         paused: 0,
         timeline: Arc::default(),
+        timeline_read: clock.mono(),
         closing: VecDeque::new(),
         traces: super::trace::Traces::default(),
         page_reads: super::reads::PageReads::default(),
@@ -231,7 +232,7 @@ async fn run_shard(
         checked_evictions: 0,
         drained: Some(drained_tx),
     };
-    driver.follow_clock_steps();
+    driver.follow_timeline();
     driver.apply_restrictions();
     driver.shard.activity().enable();
     let (end, records) = restored.split_last().unzip();
@@ -467,7 +468,7 @@ fn handle_message(driver: &mut Driver, now: Now, node_message: ShardMessage) -> 
         ShardMessage::Store(Event::ReadDone { op, result }) => {
             driver.page_reads.finished(op);
             driver.start_page_reads();
-            driver.follow_clock_steps();
+            driver.follow_timeline();
             driver.feed_batched(now, Input::ReadDone { op, result });
         }
         ShardMessage::Store(Event::Notices(notices)) => driver.feed_batched(now, Input::Notices(notices)),
