@@ -41,8 +41,9 @@ PATTERNS = (
     r"(oldest|newest)_nats::.*damage_to_any_one_file",
     r"product::.*::also_in_a_cluster",
     r"two_edges::broker::mqtt::(?!conformance_(publish|session|subscribe))",
-    # The same test on a node always runs.
+    # These wait for a cluster's outage, lease or grace period.
     r"broker::store::downtime::a_frozen_cluster",
+    r"broker::delivery::discards::.*during_an_outage",
     # These wait for minutes: for nats-server's compaction, and for the history's tolerance of clocks.
     r"broker::operations::erasures::erased_data_leaves_the_files_of_three_core_nodes",
     r"broker::cluster::deleted_keys::an_upgrade_drops_the_values",

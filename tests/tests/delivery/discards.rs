@@ -123,6 +123,23 @@ fn the_backlog_of_a_shared_subscription_is_counted_when_its_last_member_leaves()
 }
 
 #[test]
+fn the_backlog_of_a_shared_subscription_is_counted_if_its_members_expire_during_an_outage() {
+    let mut broker = Broker::of_cluster("[cluster]\nlease = '5s'\ngrace = '5s'\n");
+    subscribe_and_leave(&broker, "worker", "$share/g/m/#");
+    let api = Api::bootstrap(&broker);
+    broker.until("the disconnect", || {
+        api.get("/api/v1/tenants/default/sessions/worker").ok()["away_since"].is_u64()
+    });
+    send(&mut broker.client("writer"), "m/1", 200);
+    use_fake_clock(&mut broker);
+    broker.kill();
+    // The session's own interval is an hour.
+    set_clock(&broker, 7200);
+    broker.launch();
+    until_totals(&broker, &Api::bootstrap(&broker), &json!({ "unsubscribed": 200 }));
+}
+
+#[test]
 fn the_backlog_of_a_deleted_connector_is_counted_but_not_for_its_successor() {
     let server = Server::start(|_| Response::with(503, ""));
     let url = format!("url={}", server.url("/down"));
