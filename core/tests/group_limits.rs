@@ -7,11 +7,12 @@ use mast_core::policy::TenantPolicy;
 use mast_core::settings::Settings;
 use mast_core::sys::Drop;
 
-/// A node with the group `g` on `t`, which keeps 20 messages.
+/// A node with the group `g` on `t`, which keeps 20 messages and 1,000 bytes.
 fn node_with_group(order: OrderKey) -> Node {
     let mut node = Node::new(1, Settings { queue_messages: 10, ..Settings::default() });
     let mut policy = GroupPolicy::new("t");
     policy.max_messages = 20;
+    policy.max_bytes = 1000;
     policy.order = order;
     let mut declared = TenantPolicy::default();
     declared.declare_group("g", policy);
@@ -78,4 +79,19 @@ fn dropped_messages_stay_dropped_when_a_member_returns_older_ones() {
     node.crash();
     let worker = join(&mut node);
     assert_eq!(node.take(worker).iter().filter(|packet| packet[0] >> 4 == 3).count(), 21);
+}
+
+#[test]
+fn a_message_above_the_size_limit_of_a_group_is_dropped_alone() {
+    let mut node = node_with_group(OrderKey::None);
+    let publisher = node.connect(Version::V5, "p", 0);
+    let large = "x".repeat(1100);
+    for payload in ["0", "1", large.as_str(), "2"] {
+        node.publish(publisher, "t", payload.as_bytes(), 1);
+    }
+    node.advance_ms(5000);
+    assert_eq!(node.counters()[0].drops[Drop::OfflineLimit as usize], 1);
+    let worker = node.connect(Version::V5, "worker", 0);
+    node.send(worker, &packet(0x82, &[&[0, 1, 0], &text("$share/g/t"), &[1]]));
+    assert_eq!(node.messages(worker), ["0", "1", "2"]);
 }

@@ -27,6 +27,7 @@ mod large_scale;
 mod load_shedding;
 mod match_budget;
 mod offline_expiry;
+mod offline_limits;
 mod offline_refuse_new;
 mod quick_reconnects;
 mod receipts;

@@ -399,6 +399,10 @@ impl Clients {
                 self.finish_front(id, Some(Drop::Expired));
                 continue;
             }
+            if feed.is_oversized(next) {
+                self.finish_front(id, Some(Drop::OfflineLimit));
+                continue;
+            }
             if next.qos > QoS::AtMostOnce && (!window.has_room() || conn.pipeline().is_unsubscribing()) {
                 return;
             }
@@ -521,7 +525,7 @@ impl Clients {
             }
             if reason == Drop::NotAuthorized {
                 session.note_denied();
-            } else if reason == Drop::TooLargeForClient
+            } else if matches!(reason, Drop::TooLargeForClient | Drop::OfflineLimit)
                 && queued.source == Source::Log
                 && queued.qos > QoS::AtMostOnce
             {

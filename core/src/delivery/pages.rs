@@ -20,6 +20,7 @@ use crate::policy::gap::is_in_gap;
 use crate::quota::Quotas;
 use crate::session::feed::{Queued, Source};
 use crate::session::outgoing::Grant;
+use crate::session::oversized::Oversized;
 use crate::session::window::{Inflight, Stage};
 use crate::session::{SubKey, Subscription};
 use crate::settings::WhenFull;
@@ -167,18 +168,23 @@ pub(crate) fn bound_read(cx: &mut Context, quotas: &mut Quotas, op: OpId, id: Se
     if !take_read(&mut cx.clients, op, id) {
         return;
     }
+    let max_bytes = quotas.offline_limits(&cx.clients, id).max_bytes;
     if subscribed_since(&mut cx.clients, id) {
         check_bound(cx, quotas, id);
-    } else if let Some(Measured { floor, dropped, kept, kept_bytes, .. }) = result.into_measured()
+    } else if let Some(Measured { floor, dropped, kept, kept_bytes, has_oversized, upto }) =
+        result.into_measured()
         && let Some(session) = cx.clients.session(id)
     {
         session.feed_mut().skip_to(&floor);
+        if has_oversized {
+            session.feed_mut().set_oversized(Oversized { larger_than: max_bytes, upto });
+        }
         if dropped > 0 {
             session.note_over_limit();
         }
         cx.clients.dropped_of(id, Role::Receiver, Drop::OfflineLimit, &Lost::unseen(dropped, None));
         quotas.observe_backlog(&cx.clients, id, kept, kept_bytes);
-        if dropped > 0 {
+        if dropped > 0 || has_oversized {
             quotas.offline_hit(&cx.clients, id, kept);
         }
     }

@@ -81,24 +81,41 @@ impl Group {
             .is_some_and(|managed| count > managed.policy.max_messages || bytes > managed.policy.max_bytes)
     }
 
-    /// The [`Group::limited_backlog`], if it exceeds a limit. It visits the messages only if their totals do.
-    fn excessive_backlog(&self, logged: (u64, u64)) -> Option<(u64, u64)> {
-        let (count, bytes) = self.in_memory();
-        if !self.is_over((count.saturating_add(logged.0), bytes.saturating_add(logged.1))) {
-            return None;
-        }
-        let backlog = self.limited_backlog(logged);
-        self.is_over(backlog).then_some(backlog)
-    }
-
+    /// Whether the [`Group::limited_backlog`] exceeds a limit. It visits the messages only if their totals do.
     fn exceeds_limits(&self, logged: (u64, u64)) -> bool {
-        self.excessive_backlog(logged).is_some()
+        let (count, bytes) = self.in_memory();
+        self.is_over((count.saturating_add(logged.0), bytes.saturating_add(logged.1)))
+            && self.is_over(self.limited_backlog(logged))
     }
 
-    /// Drops the oldest messages in memory until the rest, together with `logged`, is within the limits.
+    /// Drops the queued messages that exceed the byte limit by themselves.
+    fn drop_oversized(&mut self, cx: &mut Context) {
+        let max_bytes = self.kind.managed().map_or(u64::MAX, |managed| managed.policy.max_bytes);
+        let is_oversized =
+            |queued: &Queued| counts_toward_limits(queued) && queued.message.size() as u64 > max_bytes;
+        for queued in self.feed.pending() {
+            if is_oversized(queued) {
+                cx.clients.dropped(
+                    Drop::OfflineLimit,
+                    &self.party(),
+                    &Lost::message(&queued.message, queued.qos),
+                );
+            }
+        }
+        if self.feed.retain(|queued| !is_oversized(queued)) > 0 {
+            self.cursor.note_moved(cx);
+            self.note_drop();
+        }
+    }
+
+    /// Drops the oversized and then the oldest messages in memory until the rest, together with `logged`, is within the limits.
     fn drop_excess(&mut self, cx: &mut Context, logged: (u64, u64)) {
-        let Some((mut count, mut bytes)) = self.excessive_backlog(logged) else { return };
+        if !self.exceeds_limits(logged) {
+            return;
+        }
         self.unpark();
+        self.drop_oversized(cx);
+        let (mut count, mut bytes) = self.limited_backlog(logged);
         while self.is_over((count, bytes))
             && let Some(oldest) = self.feed.pending().front()
         {

@@ -51,6 +51,10 @@ impl Quotas {
         }
         let (limits, own) =
             (self.offline_limits(clients, id), messages.and_then(|row| self.limit(tenant, row)));
+        if limits.max_bytes < u64::from(clients.settings.max_packet) {
+            // Even a single message can exceed the limit.
+            return 0;
+        }
         limits.max_messages.min(own.map_or(u64::MAX, |limit| limit.value)).min(64)
     }
 

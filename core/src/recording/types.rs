@@ -20,6 +20,7 @@ use crate::peer::sequenced::SequencedMessage;
 use crate::peer::{GroupJoin, GroupRef, InterestChange, InterestKind, MemberRef, PeerMsg, Settled};
 use crate::session::record::SessionRecord;
 use crate::settings::{OfflineLimits, Settings, WhenFull};
+use crate::store::exempt::Exempt;
 use crate::store::key::{Key, Space};
 use crate::store::port::{
     Append, CommitResult, Committed, CommittedEntry, CommittedRecord, Durability, Expect, Refusal, Restored,
@@ -64,7 +65,8 @@ fields! {
     CommittedEntry { seq, append }
     LogEntry { seq, message, spilled }
     LogPage { entries, lost, upto, trimmed, uncounted_upto }
-    Measured { floor, dropped, kept, kept_bytes, upto }
+    Measured { floor, dropped, kept, kept_bytes, has_oversized, upto }
+    Exempt { larger_than }
     SeekResult { position, has_gap }
     Continuation { place, is_current }
     LogRead { tenant, filters, spill_of, after, max_entries, max_bytes, now }
@@ -114,7 +116,7 @@ variants! {
     Read {
         0 Log { read, scope, stored },
         1 At { read, seqs },
-        2 Bound { read, scope, measurement },
+        2 Bound { read, scope, measurement, exempt },
         3 Client { tenant, client, at_least },
         4 Barrier,
         5 History { read, since, reader },

@@ -13,6 +13,7 @@ use crate::message::{Message, QoS};
 use crate::peer::GroupRef;
 use crate::peer::delivery::Delivery;
 use crate::session::deferred::Deferred;
+use crate::session::oversized::Oversized;
 use crate::session::qos0_backlog::Qos0Backlog;
 use crate::session::replays::ReplayPart;
 use crate::sparse::{Empty, Sparse};
@@ -132,6 +133,8 @@ struct Lag {
     left_qos0: u64,
     /// `None` unless the receiver is a session that is behind and has deferred messages.
     deferred: Option<Box<Deferred>>,
+    /// `None` unless the receiver is a session whose backlog had oversized messages when its client connected.
+    oversized: Option<Box<Oversized>>,
 }
 
 impl Empty for Lag {
@@ -143,13 +146,14 @@ impl Empty for Lag {
         waits: false,
         left_qos0: 0,
         deferred: None,
+        oversized: None,
     };
 }
 
 crate::field::fields! {
     Feed { queue, behind, read_pos, offered, lag }
     Queue { messages, bytes, qos0, qos0_backlog }
-    Lag { due, overflows_from, reading, spills, waits, left_qos0, deferred }
+    Lag { due, overflows_from, reading, spills, waits, left_qos0, deferred, oversized }
 }
 
 /// The bit that stands for `topic` in a set of topics such as `Lag::left_qos0`.
@@ -278,6 +282,21 @@ impl Feed {
     /// Moves the read position past messages that are dropped unread.
     pub fn skip_to(&mut self, position: &Position) {
         self.read_pos.raise_to(position);
+    }
+
+    pub fn set_oversized(&mut self, oversized: Oversized) {
+        self.lag.oversized = Some(Box::new(oversized));
+    }
+
+    pub(super) fn forget_oversized(&mut self) {
+        if let Some(lag) = self.lag.if_allocated() {
+            lag.oversized = None;
+        }
+    }
+
+    #[inline]
+    pub fn is_oversized(&self, queued: &Queued) -> bool {
+        self.lag.oversized.as_deref().is_some_and(|oversized| oversized.includes(queued))
     }
 
     pub fn is_reading(&self) -> bool {

@@ -19,6 +19,7 @@ pub(crate) mod growth;
 pub(crate) mod holder;
 pub(crate) mod maybe_sent;
 pub(crate) mod outgoing;
+pub(crate) mod oversized;
 pub(crate) mod presence;
 mod qos0_backlog;
 pub(crate) mod record;

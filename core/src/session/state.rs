@@ -532,6 +532,7 @@ impl Session {
         self.window.mark_all_unsent();
         self.window.free_if_empty();
         self.feed.cancel_read();
+        self.feed.forget_oversized();
         self.reloading = false;
         self.scans = 0;
         unsent + self.feed.rewind(head)

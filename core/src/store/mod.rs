@@ -4,6 +4,7 @@
 //! key. The embedded journal, the JetStream store and the simulator's model all implement this port and share a contract
 //! test suite.
 
+pub mod exempt;
 pub mod key;
 pub mod needs;
 pub mod notice;

@@ -1,5 +1,6 @@
 //! The reads that a shard requests from its store, and their results.
 
+use super::exempt::Exempt;
 use super::key::Key;
 use super::port::Refusal;
 use super::position::{EMBEDDED, Position, Seq};
@@ -25,7 +26,7 @@ pub enum Read {
     /// cluster, the filters select the offline queues to search.
     At { read: LogRead, seqs: Vec<Seq> },
     /// Measures a backlog, as a [`ReadResult::Bound`].
-    Bound { read: LogRead, scope: BacklogScope, measurement: Measurement },
+    Bound { read: LogRead, scope: BacklogScope, measurement: Measurement, exempt: Box<Exempt> },
     /// Like [`Read::Log`] for one filter, but it includes the history of a stream.
     History { read: LogRead, since: Since, reader: HistoryReader },
     /// Finds a position shortly before a filter's first message since a time, as a [`ReadResult::Seek`].
@@ -284,6 +285,8 @@ pub struct Measured {
     pub kept: u64,
     /// Their size.
     pub kept_bytes: u64,
+    /// Some messages are [oversized](Exempt::is_oversized). Those after `floor` count as neither dropped nor kept.
+    pub has_oversized: bool,
     /// The end of the measured range.
     pub upto: Position,
 }

@@ -1,9 +1,11 @@
 //! Builds the reads of the log for one session, group or admin request.
 
 use crate::ids::TenantId;
+use crate::store::exempt::Exempt;
 use crate::store::position::{Position, Seq};
 use crate::store::read::{BacklogScope, HistoryReader, LogFilter, LogRead, Measurement, Read, Since};
 use crate::time::Wall;
+use alloc::boxed::Box;
 use alloc::vec::Vec;
 
 const SEARCH_MESSAGES: u32 = 4096;
@@ -61,7 +63,12 @@ impl Reader {
 
     /// Measures the reader's backlog, and finds how many of its oldest messages must be dropped.
     pub fn bound(self, measurement: Measurement) -> Read {
-        Read::Bound { read: self.read, scope: self.scope, measurement }
+        let larger_than = match measurement {
+            Measurement::Limit { max_bytes, .. } => Some(max_bytes),
+            Measurement::Count | Measurement::Size | Measurement::Purge => None,
+        };
+        let exempt = Box::new(Exempt { larger_than });
+        Read::Bound { read: self.read, scope: self.scope, measurement, exempt }
     }
 
     /// Reads the messages with these sequences, which a session received through `subscriptions`.

@@ -164,15 +164,20 @@ impl Node {
                 };
                 ReadResult::Page(self.page(found.map(entry).collect()))
             }
-            Read::Bound { read, measurement, .. } => {
+            Read::Bound { read, measurement, exempt, .. } => {
                 let (max_count, max_bytes) = measurement.limits();
                 let mut kept = self.matching_entries(read);
                 let bytes = |all: &[LogEntry]| all.iter().map(|e| e.message.size() as u64).sum::<u64>();
                 let mut measured = Measured { upto: Seq(self.head).into(), ..Measured::default() };
+                let is_oversized = |e: &LogEntry| exempt.is_oversized(e.message.size() as u64);
+                measured.has_oversized = kept.iter().any(is_oversized);
+                let all = kept.clone();
+                kept.retain(|e| !is_oversized(e));
                 while kept.len() as u64 > max_count || bytes(&kept) > max_bytes {
                     measured.floor = kept.remove(0).seq.into();
-                    measured.dropped += 1;
                 }
+                measured.dropped =
+                    all.iter().filter(|e| measured.floor.covers(PARTITION, e.seq)).count() as u64;
                 ReadResult::Bound(Measured { kept: kept.len() as u64, kept_bytes: bytes(&kept), ..measured })
             }
             Read::Barrier | Read::FilterBarrier { .. } if self.cluster.is_some() => {

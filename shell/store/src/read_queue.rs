@@ -120,8 +120,12 @@ mod tests {
     fn scans_before_the_pages_of(tenant: u32) -> usize {
         let queue = ReadQueue::default();
         let scope = BacklogScope::All;
-        let scans =
-            (0..100).map(|_| Read::Bound { read: log_read(1), scope, measurement: Measurement::Count });
+        let scans = (0..100).map(|_| Read::Bound {
+            read: log_read(1),
+            scope,
+            measurement: Measurement::Count,
+            exempt: Box::default(),
+        });
         for (idx, read) in
             (0..).zip(scans.chain((0..20).map(|_| Read::Log { read: log_read(tenant), scope, stored: true })))
         {

@@ -16,6 +16,7 @@ use super::shared::{Event, ReadRequest, Shared};
 use super::stats::add;
 use mast_core::ids::{SessionUid, TenantId};
 use mast_core::message::Message;
+use mast_core::store::exempt::Exempt;
 use mast_core::store::port::Refusal;
 use mast_core::store::position::Seq;
 use mast_core::store::read::{
@@ -48,11 +49,9 @@ pub fn serve(shared: &Shared, request: ReadRequest) {
             .and_then(|page| super::gaps::add_gap(shared, &read, scope, announced, page))
             .map(ReadResult::Page),
         Read::At { seqs, .. } => read_sequences(shared, &seqs).map(ReadResult::Page),
-        Read::Bound { read, scope, measurement } => (0..BOUND_ATTEMPTS)
-            .find_map(|_| bound_backlog(shared, &read, scope, announced, measurement).transpose())
-            .unwrap_or(Err(Refusal::Unavailable))
-            .and_then(|measured| super::gaps::add_skipped(shared, &read, scope, measurement, measured))
-            .map(ReadResult::Bound),
+        Read::Bound { read, scope, measurement, exempt } => {
+            measure(shared, &read, scope, announced, measurement, &exempt).map(ReadResult::Bound)
+        }
         Read::History { read, since, .. } => {
             super::history::page(shared, &read, since, announced).map(ReadResult::Page)
         }
@@ -212,6 +211,21 @@ fn read_sequences(shared: &Shared, seqs: &[Seq]) -> Result<LogPage, Refusal> {
     Ok(LogPage { entries, lost, upto: upto.into(), ..LogPage::default() })
 }
 
+/// Measures a backlog up to the sequence `announced`.
+fn measure(
+    shared: &Shared,
+    read: &LogRead,
+    reader: BacklogScope,
+    announced: u64,
+    measurement: Measurement,
+    exempt: &Exempt,
+) -> Result<Measured, Refusal> {
+    let measured = (0..BOUND_ATTEMPTS)
+        .find_map(|_| bound_backlog(shared, read, reader, announced, measurement, exempt).transpose())
+        .unwrap_or(Err(Refusal::Unavailable))?;
+    super::gaps::add_skipped(shared, read, reader, measurement, measured)
+}
+
 /// Finds how many of the oldest messages to drop so that a backlog fits the limits. Returns `None` if a concurrent trim
 /// invalidated the result.
 fn bound_backlog(
@@ -220,6 +234,7 @@ fn bound_backlog(
     reader: BacklogScope,
     announced: u64,
     measurement: Measurement,
+    exempt: &Exempt,
 ) -> Result<Option<Measured>, Refusal> {
     let marks = || {
         let index = shared.index();
@@ -232,9 +247,14 @@ fn bound_backlog(
     // (`total`). The second subtracts the oldest ones until the rest fits; `floor` is the last sequence that it drops.
     let mut left = 0u64;
     let mut total = 0u64;
+    let mut has_oversized = false;
     select_for(scope, shared, read, announced, None, &mut |pick| {
-        left += 1;
-        total += u64::from(pick.place.size);
+        if exempt.is_oversized(pick.place.size.into()) {
+            has_oversized = true;
+        } else {
+            left += 1;
+            total += u64::from(pick.place.size);
+        }
         true
     })?;
     let mut floor = 0;
@@ -242,6 +262,9 @@ fn bound_backlog(
     let is_over = |left, total| left > max_count || total > max_bytes;
     if is_over(left, total) {
         select_for(scope, shared, read, announced, None, &mut |Pick { seq, place, .. }| {
+            if exempt.is_oversized(place.size.into()) {
+                return true;
+            }
             left -= 1;
             total = total.saturating_sub(place.size.into());
             floor = seq;
@@ -258,6 +281,7 @@ fn bound_backlog(
         dropped,
         kept: left,
         kept_bytes: total,
+        has_oversized,
         upto: Seq(announced).into(),
     }))
 }

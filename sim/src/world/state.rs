@@ -243,7 +243,14 @@ impl State {
         let dropped = skipped
             .filter(|(seq, append)| match_entry(&with_expired, **seq, append).is_some())
             .count() as u64;
-        Measured { floor: Seq(floor).into(), dropped, kept, kept_bytes, upto: Seq(upto).into() }
+        Measured {
+            floor: Seq(floor).into(),
+            dropped,
+            kept,
+            kept_bytes,
+            has_oversized: false,
+            upto: Seq(upto).into(),
+        }
     }
 
     /// A sequence number before all messages since this time. As in the real stores, older messages can follow it.

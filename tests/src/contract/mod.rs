@@ -256,7 +256,12 @@ impl<S: StoreUnderTest> StoreDriver<S> {
     /// up to it.
     pub fn bound(&mut self, read: LogRead, max_count: u64, max_bytes: u64) -> (u64, u64, u64) {
         let mut measure = |measurement| {
-            let result = self.read(Read::Bound { read: read.clone(), scope: BacklogScope::All, measurement });
+            let result = self.read(Read::Bound {
+                read: read.clone(),
+                scope: BacklogScope::All,
+                measurement,
+                exempt: Box::default(),
+            });
             result.into_measured().expect("a measurement")
         };
         let cut = measure(Measurement::Limit { max_count, max_bytes });

@@ -221,8 +221,8 @@ impl StoreUnderTest for Relative {
             Read::At { read, seqs } => {
                 Read::At { read, seqs: seqs.into_iter().map(|n| self.store_seq(n, LOG_PARTITION)).collect() }
             }
-            Read::Bound { read, scope, measurement } => {
-                Read::Bound { read: self.store_read(read), scope, measurement }
+            Read::Bound { read, scope, measurement, exempt } => {
+                Read::Bound { read: self.store_read(read), scope, measurement, exempt }
             }
             Read::Client { tenant, client, at_least } => {
                 Read::Client { tenant, client, at_least: self.store_seq(at_least, Partition(0)) }

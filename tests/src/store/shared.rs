@@ -303,8 +303,8 @@ impl StoreUnderTest for Node {
         let result = match read {
             Read::Log { read, .. } => self.read_page(read),
             Read::At { seqs, .. } => self.read_at(&seqs),
-            Read::Bound { read, scope, measurement } => {
-                self.read_and_wait(Read::Bound { read: for_session(read), scope, measurement })
+            Read::Bound { read, scope, measurement, exempt } => {
+                self.read_and_wait(Read::Bound { read: for_session(read), scope, measurement, exempt })
             }
             read => return self.submit_read(shard, op, read),
         };

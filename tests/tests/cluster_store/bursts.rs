@@ -71,6 +71,7 @@ fn a_long_backlog_is_counted_exactly_wherever_its_bursts_are() {
                         read: LogRead { after: from, ..read },
                         scope: BacklogScope::All,
                         measurement: Measurement::Limit { max_count, max_bytes: 1 << 30 },
+                        exempt: Box::default(),
                     })
                     .await;
                 let ReadResult::Bound(measured) = response else { panic!("{response:?}") };

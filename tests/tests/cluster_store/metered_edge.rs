@@ -233,8 +233,13 @@ impl Edge {
     pub async fn measure(&self, filters: &[String]) -> (Measured, usize) {
         let before = self.received.load(Relaxed);
         let measurement = Measurement::Limit { max_count: 100_000, max_bytes: 100 << 20 };
-        match self.query(Read::Bound { read: read_of(filters), scope: BacklogScope::All, measurement }).await
-        {
+        let read = Read::Bound {
+            read: read_of(filters),
+            scope: BacklogScope::All,
+            measurement,
+            exempt: Box::default(),
+        };
+        match self.query(read).await {
             ReadResult::Bound(measured) => (measured, self.received.load(Relaxed) - before),
             other => panic!("{other:?}"),
         }

@@ -12,6 +12,7 @@ mod held_keys;
 mod history;
 mod home_automation;
 mod load;
+mod offline_limits;
 pub mod origin;
 mod pipelining;
 mod protocol;

@@ -12,6 +12,7 @@ use crate::log::Log;
 use crate::log::format::records::{Amount, Layout};
 use futures_util::future::try_join_all;
 use mast_core::origin::{self, Origin};
+use mast_core::store::exempt::Exempt;
 use mast_core::store::position::{Position, Seq};
 use mast_core::store::read::{BacklogScope, LogEntry, LogRead, Measured, Measurement};
 use mast_core::time::Wall;
@@ -41,12 +42,13 @@ struct Counted {
 
 /// Decides which messages a measurement counts.
 #[derive(Clone, Copy)]
-struct Counting {
+struct Counting<'a> {
     purpose: Measurement,
     reader: BacklogScope,
+    exempt: &'a Exempt,
 }
 
-impl Counting {
+impl Counting<'_> {
     fn ignores(self, entry: &LogEntry) -> bool {
         !self.purpose.scope(self.reader).includes_history_only()
             && origin::is_history_only(entry.message.stored_props())
@@ -60,6 +62,7 @@ struct Sizes {
     total: Amount,
     /// The messages that the measurement ignores. An estimate includes them.
     ignored: Amount,
+    has_oversized: bool,
     /// Runs of messages that were deleted or not read, each as a sequence at or after its end, and its message count.
     skipped: Vec<(Seq, u64)>,
     /// The number of the reader's deleted, expired or ignored messages after the last of `messages`.
@@ -67,23 +70,29 @@ struct Sizes {
 }
 
 impl Sizes {
-    fn add(&mut self, found: &Found, now: Wall, counting: Counting) {
+    fn add(&mut self, found: &Found, now: Wall, counting: Counting<'_>) {
         self.trimmed += found.trimmed;
         let Some(entry) = &found.entry else { return };
+        let bytes = entry.message.size() as u64;
         if counting.ignores(entry) {
             // It takes no room in the limit, but a cut after it makes this reader lose it.
             self.trimmed += u64::from(counting.reader.includes_history_only());
-            self.ignored.add(Amount { bytes: entry.message.size() as u64, count: 1 });
+            self.ignored.add(Amount { bytes, count: 1 });
             return;
         }
         if entry.message.is_expired(now) {
             self.trimmed += 1;
             return;
         }
+        if counting.exempt.is_oversized(bytes) {
+            self.has_oversized = true;
+            self.trimmed += 1;
+            self.ignored.add(Amount { bytes, count: 1 });
+            return;
+        }
         if self.trimmed > 0 {
             self.skipped.push((entry.seq, std::mem::take(&mut self.trimmed)));
         }
-        let bytes = entry.message.size() as u64;
         let received = Origin::decode(entry.message.stored_props()).map_or(Wall(0), |origin| origin.time);
         self.messages.push(Counted { seq: entry.seq, bytes, received });
         self.total.add(Amount { bytes, count: 1 });
@@ -95,6 +104,7 @@ impl Sizes {
         self.skipped.extend(later.skipped);
         self.total.add(later.total);
         self.ignored.add(later.ignored);
+        self.has_oversized |= later.has_oversized;
         Sizes { trimmed: later.trimmed, ..self }
     }
 }
@@ -116,7 +126,7 @@ async fn sizes(
     read: &LogRead,
     after: Seq,
     upto: Seq,
-    counting: Counting,
+    counting: Counting<'_>,
 ) -> Result<Sizes, ApiError> {
     let mut reader = Reader::new(log, read, after, true)?;
     let mut sizes = Sizes::default();
@@ -132,7 +142,7 @@ async fn sizes_if_short(
     log: &Log,
     read: &LogRead,
     ranges: &[(Seq, Seq)],
-    counting: Counting,
+    counting: Counting<'_>,
 ) -> Result<(Vec<Sizes>, bool), ApiError> {
     // Pages include expired messages, so that the session can count them.
     let with_expired = read.clone().with_expired();
@@ -200,7 +210,7 @@ async fn tail(
     upto: Seq,
     start: Sizes,
     limit: Amount,
-    counting: Counting,
+    counting: Counting<'_>,
 ) -> Result<Sizes, ApiError> {
     let (all, all_lost) = estimate(log, read, after).await?;
     // `rest` is the estimate for the tail after `low`.
@@ -287,6 +297,7 @@ fn cut(layout: &Layout, partitions: &[Sizes], purpose: Measurement) -> Measured 
         floor,
         kept: kept.count,
         kept_bytes: kept.bytes,
+        has_oversized: partitions.iter().any(|sizes| sizes.has_oversized),
         upto: Position::start(),
     }
 }
@@ -297,9 +308,10 @@ pub(in crate::log) async fn measure(
     read: &LogRead,
     purpose: Measurement,
     reader: BacklogScope,
+    exempt: &Exempt,
 ) -> Result<Measured, ApiError> {
     let limit = limit_of(purpose);
-    let counting = Counting { purpose, reader };
+    let counting = Counting { purpose, reader, exempt };
     let upto = log.head();
     let ranges = ranges(&read.after, &upto);
     let mut partitions = Vec::new();
@@ -323,6 +335,7 @@ pub(in crate::log) async fn measure(
             return Ok(Measured {
                 kept: estimated.count,
                 kept_bytes: estimated.bytes,
+                has_oversized: partitions.iter().any(|sizes| sizes.has_oversized),
                 upto,
                 ..Measured::default()
             });

@@ -137,8 +137,8 @@ impl Log {
                 ReadResult::Page(backlog::page(self, &read, false, &selection).await?)
             }
             Read::Seek { read, since } => ReadResult::Seek(history::seek(self, &read, since).await?),
-            Read::Bound { read, scope, measurement } => {
-                ReadResult::Bound(bound::measure(self, &read, measurement, scope).await?)
+            Read::Bound { read, scope, measurement, exempt } => {
+                ReadResult::Bound(bound::measure(self, &read, measurement, scope, &exempt).await?)
             }
             Read::At { read, seqs } => ReadResult::Page(LogPage {
                 entries: backlog::at(self, &read, &seqs).await?,

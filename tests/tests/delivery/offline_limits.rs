@@ -1,0 +1,34 @@
+//! On a node and in a cluster, messages that a session will never receive evict no others.
+
+use crate::support::node_and_cluster;
+use mast_tests::{Api, Broker, Client, Connect};
+
+fn texts(client: &mut Client, count: usize) -> Vec<String> {
+    client.messages(count).iter().map(|message| message.text().to_string()).collect()
+}
+
+fn dropped(broker: &Broker, client: &str) -> u64 {
+    let path = format!("/api/v1/tenants/default/drops?reason=offline_limit&client={client}");
+    let drops = Api::bootstrap(broker).get(&path).ok();
+    drops["items"].as_array().expect("items").iter().filter_map(|item| item["count"].as_u64()).sum()
+}
+
+fn oversized_message_is_dropped_alone(broker: &Broker) {
+    let connect = Connect::v5("sleeper").persistent();
+    let mut sleeper = connect.open(broker);
+    sleeper.subscribe("large", 1);
+    sleeper.disconnect();
+    let mut writer = broker.client("writer");
+    for payload in ["0", "1", "x".repeat(5000).as_str(), "2"] {
+        assert_eq!(writer.publish("large", payload, 1), 0);
+    }
+    assert_eq!(texts(&mut connect.open(broker), 3), ["0", "1", "2"]);
+    assert_eq!(dropped(broker, "sleeper"), 1);
+}
+
+#[test]
+fn messages_that_a_session_never_receives_evict_no_others() {
+    for broker in node_and_cluster("[offline]\nmax_messages = 4\nmax_bytes = '4KiB'\n") {
+        oversized_message_is_dropped_alone(&broker);
+    }
+}
