@@ -119,7 +119,8 @@ fn measure_backlog(cx: &mut Context, id: SessionId) {
         return;
     }
     let Some(read) = pages::log_read(&mut cx.clients, id).debug_expect("the session exists") else { return };
-    let read = read.bound(Measurement::Size);
+    let own = cx.clients.session(id).and_then(|session| session.own_messages());
+    let read = read.bound_without(own, Measurement::Size);
     let op = cx.read(Op::Backlog { session: id }, read);
     if let Some(backlog) = cx.clients.session(id).and_then(Session::backlog_mut) {
         backlog.begin_measurement(op);

@@ -154,9 +154,10 @@ fn check_bound(cx: &mut Context, quotas: &Quotas, id: SessionId) {
     if limits.when_full == WhenFull::RefuseNew || !session.feed().is_behind() || behind <= unchecked {
         return;
     }
+    let own = session.own_messages();
     let Some(read) = log_read(&mut cx.clients, id).debug_expect("the session exists") else { return };
-    let read = read.bound(Measurement::Limit { max_count: limits.max_messages, max_bytes: limits.max_bytes });
-    let op = cx.read(Op::Bound { session: id }, read);
+    let limit = Measurement::Limit { max_count: limits.max_messages, max_bytes: limits.max_bytes };
+    let op = cx.read(Op::Bound { session: id }, read.bound_without(own, limit));
     if let Some(session) = cx.clients.session(id) {
         session.feed_mut().begin_read(op);
     }

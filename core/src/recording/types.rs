@@ -20,7 +20,7 @@ use crate::peer::sequenced::SequencedMessage;
 use crate::peer::{GroupJoin, GroupRef, InterestChange, InterestKind, MemberRef, PeerMsg, Settled};
 use crate::session::record::SessionRecord;
 use crate::settings::{OfflineLimits, Settings, WhenFull};
-use crate::store::exempt::Exempt;
+use crate::store::exempt::{Exempt, OwnMessages};
 use crate::store::key::{Key, Space};
 use crate::store::port::{
     Append, CommitResult, Committed, CommittedEntry, CommittedRecord, Durability, Expect, Refusal, Restored,
@@ -66,7 +66,8 @@ fields! {
     LogEntry { seq, message, spilled }
     LogPage { entries, lost, upto, trimmed, uncounted_upto }
     Measured { floor, dropped, kept, kept_bytes, has_oversized, upto }
-    Exempt { larger_than }
+    Exempt { larger_than, own }
+    OwnMessages { publisher, except }
     SeekResult { position, has_gap }
     Continuation { place, is_current }
     LogRead { tenant, filters, spill_of, after, max_entries, max_bytes, now }

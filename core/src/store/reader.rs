@@ -1,7 +1,7 @@
 //! Builds the reads of the log for one session, group or admin request.
 
 use crate::ids::TenantId;
-use crate::store::exempt::Exempt;
+use crate::store::exempt::{Exempt, OwnMessages};
 use crate::store::position::{Position, Seq};
 use crate::store::read::{BacklogScope, HistoryReader, LogFilter, LogRead, Measurement, Read, Since};
 use crate::time::Wall;
@@ -63,11 +63,16 @@ impl Reader {
 
     /// Measures the reader's backlog, and finds how many of its oldest messages must be dropped.
     pub fn bound(self, measurement: Measurement) -> Read {
+        self.bound_without(None, measurement)
+    }
+
+    /// Like [`Reader::bound`], without the messages that No Local keeps from a session.
+    pub fn bound_without(self, own: Option<OwnMessages>, measurement: Measurement) -> Read {
         let larger_than = match measurement {
             Measurement::Limit { max_bytes, .. } => Some(max_bytes),
             Measurement::Count | Measurement::Size | Measurement::Purge => None,
         };
-        let exempt = Box::new(Exempt { larger_than });
+        let exempt = Box::new(Exempt { larger_than, own });
         Read::Bound { read: self.read, scope: self.scope, measurement, exempt }
     }
 

@@ -167,6 +167,7 @@ impl Node {
             Read::Bound { read, measurement, exempt, .. } => {
                 let (max_count, max_bytes) = measurement.limits();
                 let mut kept = self.matching_entries(read);
+                kept.retain(|e| !exempt.is_own(e));
                 let bytes = |all: &[LogEntry]| all.iter().map(|e| e.message.size() as u64).sum::<u64>();
                 let mut measured = Measured { upto: Seq(self.head).into(), ..Measured::default() };
                 let is_oversized = |e: &LogEntry| exempt.is_oversized(e.message.size() as u64);

@@ -53,6 +53,7 @@ pub mod loader;
 pub mod maintenance;
 pub mod open;
 pub mod options;
+mod own_messages;
 mod pages;
 mod parallel;
 pub mod read_queue;

@@ -223,6 +223,11 @@ fn measure(
     let measured = (0..BOUND_ATTEMPTS)
         .find_map(|_| bound_backlog(shared, read, reader, announced, measurement, exempt).transpose())
         .unwrap_or(Err(Refusal::Unavailable))?;
+    // A backlog that fits with the reader's own messages also fits without them, so it need not be read.
+    let needs_messages = measured.dropped > 0 || measurement == Measurement::Size;
+    if exempt.own.is_some() && needs_messages {
+        return super::own_messages::measure_without(shared, read, reader, measurement, exempt, measured);
+    }
     super::gaps::add_skipped(shared, read, reader, measurement, measured)
 }
 

@@ -1,7 +1,8 @@
 //! On a node and in a cluster, messages that a session will never receive evict no others.
 
 use crate::support::node_and_cluster;
-use mast_tests::{Api, Broker, Client, Connect};
+use mast_core::message::QoS;
+use mast_tests::{Api, Broker, Client, Connect, Property, SubOptions};
 
 fn texts(client: &mut Client, count: usize) -> Vec<String> {
     client.messages(count).iter().map(|message| message.text().to_string()).collect()
@@ -26,9 +27,26 @@ fn oversized_message_is_dropped_alone(broker: &Broker) {
     assert_eq!(dropped(broker, "sleeper"), 1);
 }
 
+fn own_messages_take_no_room(broker: &Broker) {
+    let connect = || Connect::v5("chatty").persistent();
+    let mut chatty = connect().prop(Property::ReceiveMaximum(1)).open(broker);
+    chatty.subscribe_opt("chat", SubOptions { no_local: true, ..SubOptions::new(QoS::AtLeastOnce) });
+    let mut writer = broker.client("partner");
+    assert_eq!(writer.publish("chat", "in flight", 1), 0);
+    assert_eq!(chatty.expect_publish().text(), "in flight");
+    for number in 0..6 {
+        assert_eq!(writer.publish("chat", number.to_string(), 1), 0);
+        assert!(chatty.publish("chat", "own", 1) < 0x80);
+    }
+    chatty.disconnect();
+    assert_eq!(texts(&mut connect().open(broker), 5), ["in flight", "2", "3", "4", "5"]);
+    assert_eq!(dropped(broker, "chatty"), 2);
+}
+
 #[test]
 fn messages_that_a_session_never_receives_evict_no_others() {
     for broker in node_and_cluster("[offline]\nmax_messages = 4\nmax_bytes = '4KiB'\n") {
         oversized_message_is_dropped_alone(&broker);
+        own_messages_take_no_room(&broker);
     }
 }

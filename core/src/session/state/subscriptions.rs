@@ -7,6 +7,7 @@ use crate::peer::GroupRef;
 use crate::planted::{Planted, is_planted};
 use crate::session::Subscription;
 use crate::session::feed::Source;
+use crate::store::exempt::OwnMessages;
 use crate::store::position::{Partition, Position, Seq};
 use crate::store::read::LogFilter;
 use crate::tenant::memory::subscription_bytes;
@@ -202,6 +203,22 @@ impl Session {
             .collect();
         self.log_scope.set_filters(Arc::clone(&filters));
         filters
+    }
+
+    /// The messages that match [`Session::log_filters`] but that No Local excludes. `None` if there can be none.
+    pub fn own_messages(&self) -> Option<OwnMessages> {
+        if !self.durable_subscriptions().any(|(_, s)| s.options().no_local || s.own_from().is_some()) {
+            return None;
+        }
+        let except =
+            self.durable_subscriptions().filter(|(_, s)| !s.options().no_local).map(|(filter, s)| {
+                let mut start = s.start().clone();
+                if let Some(own_from) = s.own_from() {
+                    start.raise_to(own_from);
+                }
+                (filter.clone(), start)
+            });
+        Some(OwnMessages { publisher: self.uid(), except: except.collect() })
     }
 
     /// Whether the filters have changed since the last call of [`Session::log_filters`].

@@ -74,6 +74,10 @@ impl Sizes {
         self.trimmed += found.trimmed;
         let Some(entry) = &found.entry else { return };
         let bytes = entry.message.size() as u64;
+        if counting.exempt.is_own(entry) {
+            self.ignored.add(Amount { bytes, count: 1 });
+            return;
+        }
         if counting.ignores(entry) {
             // It takes no room in the limit, but a cut after it makes this reader lose it.
             self.trimmed += u64::from(counting.reader.includes_history_only());
