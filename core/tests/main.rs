@@ -24,6 +24,7 @@ mod fewer_grants;
 mod group_limits;
 mod half_close;
 mod large_scale;
+mod large_sessions;
 mod load_shedding;
 mod match_budget;
 mod offline_expiry;

@@ -17,6 +17,7 @@ use crate::receipt::Receipt;
 use crate::session::Session;
 use crate::session::table::SessionTable;
 use crate::settings::Settings;
+use crate::store::key::Key;
 use crate::store::position::Position;
 use crate::sys::drops::{DropStats, Lost, Party, Role};
 use crate::sys::{Counters, Drop};
@@ -50,6 +51,8 @@ pub(crate) enum Followup {
     Receipt(Receipt),
     /// A session's copy of a command was dropped.
     CommandDropped { session: SessionId, command: Arc<Message>, reason: Drop },
+    /// Delete the keys of an ended session that were too many for the commit that deleted its record.
+    DeleteKeys(Vec<Key>),
 }
 
 /// Sessions, connections and their buffers.

@@ -117,7 +117,7 @@ variants! {
     Followup {
         0 Read(session), 1 Store(session), 2 Moved(session), 3 Spill { session, message },
         4 Settled { group, delivery, session, done }, 5 Scan(session), 6 Tokens(tenant), 7 Receipt(receipt),
-        8 CommandDropped { session, command, reason }, 9 Completions(session)
+        8 CommandDropped { session, command, reason }, 9 Completions(session), 10 DeleteKeys(keys)
     }
     Work {
         0 Committed { batch, next }, 1 Offer { message }, 2 Job { message, pos, passed, targets, next }, 3 Resume { conn },

@@ -412,6 +412,7 @@ impl Shard {
                 }
             }
             Followup::Completions(session) => completions::review(&mut self.cx, session),
+            Followup::DeleteKeys(keys) => self.delete_in_portions(keys),
             Followup::Scan(session) => self.scans.wake(session),
             Followup::Tokens(tenant) => self.quotas.tokens_missed(&mut self.cx, tenant),
         }

@@ -1,6 +1,7 @@
 //! The session lifecycle: attaching to a connection, going offline and expiring. Every way to end a session
 //! runs the same cleanup: will, groups, indexes, interest, counters and stored keys.
 
+use crate::clients::Followup;
 use crate::codec::SubOptions;
 use crate::context::meter::FILTER_WORK;
 use crate::delivery::{discards, flow_control, offline, pages, permissions, sharing};
@@ -20,7 +21,7 @@ use crate::session::{Session, Sub, SubKey};
 use crate::shard::{Shard, unstored};
 use crate::store::key::{Key, Space};
 use crate::store::port::{CommitResult, Durability, Expect, Refusal, Write};
-use crate::store::portions::{PORTION_BYTES, key_deletions};
+use crate::store::portions::{is_one_portion, key_deletions};
 use crate::store::position::Seq;
 use crate::sys::Drop;
 use crate::sys::discards::Cause;
@@ -340,25 +341,23 @@ impl Shard {
             // In a cluster, delete the record only if this node still owns it.
             let expect = if self.cx.is_clustered() { Expect::Revision(revision) } else { Expect::Any };
             writes.push(Write::Delete { key: Key::new(Space::Session, &name, &[client]), expect });
-            let mut delete = |space, parts: &[&[u8]]| {
-                writes.push(Write::Delete { key: Key::new(space, &name, parts), expect: Expect::Any });
-            };
-            delete(Space::Cursor, &[client]);
+            writes
+                .push(Write::Delete { key: Key::new(Space::Cursor, &name, &[client]), expect: Expect::Any });
             let known = |filter: &str| session.subscriptions().contains_key(filter);
             let stored = session.stored();
             let uncertain = stored.uncertain_filters().filter(|filter| !stored.has_removed(filter));
             let doubtful = uncertain.chain(stored.removed_filters()).filter(|f| !known(f));
-            for filter in session.subscriptions().keys().chain(doubtful) {
-                delete(Space::Filter, &[client, filter.as_bytes()]);
-            }
+            let filters = session.subscriptions().keys().chain(doubtful);
+            let mut keys =
+                Vec::from_iter(filters.map(|f| Key::new(Space::Filter, &name, &[client, f.as_bytes()])));
             let id_key = |id| Key::new(Space::Inbound, &name, &[client, &inbound_tail(session.uid(), id)]);
-            let id_keys = Vec::from_iter(session.inbound().iter().map(id_key));
-            let bytes: usize = id_keys.iter().map(|key| key.as_bytes().len()).sum();
+            keys.extend(session.inbound().iter().map(id_key));
             // A cluster's store divides a large commit itself, and keeps its condition.
-            if bytes <= PORTION_BYTES || self.cx.is_clustered() {
-                writes.extend(id_keys.into_iter().map(|key| Write::Delete { key, expect: Expect::Any }));
+            if self.cx.is_clustered() || is_one_portion(&keys) {
+                writes.extend(keys.into_iter().map(|key| Write::Delete { key, expect: Expect::Any }));
             } else {
-                self.delete_in_portions(id_keys);
+                // They follow the caller's commit, so that a crash cannot leave the session with only some of its filters.
+                self.cx.clients.followups.push(Followup::DeleteKeys(keys));
             }
         }
         writes

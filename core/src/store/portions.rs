@@ -6,7 +6,7 @@ use super::port::{Expect, Write};
 use alloc::vec::Vec;
 
 /// A portion ends once it has this size. One of keys and one of topics fit into a commit together.
-pub(crate) const PORTION_BYTES: usize = 128 << 10;
+const PORTION_BYTES: usize = 128 << 10;
 /// An upper bound on the size of the record that deletes a key, without the key.
 const KEY_RECORD_BYTES: usize = 16;
 /// An upper bound on the size of the record that removes a retained message, without its topic.
@@ -26,11 +26,19 @@ fn portions<T>(mut items: impl Iterator<Item = T>, size: fn(&T) -> usize) -> imp
     })
 }
 
+fn deletion_bytes(key: &Key) -> usize {
+    KEY_RECORD_BYTES + key.as_bytes().len()
+}
+
+/// Whether one portion deletes all of these keys.
+pub(crate) fn is_one_portion(keys: &[Key]) -> bool {
+    keys.iter().map(deletion_bytes).sum::<usize>() <= PORTION_BYTES
+}
+
 /// The commits that delete these keys.
 pub fn key_deletions(keys: Vec<Key>) -> impl Iterator<Item = Vec<Write>> {
     let delete = |key| Write::Delete { key, expect: Expect::Any };
-    portions(keys.into_iter(), |key| KEY_RECORD_BYTES + key.as_bytes().len())
-        .map(move |keys| Vec::from_iter(keys.into_iter().map(delete)))
+    portions(keys.into_iter(), deletion_bytes).map(move |keys| Vec::from_iter(keys.into_iter().map(delete)))
 }
 
 /// Groups topics so that one commit can remove the retained messages of each group.

@@ -109,6 +109,8 @@ pub struct Node {
     pub message_refusal: Option<mast_core::store::port::Refusal>,
     /// The payloads of messages whose commits the store refuses as too large.
     pub oversized: BTreeSet<Vec<u8>>,
+    /// The store refuses a commit as too large if its deleted keys have more bytes.
+    pub max_deleted_bytes: usize,
     /// The store applies the next commit with a message, but its result is lost.
     pub loses_next_result: bool,
     /// If `Some`, reads are queued here until [`Node::resume_reads`].
@@ -211,6 +213,7 @@ impl Node {
             refused_space: None,
             message_refusal: None,
             oversized: BTreeSet::new(),
+            max_deleted_bytes: usize::MAX,
             loses_next_result: false,
             delayed_reads: None,
             deleted_after_commit: None,

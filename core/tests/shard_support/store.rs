@@ -38,6 +38,13 @@ impl Node {
         if writes.iter().any(is_refused) {
             return CommitResult::Refused(Refusal::Unavailable);
         }
+        let deleted_bytes = writes.iter().map(|w| match w {
+            Write::Delete { key, .. } => key.as_bytes().len(),
+            Write::Append(_) | Write::Put { .. } | Write::Check { .. } => 0,
+        });
+        if deleted_bytes.sum::<usize>() > self.max_deleted_bytes {
+            return CommitResult::Refused(Refusal::TooLarge);
+        }
         let appends = writes.iter().any(|w| matches!(w, Write::Append(_)));
         if let Some(refusal) = self.message_refusal.clone().filter(|_| appends) {
             return CommitResult::Refused(refusal);
