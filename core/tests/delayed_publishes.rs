@@ -214,6 +214,23 @@ fn a_locked_out_clients_messages_stay_discarded_after_a_crash() {
 }
 
 #[test]
+fn the_match_budget_refuses_new_messages_but_loses_and_holds_up_no_acknowledged_one() {
+    const EXPENSIVE: &str = "$delayed/1/a/a/a/a/a/a";
+    let mut node = Node::new(1, Settings { max_match_nodes: 50, ..settings() });
+    let (app, lamp) = clients(&mut node);
+    assert_eq!(outcome(&node.publish(app, EXPENSIVE, b"expensive", 1)).0, 0);
+    assert_eq!(publish(&mut node, app, 1, "later").0, 0);
+    for mask in 0..64 {
+        let levels = Vec::from_iter((0..6).map(|bit| if mask & (1 << bit) == 0 { "a" } else { "+" }));
+        node.subscribe(lamp, &levels.join("/"), 1);
+    }
+    let (code, why) = outcome(&node.publish(app, EXPENSIVE, b"refused", 1));
+    assert!(code == 0x97 && why.contains("filters"), "{code} {why}");
+    node.advance_ms(1500);
+    assert_eq!(node.messages(lamp), ["expensive", "later"]);
+}
+
+#[test]
 fn the_sessions_of_0_1_5_move_into_the_log_and_keep_their_due_times() {
     let mut node = Node::new(3, settings());
     for (number, delay_secs) in [(1, 8), (2, 8), (3, 6)] {

@@ -74,21 +74,19 @@ pub(in crate::shard) fn accept(
     let Some(mount) = shard.cx.clients.live_session(publisher).map(|session| session.mount()) else { return };
     let tenant = mount.tenant();
     let kind = ack_kind(publish.qos);
-    let admitted = with_tenant(shard, tenant, |shard, own| admit(shard, own, publisher, publish, delay_secs));
+    let admitted = if shard.is_over_match_budget(mount.mount(publish.topic), publish.qos) {
+        Err((Refused::MatchBudget, AckState::Refused(Refused::MatchBudget)))
+    } else {
+        with_tenant(shard, tenant, |shard, own| admit(shard, own, publisher, publish, delay_secs))
+            .map_err(|state| (Refused::OfflineFull, state))
+    };
     let (pending, append) = match admitted {
         Ok(admitted) => admitted,
-        Err(state) => {
+        Err(refusal) => {
             let content =
                 Content { qos: publish.qos, retain: publish.retain, ..Content::retained(publish.payload) };
             let message = MountedMessage::new(mount.mount(publish.topic), content);
-            return shard.refuse(
-                id,
-                publisher,
-                publish.packet_id,
-                kind,
-                &message,
-                (Refused::OfflineFull, state),
-            );
+            return shard.refuse(id, publisher, publish.packet_id, kind, &message, refusal);
         }
     };
     let mut writes = alloc::vec![Write::Append(append)];

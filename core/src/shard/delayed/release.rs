@@ -115,7 +115,15 @@ pub(super) fn bodies_read(
         let due = Due { stored: found.remove(&entry.seq), is_damaged: page.lost.contains(&entry.seq) };
         change.upto = entry.rank();
         match append_of(shard, queue.session, &due) {
-            Ok(append) => change.appends.push(append),
+            Ok(append) => {
+                let topic = MountedMessage::of(&append.message).tenant_topic();
+                let is_expensive = shard.is_over_match_budget(topic, append.message.qos);
+                change.appends.push(append);
+                // It was acknowledged, and waiting would hold up all later messages. Ending the batch bounds the work.
+                if is_expensive {
+                    break;
+                }
+            }
             Err(loss) => change.losses.push(loss),
         }
     }
@@ -152,9 +160,6 @@ fn append_of(shard: &mut Shard, queue: SessionId, due: &Due) -> Result<Append, L
         .or_else(|| rules.map(|rules| rules.check(&request)));
     if verdict.is_some_and(|verdict| !verdict.allowed) {
         return Err(Loss { verdict, ..Loss::of(Drop::NotAuthorized, message) });
-    }
-    if shard.is_over_match_budget(mounted, qos) {
-        return Err(Loss::of(Drop::MatchBudget, message));
     }
     shard.append_of(&message, true).ok_or(Loss::of(Drop::StoreRefused, message))
 }
