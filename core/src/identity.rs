@@ -65,6 +65,13 @@ pub fn is_delay_queue(client_id: &str) -> bool {
     client_id.starts_with(DELAY_QUEUE_PREFIX)
 }
 
+/// Whether a topic or filter is the reserved one of such a queue.
+#[must_use]
+pub fn is_delay_topic(topic: &str) -> bool {
+    let path = &DELAY_QUEUE_PREFIX[CONNECTOR_PREFIX.len()..];
+    topic.strip_prefix(RESERVED_PREFIX).is_some_and(|rest| rest.starts_with(path))
+}
+
 /// Whether a session uses none of its tenant's sessions or delivery rates: a shared one, or one that holds delayed publishes or a
 /// connector's failed messages, which would lock out devices. Its memory and storage are still charged.
 pub(crate) fn is_exempt_session(client_id: &str) -> bool {

@@ -210,3 +210,15 @@ pub(super) fn stored(
     }
     Progress::Done
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::identity::is_delay_topic;
+
+    #[test]
+    fn the_stores_recognize_the_topic_of_a_queue() {
+        assert!(is_delay_topic(&topic_of(&format!("{DELAY_QUEUE_PREFIX}1f"))));
+        assert!(!is_delay_topic(&topic_of("$connector/delayed/waiting")));
+    }
+}

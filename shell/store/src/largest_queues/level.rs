@@ -14,6 +14,8 @@ const DEPTH_DIGITS: u32 = 12;
 pub(super) enum Kind {
     /// Its readers find its cut by its name.
     Named,
+    /// Like `Named`, for delayed publishes. Their admission bounds them, so they go only if no other message can.
+    Delayed,
     /// It stands for readers with other filters. They would not find a cut, so it gets none.
     Merged,
     /// It holds the messages that no other queue needs, such as those in flight for an ended subscription.
@@ -36,6 +38,11 @@ impl Queue {
     fn needs(&self, seq: u64) -> bool {
         self.kind != Kind::Remainder && seq > self.after
     }
+
+    /// The depth of its next message.
+    fn depth(&self) -> u64 {
+        if self.kind == Kind::Delayed { 0 } else { self.bytes }
+    }
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -52,7 +59,7 @@ fn pass(queues: &mut [Queue], message: Message<'_>) -> u64 {
     let mut in_remainder = 0;
     for at in message.queues {
         let queue = &mut queues[*at];
-        let depth = if message.seq <= queue.cut { u64::MAX } else { queue.bytes };
+        let depth = if message.seq <= queue.cut { u64::MAX } else { queue.depth() };
         queue.bytes = queue.bytes.saturating_sub(message.size);
         if queue.needs(message.seq) {
             lowest = Some(lowest.map_or(depth, |lowest| lowest.min(depth)));
@@ -103,7 +110,7 @@ impl Survey {
 
     /// Whether later messages cannot change the level, because no queue is that large any more.
     pub fn is_complete(&self) -> bool {
-        self.level().is_some_and(|level| self.queues.iter().all(|queue| queue.bytes <= level.depth))
+        self.level().is_some_and(|level| self.queues.iter().all(|queue| queue.depth() <= level.depth))
     }
 }
 
@@ -207,6 +214,15 @@ mod tests {
         let mut passed = queues(2);
         passed[0].after = 1;
         assert_eq!(shorten(passed, &log, 2, usize::MAX), (vec![1, 2], vec![0, 2]));
+    }
+
+    #[test]
+    fn delayed_publishes_go_last_even_if_their_queue_is_the_largest() {
+        let log: [&[usize]; 6] = [&[0], &[0], &[0], &[0], &[1], &[1]];
+        let mut delayed = queues(2);
+        delayed[0].kind = Kind::Delayed;
+        assert_eq!(shorten(delayed.clone(), &log, 2, usize::MAX), (vec![5, 6], vec![0, 6]));
+        assert_eq!(shorten(delayed, &log, 3, usize::MAX), (vec![1, 5, 6], vec![1, 6]));
     }
 
     #[test]

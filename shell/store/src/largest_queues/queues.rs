@@ -7,6 +7,7 @@ use crate::index::evicted::name_of_reader;
 use crate::index::holds::{FilterNeed, TenantHolds};
 use crate::release::STEPS;
 use crate::shared::Shared;
+use mast_core::identity::is_delay_topic;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -45,7 +46,8 @@ impl Queues {
     }
 
     fn add_queue(&mut self, name: &str, after: u64, cuts: &Cuts) -> usize {
-        self.all.push(Queue { name: name.into(), kind: Kind::Named, after, cut: cuts.of(name), bytes: 0 });
+        let kind = if is_delay_topic(name) { Kind::Delayed } else { Kind::Named };
+        self.all.push(Queue { name: name.into(), kind, after, cut: cuts.of(name), bytes: 0 });
         self.all.len() - 1
     }
 

@@ -107,40 +107,59 @@ impl TenantQueues {
         self.remove_if(|_, chunk| chunk.first_key().time < time)
     }
 
-    /// Removes chunks until their charged bytes are within `budget`.
-    ///
-    /// A shared chunk counts for the queue that is least at risk: one that fits into its share of the budget, or else the
-    /// smallest one of the client type that needs less. So a large queue does not take the messages of a small one with it.
-    pub fn shrink(&mut self, budget: u64) -> Vec<LiveChunk> {
-        let size = LiveChunk::charged_bytes;
-        let mut of_type = [0_u64; 2];
-        let mut of_queue: [BTreeMap<&str, u64>; 2] = [BTreeMap::new(), BTreeMap::new()];
-        for chunk in &self.chunks {
-            let mut needed = [0; 2];
-            for (entry, application) in &chunk.keys {
-                needed[usize::from(*application)] = size(chunk);
-                *of_queue[usize::from(*application)].entry(&entry.queue).or_default() += size(chunk);
+    /// Removes chunks until their charged bytes are within `budget`. Admission bounds the `delay_queues`, so they lose their
+    /// oldest chunks only if they exceed it by themselves.
+    pub fn shrink(&mut self, budget: u64, delay_queues: &BTreeSet<String>) -> Vec<LiveChunk> {
+        let (delayed, others): (Vec<_>, Vec<_>) =
+            self.chunks.iter().enumerate().partition(|(_, chunk)| {
+                chunk.keys.iter().any(|(entry, _)| delay_queues.contains(&entry.queue))
+            });
+        let mut delayed_bytes: u64 = delayed.iter().map(|(_, chunk)| chunk.charged_bytes()).sum();
+        let mut removed = BTreeSet::new();
+        for (at, chunk) in delayed {
+            if delayed_bytes <= budget {
+                break;
             }
-            of_type = [of_type[0] + needed[0], of_type[1] + needed[1]];
+            delayed_bytes -= chunk.charged_bytes();
+            removed.insert(at);
         }
-        let allowed = fair_cap(of_type.into_iter(), budget);
-        let shares = of_queue.each_ref().map(|queues| fair_cap(queues.values().copied(), allowed));
-        let risk = |(entry, application): &&(IndexEntry, bool)| {
-            let class = usize::from(*application);
-            let bytes = of_queue[class][&*entry.queue];
-            (bytes > shares[class], of_type[class], *application, bytes)
-        };
-        let mut classes = [Class::new(), Class::new()];
-        for (at, chunk) in self.chunks.iter().enumerate() {
-            if let Some((entry, application)) = chunk.keys.iter().min_by_key(risk) {
-                let queue = classes[usize::from(*application)].entry(entry.queue.clone()).or_default();
-                queue.push_back((at, size(chunk)));
-            }
-        }
-        let removed = shrink(&mut classes, budget, |(_, size)| *size);
-        let removed = BTreeSet::from_iter(removed.into_iter().map(|(at, _)| at));
+        removed.extend(excess_of(&others, budget - delayed_bytes));
         self.remove_if(|at, _| removed.contains(&at))
     }
+}
+
+/// The numbers of the `chunks` without which the others are within `budget`.
+///
+/// A shared chunk counts for the queue that is least at risk: one that fits into its share of the budget, or else the
+/// smallest one of the client type that needs less. So a large queue does not take the messages of a small one with it.
+fn excess_of(chunks: &[(usize, &LiveChunk)], budget: u64) -> Vec<usize> {
+    let size = LiveChunk::charged_bytes;
+    let mut of_type = [0_u64; 2];
+    let mut of_queue: [BTreeMap<&str, u64>; 2] = [BTreeMap::new(), BTreeMap::new()];
+    for (_, chunk) in chunks {
+        let mut needed = [0; 2];
+        for (entry, application) in &chunk.keys {
+            needed[usize::from(*application)] = size(chunk);
+            *of_queue[usize::from(*application)].entry(&entry.queue).or_default() += size(chunk);
+        }
+        of_type = [of_type[0] + needed[0], of_type[1] + needed[1]];
+    }
+    let allowed = fair_cap(of_type.into_iter(), budget);
+    let shares = of_queue.each_ref().map(|queues| fair_cap(queues.values().copied(), allowed));
+    let risk = |(entry, application): &&(IndexEntry, bool)| {
+        let class = usize::from(*application);
+        let bytes = of_queue[class][&*entry.queue];
+        (bytes > shares[class], of_type[class], *application, bytes)
+    };
+    let mut classes = [Class::new(), Class::new()];
+    for (at, chunk) in chunks.iter().copied() {
+        if let Some((entry, application)) = chunk.keys.iter().min_by_key(risk) {
+            let queue = classes[usize::from(*application)].entry(entry.queue.clone()).or_default();
+            queue.push_back((at, size(chunk)));
+        }
+    }
+    let removed = shrink(&mut classes, budget, |(_, size)| *size);
+    removed.into_iter().map(|(at, _)| at).collect()
 }
 
 /// The highest cap on individual `sizes` that keeps their sum within `budget`; `u64::MAX` if they already fit.
@@ -243,9 +262,26 @@ mod tests {
         for _ in 0..100 {
             tenant.push(LiveChunk { keys: vec![key("flood", false), key("all", true)], unwritten: None });
         }
-        let evicted = tenant.shrink(100_000);
+        let evicted = tenant.shrink(100_000, &BTreeSet::new());
         assert!(evicted.iter().all(|chunk| chunk.first_key().queue == "flood"));
         assert!(tenant.amount().bytes <= 100_000);
+    }
+
+    #[test]
+    fn delayed_publishes_go_last_even_if_their_queue_is_the_largest() {
+        let mut tenant = TenantQueues::default();
+        for queue in ["delayed", "delayed", "delayed", "a", "a", "b", "b"] {
+            let entry = IndexEntry { queue: queue.to_owned(), bytes: 10, ..IndexEntry::default() };
+            tenant.push(LiveChunk { keys: vec![(entry, true)], unwritten: None });
+        }
+        let delay_queues = BTreeSet::from(["delayed".to_owned()]);
+        for (budget, expected) in [(50, &["a", "b"][..]), (20, &["delayed", "a", "b"][..])] {
+            let evicted = tenant.shrink(budget, &delay_queues);
+            assert_eq!(
+                Vec::from_iter(evicted.iter().map(|chunk| chunk.first_key().queue.as_str())),
+                expected
+            );
+        }
     }
 
     #[test]
@@ -259,7 +295,7 @@ mod tests {
             keys.extend((n >= 96).then(|| key("application".to_owned(), true)));
             tenant.push(LiveChunk { keys, unwritten: None });
         }
-        let evicted = tenant.shrink(100_000);
+        let evicted = tenant.shrink(100_000, &BTreeSet::new());
         assert!(evicted.iter().all(|chunk| chunk.keys.len() == 1));
         assert_eq!(tenant.amount().bytes, 4 * (10_000 + INDEX_KEY_BYTES) + 5 * 10_000);
     }

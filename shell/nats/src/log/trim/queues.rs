@@ -22,6 +22,7 @@ use crate::log::streams::batch::{Fenced, Put};
 use crate::log::streams::scan::Scan;
 use crate::wire::Stored;
 use mast_core::cluster::records::Owed;
+use mast_core::identity::is_delay_topic;
 use mast_core::store::partitioned::ALL_TOPICS;
 use mast_core::store::port::CommittedEntry;
 use mast_core::store::position::{Position, Seq};
@@ -107,6 +108,8 @@ pub(in crate::log) struct Queues {
     tenants: BTreeMap<String, TenantQueues>,
     /// The tenants of earlier slices, by token.
     finished: BTreeMap<String, Summary>,
+    /// The keys of the queues of delayed publishes, in all slices so far.
+    delay_queues: BTreeSet<String>,
     /// The tenants that lost messages to a size limit.
     limited_tenants: BTreeSet<String>,
     /// A copy fails instead of adding more bytes than this.
@@ -122,6 +125,7 @@ impl Queues {
             now,
             tenants: BTreeMap::new(),
             finished: BTreeMap::new(),
+            delay_queues: BTreeSet::new(),
             limited_tenants: BTreeSet::new(),
             room: u64::MAX,
         }
@@ -177,6 +181,10 @@ impl Queues {
         self.finished.extend(previous.into_iter().map(|(token, tenant)| (token, tenant.summary())));
         let index = self.read_index("*", slice).await?;
         subscribers.retain(|token, _| slice.contains(tenant_name(token)));
+        for (token, filters) in &*subscribers {
+            let delayed = filters.keys().filter(|filter| is_delay_topic(filter));
+            self.delay_queues.extend(delayed.map(|filter| queue_key(token, filter)));
+        }
         for (token, entries) in index {
             self.open_tenant(&token, subscribers.get(&token), entries, trimmed).await?;
         }
@@ -410,19 +418,21 @@ impl Queues {
         Ok(())
     }
 
-    /// Evicts the chunks that `remove` takes from a tenant. The index of a finished tenant is read again for that.
+    /// Evicts the chunks that `remove` takes from a tenant, given the delay queues. The index of a finished tenant is read
+    /// again for that.
     async fn evict_from(
         &mut self,
         token: &str,
-        remove: impl FnOnce(&mut TenantQueues) -> Vec<LiveChunk>,
+        remove: impl FnOnce(&mut TenantQueues, &BTreeSet<String>) -> Vec<LiveChunk>,
     ) -> Result<(), ApiError> {
         let Some(Summary { applications, .. }) = self.finished.remove(token) else {
-            let evicted = self.tenants.get_mut(token).map(remove).unwrap_or_default();
+            let Some(tenant) = self.tenants.get_mut(token) else { return Ok(()) };
+            let evicted = remove(tenant, &self.delay_queues);
             return self.evict(evicted).await;
         };
         self.bucket.flush().await?;
         let mut tenant = self.read_tenant(token, &applications).await?;
-        let evicted = remove(&mut tenant);
+        let evicted = remove(&mut tenant, &self.delay_queues);
         self.finished.insert(token.to_owned(), tenant.summary());
         self.evict(evicted).await
     }
@@ -438,12 +448,12 @@ impl Queues {
             return Ok(());
         }
         let mut is_over = false;
-        self.evict_from(token, |tenant| {
+        self.evict_from(token, |tenant, delay_queues| {
             let mut evicted = tenant.expire(oldest);
             is_over = tenant.amount().bytes > limit;
             if is_over {
                 // Shrink to 95% of the limit, so that the next few messages do not exceed it again.
-                evicted.extend(tenant.shrink(limit - limit / 20));
+                evicted.extend(tenant.shrink(limit - limit / 20, delay_queues));
             }
             evicted
         })
