@@ -9,6 +9,9 @@ use alloc::sync::Arc;
 use alloc::vec::Vec;
 use bytes::Bytes;
 
+/// A deletion with more bytes of properties than this counts as an ordinary message.
+const MAX_DELETION_PROPS: usize = 1024;
+
 /// How durable a commit must be before it is acknowledged.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Durability {
@@ -73,6 +76,16 @@ impl Append {
     pub(crate) fn mark_delivered(&mut self) {
         self.log = false;
         self.spill = Some(Arc::from([]));
+    }
+
+    /// Whether it removes a retained message, and is small enough for the reserve of a full store.
+    #[inline]
+    #[must_use]
+    pub fn is_retained_deletion(&self) -> bool {
+        self.retain
+            && self.message.payload().is_empty()
+            && self.spill_readers().is_none()
+            && self.message.props().len() <= MAX_DELETION_PROPS
     }
 
     /// The sessions that it is stored for, if it is a spill that any can read.

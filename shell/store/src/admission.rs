@@ -29,8 +29,6 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 const MINOR_TENANT: u64 = 12;
 /// A tenant is small while it uses at most a segment divided by this.
 const SMALL_TENANT: u64 = 8;
-/// A deletion with more bytes of properties than this counts as an ordinary message.
-const MAX_DELETION_PROPS: usize = 1024;
 /// The sessions of a full store may exceed its maximum size by this many segments.
 const SESSION_RESERVE_SEGMENTS: u64 = 2;
 
@@ -49,11 +47,7 @@ pub(super) struct NewData<'a> {
 
 /// Whether an append only removes a retained message.
 fn is_deletion(append: &Append) -> bool {
-    append.retain
-        && !append.log
-        && append.spill_readers().is_none()
-        && append.message.payload().is_empty()
-        && append.message.props().len() <= MAX_DELETION_PROPS
+    append.is_retained_deletion() && !append.log
 }
 
 impl<'a> NewData<'a> {

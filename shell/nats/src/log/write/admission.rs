@@ -36,8 +36,6 @@ use tokio::time::Instant;
 pub(in crate::log) const MAX_COPIES: usize = 3;
 /// A tenant is very small while it uses at most the reserve divided by this.
 const SMALL_TENANT: u64 = 16;
-/// A deletion with more bytes of properties than this counts as an ordinary message.
-const MAX_DELETION_PROPS: usize = 1024;
 /// Publishers are refused once they have waited this long without a trim being completed.
 const TRIM_TIMEOUT: Duration = Duration::from_secs(10);
 /// The interval between warnings about one tenant.
@@ -157,9 +155,10 @@ impl Room {
         Usage { logged: self.logged, queued: self.used.saturating_sub(self.logged), retained: 0, sessions: 0 }
     }
 
-    /// Whether a deletion may be stored. One that offline sessions need takes space that it does not free by itself.
-    const fn admits_deletion(self, append: &Append) -> bool {
-        !append.log || self.partition_left > 0 && self.left > self.reserve / 4
+    /// Whether an append is a deletion that may be stored. One in the log takes space that it does not free by itself.
+    fn admits_deletion(self, append: &Append) -> bool {
+        let has_room = !append.log || self.partition_left > 0 && self.left > self.reserve / 4;
+        has_room && append.is_retained_deletion()
     }
 }
 
@@ -287,15 +286,9 @@ impl Log {
         let mut charges = lock(&self.quotas.admissions.charges);
         let unmeasured = charges.admitted - charges.measured;
         let room = charges.room.after(unmeasured);
-        let is_deletion = |append: &Append| {
-            (append.retain || !append.log)
-                && append.spill.is_none()
-                && append.message.payload().is_empty()
-                && append.message.props().len() <= MAX_DELETION_PROPS
-        };
         // A tenant's own usage matters only near the limit.
         if !(room.admits(room.total_usage(), cost, Entitlement::default())
-            || appends(writes).all(|append| is_deletion(append) && room.admits_deletion(append)))
+            || appends(writes).all(|append| room.admits_deletion(append)))
         {
             self.quotas.session_usage.request_count(token, NEGLIGIBLE_BYTES);
             let usage = self.usage_of(token, charges.held_by_tenant.get(token).copied().unwrap_or(0), room);
