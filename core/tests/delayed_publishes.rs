@@ -1,8 +1,8 @@
 //! Publishes to `$delayed/SECONDS/TOPIC`, which wait in the log.
 
 use crate::shard_support::{Client, Node, WillSpec};
-use mast_core::admin_request::AdminRequest;
 use mast_core::admin_request::lockout::{Lockout, LockoutAction, Publishers};
+use mast_core::admin_request::{AdminRequest, AdminResponse};
 use mast_core::cluster::ClusterConfig;
 use mast_core::codec::Version;
 use mast_core::identity::is_delay_queue;
@@ -196,8 +196,8 @@ fn a_message_is_appended_again_before_it_reaches_the_maximum_age() {
     assert_eq!(node.messages(lamp), ["late"]);
 }
 
-#[test]
-fn a_locked_out_clients_messages_stay_discarded_after_a_crash() {
+/// A node with a message of each of two clients, and the request that locks one of them out.
+fn before_lockout() -> (Node, AdminRequest) {
     let mut node = Node::new(1, settings());
     for name in ["revoked", "kept"] {
         let client = node.connect(Version::V5, name, 0);
@@ -206,11 +206,32 @@ fn a_locked_out_clients_messages_stay_discarded_after_a_crash() {
     let queue = stored_sessions(&node).pop().expect("a queue");
     let publishers = Publishers { clients: ["revoked".to_owned()].into(), ..Publishers::default() };
     let action = LockoutAction::DiscardDelayed(Box::new(publishers));
-    node.request(0, AdminRequest::Lockout(Lockout { tenant: TenantId(0), client: queue.into(), action }));
+    (node, AdminRequest::Lockout(Lockout { tenant: TenantId(0), client: queue.into(), action }))
+}
+
+fn published_after_crash(node: &mut Node) -> Vec<String> {
     node.crash();
-    let (_, lamp) = clients(&mut node);
+    let (_, lamp) = clients(node);
     node.advance_ms(6000);
-    assert_eq!(node.messages(lamp), ["kept"]);
+    node.messages(lamp)
+}
+
+#[test]
+fn a_locked_out_clients_messages_stay_discarded_after_a_crash() {
+    let (mut node, lockout) = before_lockout();
+    node.request(0, lockout);
+    assert_eq!(published_after_crash(&mut node), ["kept"]);
+}
+
+#[test]
+fn a_lockout_succeeds_only_when_its_cancellation_is_stored() {
+    let (mut node, lockout) = before_lockout();
+    node.message_refusal = Some(Refusal::Full);
+    assert!(node.try_request(0, lockout).is_none());
+    node.message_refusal = None;
+    node.advance_ms(1500);
+    assert!(matches!(node.response.take(), Some(AdminResponse::Done)));
+    assert_eq!(published_after_crash(&mut node), ["kept"]);
 }
 
 #[test]

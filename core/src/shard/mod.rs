@@ -44,7 +44,7 @@ mod unstored;
 mod will;
 
 pub use crate::report::memory::MemorySweep;
-pub use delayed::moves_delayed_publishes;
+pub use delayed::{cancels_delayed_publishes, moves_delayed_publishes};
 pub use schedule::FanoutBacklog;
 pub use stats::Census;
 pub use successors::MAX_INHERITED_BYTES;

@@ -62,7 +62,8 @@ pub struct Node {
     pub expires: Option<Wall>,
     /// The tenants of the node.
     pub tenancy: Tenancy,
-    response: Option<AdminResponse>,
+    /// The response to an admin request that nobody has taken yet.
+    pub response: Option<AdminResponse>,
     /// Tenant of clients that connect from now on.
     pub tenant: TenantId,
     /// User of clients that connect from now on.
@@ -394,8 +395,13 @@ impl Node {
 
     /// Sends an admin request to a shard and returns the response.
     pub fn request(&mut self, shard: u16, request: AdminRequest) -> AdminResponse {
+        self.try_request(shard, request).expect("an answer")
+    }
+
+    /// Like [`Node::request`], for a response that may come later.
+    pub fn try_request(&mut self, shard: u16, request: AdminRequest) -> Option<AdminResponse> {
         self.feed(shard, Input::AdminRequest { token: 1, request });
-        self.response.take().expect("an answer")
+        self.response.take()
     }
 
     /// Like [`Node::request`], but runs `meanwhile` before the result of the request's read reaches the shard.

@@ -17,7 +17,7 @@ use mast_base::shares::{DRAINING_WEIGHT, Entitlement, RecentRefusals, StorageRoo
 use mast_core::SessionGrowth;
 use mast_core::connector::DeadLetter;
 use mast_core::ids::TenantId;
-use mast_core::shard::moves_delayed_publishes;
+use mast_core::shard::{cancels_delayed_publishes, moves_delayed_publishes};
 use mast_core::store::key::Key;
 use mast_core::store::port::{Append, Write};
 use mast_core::tenant::registry::Registry;
@@ -45,9 +45,9 @@ pub(super) struct NewData<'a> {
     checkpointed: Amounts,
 }
 
-/// Whether an append only removes a retained message.
+/// Whether an append only removes a retained message or delayed publishes.
 fn is_deletion(append: &Append) -> bool {
-    append.is_retained_deletion() && !append.log
+    append.is_retained_deletion() && !append.log || cancels_delayed_publishes(append)
 }
 
 impl<'a> NewData<'a> {

@@ -166,6 +166,7 @@ mod tests {
     use crate::erasure::{Boundary, Erasure, is_covered};
     use crate::ids::TenantId;
     use crate::origin::Origin;
+    use crate::shard::cancels_delayed_publishes;
     use crate::tenant::mount::Mount;
 
     const QUEUE: TenantTopic<'static> = Mount::new(TenantId(0)).mount("$queue");
@@ -199,6 +200,12 @@ mod tests {
             let erasures = [Erasure::new(None, Some(filter), Boundary::Number(1))];
             assert_eq!(is_covered(&erasures, message.topic(), message.stored_props()), expected);
         }
+    }
+
+    #[test]
+    fn a_store_can_tell_a_cancellation_from_an_empty_message() {
+        assert!(cancels_delayed_publishes(&cancellation(QUEUE, SessionUid(1), &[RANK])));
+        assert!(!cancels_delayed_publishes(&append(QUEUE, SessionUid(1), &[1, 1], &[])));
     }
 
     #[test]

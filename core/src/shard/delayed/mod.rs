@@ -32,7 +32,7 @@ use crate::peer::PeerMsg;
 use crate::pending::ops::Op;
 use crate::shard::Shard;
 use crate::store::key::Space;
-use crate::store::port::Write;
+use crate::store::port::{Append, Write};
 use crate::store::position::Position;
 use crate::tenant::limits::Row;
 use crate::time::Mono;
@@ -187,6 +187,13 @@ pub fn moves_delayed_publishes(writes: &[Write]) -> bool {
         }),
         Write::Delete { .. } | Write::Check { .. } => false,
     })
+}
+
+/// Whether an append discards delayed publishes. It is a small part of their size, so a store must admit it like a deletion.
+#[inline]
+#[must_use]
+pub fn cancels_delayed_publishes(append: &Append) -> bool {
+    append.message.payload().is_empty() && envelope::cancelled_by(&append.message).next().is_some()
 }
 
 /// The position up to which the log may discard a queue's messages.

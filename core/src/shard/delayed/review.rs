@@ -147,12 +147,12 @@ pub(super) fn cancellation_stored(
     count: usize,
     is_stored: bool,
 ) -> Progress {
-    if is_stored {
-        queue.cancelled.drain(..count);
+    if !is_stored {
+        return Progress::Failed;
     }
-    // A full store must not fail a revocation. The messages have left the index, and the append is repeated.
-    if queue.review.is_none() && (queue.cancelled.is_empty() || !is_stored) {
+    queue.cancelled.drain(..count);
+    if queue.review.is_none() && queue.cancelled.is_empty() {
         respond(shard, queue, || AdminResponse::Done);
     }
-    if is_stored { Progress::Done } else { Progress::Failed }
+    Progress::Done
 }

@@ -7,7 +7,7 @@
 //! [`MAX_COPIES`] times, so the log counts that often until it is trimmed. Publishers wait for that trim.
 //!
 //! Other edges' writes are known only after a delay, so the free space can still run out. Very small tenants, those within
-//! their reservation, and deletions of retained messages may then use a part of the reserve.
+//! their reservation, and deletions of retained messages or delayed publishes may then use a part of the reserve.
 
 use super::commit::appends;
 use super::session_usage::NEGLIGIBLE_BYTES;
@@ -22,7 +22,7 @@ use mast_base::sync::lock;
 use mast_core::SessionGrowth;
 use mast_core::connector::DeadLetter;
 use mast_core::ids::TenantId;
-use mast_core::shard::moves_delayed_publishes;
+use mast_core::shard::{cancels_delayed_publishes, moves_delayed_publishes};
 use mast_core::store::key::{Key, Space};
 use mast_core::store::port::{Append, Expect, Refusal, Write};
 use mast_obs::log::RateLimited;
@@ -158,7 +158,7 @@ impl Room {
     /// Whether an append is a deletion that may be stored. One in the log takes space that it does not free by itself.
     fn admits_deletion(self, append: &Append) -> bool {
         let has_room = !append.log || self.partition_left > 0 && self.left > self.reserve / 4;
-        has_room && append.is_retained_deletion()
+        has_room && (append.is_retained_deletion() || cancels_delayed_publishes(append))
     }
 }
 
