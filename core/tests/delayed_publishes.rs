@@ -1,6 +1,7 @@
 //! Publishes to `$delayed/SECONDS/TOPIC`, which wait in the log.
 
 use crate::shard_support::{Client, Node, WillSpec};
+use mast_core::admin_request::inspect::{Inspected, Inspection};
 use mast_core::admin_request::lockout::{Lockout, LockoutAction, Publishers};
 use mast_core::admin_request::{AdminRequest, AdminResponse};
 use mast_core::cluster::ClusterConfig;
@@ -11,6 +12,7 @@ use mast_core::rng::Rng;
 use mast_core::settings::Settings;
 use mast_core::store::key::Space;
 use mast_core::store::port::Refusal;
+use mast_core::sys::Drop;
 use mast_core::tenant::limits::{Limit, Limits, TenantLimits};
 use mast_core::time::Wall;
 use std::collections::BTreeMap;
@@ -249,6 +251,24 @@ fn the_match_budget_refuses_new_messages_but_loses_and_holds_up_no_acknowledged_
     assert!(code == 0x97 && why.contains("filters"), "{code} {why}");
     node.advance_ms(1500);
     assert_eq!(node.messages(lamp), ["expensive", "later"]);
+}
+
+#[test]
+fn a_purge_counts_each_waiting_message_once_and_as_purged() {
+    let mut node = Node::new(1, settings());
+    let (app, lamp) = clients(&mut node);
+    assert_eq!(publish(&mut node, app, 5, "indexed").0, 0);
+    assert_eq!(publish(&mut node, app, 1, "published").0, 0);
+    node.advance_ms(1500);
+    assert_eq!(publish(&mut node, app, 5, "not indexed yet").0, 0);
+    let queue = stored_sessions(&node).pop().expect("a queue");
+    let purge = Inspection::Purge { tenant: TenantId(0), client: queue.into() };
+    let response = node.request(0, AdminRequest::Inspect(purge));
+    assert!(matches!(response, AdminResponse::Inspected(Inspected::Count(2))), "{response:?}");
+    node.advance_ms(8000);
+    assert_eq!(node.messages(lamp), ["published"]);
+    let drops = [Drop::Purged, Drop::LogTrimmed].map(|reason| node.counters()[0].drops[reason as usize]);
+    assert_eq!(drops, [2, 0]);
 }
 
 #[test]

@@ -11,6 +11,7 @@ use crate::pending::ops::{AdminRead, Op, PeekProgress};
 use crate::persistence::Persistence;
 use crate::quota::Quotas;
 use crate::session::feed::Source;
+use crate::shard::Delays;
 use crate::store::position::Position;
 use crate::store::read::{LogEntry, ReadResult};
 use crate::sys::Drop;
@@ -164,6 +165,7 @@ pub(crate) fn finish(
     cx: &mut Context,
     quotas: &Quotas,
     persistence: &mut Persistence,
+    delays: &mut Delays,
     (op, token): (OpId, u64),
     result: ReadResult,
 ) -> Option<AdminResponse> {
@@ -186,7 +188,9 @@ pub(crate) fn finish(
             let response = result.into_page().map_or(failed, |page| {
                 let mut dropped = 0;
                 if !pages::subscribed_since(&mut cx.clients, id) {
-                    pages::take_page(cx, id, page, |_, _| dropped += 1);
+                    pages::take_page(cx, id, page, |_, purged| {
+                        dropped += u64::from(delays.remove_purged(id, &purged))
+                    });
                 }
                 cx.clients.dropped_of(id, Role::Receiver, Drop::Purged, &Lost::unseen(dropped, None));
                 purge_log(cx, persistence, token, id, end, count + dropped)

@@ -252,6 +252,7 @@ impl Shard {
                     &mut self.cx,
                     &self.quotas,
                     &mut self.persistence,
+                    &mut self.delays,
                     (id, token),
                     result,
                 );

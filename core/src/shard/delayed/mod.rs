@@ -30,6 +30,7 @@ use crate::identity::{DELAYED_CLIENT_PREFIX, is_delay_queue};
 use crate::ids::{ConnId, SessionId, ShardIx, TenantId};
 use crate::peer::PeerMsg;
 use crate::pending::ops::Op;
+use crate::session::feed::Queued;
 use crate::shard::Shard;
 use crate::store::key::Space;
 use crate::store::port::{Append, Write};
@@ -47,7 +48,7 @@ const REPORTS_PER_LIMIT: u64 = 64;
 
 /// The delayed publishes of one shard.
 #[derive(Debug, Default)]
-pub(super) struct Delays {
+pub(crate) struct Delays {
     tenants: BTreeMap<TenantId, Box<TenantDelays>>,
 }
 
@@ -82,6 +83,19 @@ crate::field::fields! {
     Delays { tenants }
     TenantDelays {
         queues, holders, job, appends, awaits_appends, publishers, turn, has_worked, paused_until, wake_at, elsewhere, reported
+    }
+}
+
+impl Delays {
+    /// Forgets a message that a purge has taken from a session's backlog. Returns false if it was no longer waiting: the backlog
+    /// of a queue also has published messages, copies and cancellations.
+    pub(crate) fn remove_purged(&mut self, session: SessionId, purged: &Queued) -> bool {
+        let own = self.tenants.get_mut(&purged.message.tenant);
+        let Some(queue) = own.and_then(|own| own.queue_mut(session)) else { return true };
+        let Some(envelope) = Envelope::of(&purged.message) else { return false };
+        let is_scanned = purged.pos.is_some_and(|(partition, seq)| queue.scanned.covers(partition, seq));
+        let is_new = !is_scanned && !envelope.is_copy && envelope.rank > queue.released;
+        queue.index.remove(envelope.rank).is_some() || is_new
     }
 }
 

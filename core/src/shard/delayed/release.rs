@@ -106,14 +106,17 @@ pub(super) fn bodies_read(
     entries: &[Entry],
     page: LogPage,
 ) -> Progress {
-    // An operator's purge moves the cursor.
     let cursor = cursor_of(shard, queue);
     let queued = page.entries.into_iter().filter(|read| !cursor.covers(read.seq.partition(), read.seq));
     let mut found = BTreeMap::from_iter(queued.map(|read| (read.seq, read.message)));
     let mut change = Change::default();
     for entry in entries {
-        let due = Due { stored: found.remove(&entry.seq), is_damaged: page.lost.contains(&entry.seq) };
         change.upto = entry.rank();
+        // A purge has counted it during the read.
+        if queue.index.get(entry.rank()).is_none() {
+            continue;
+        }
+        let due = Due { stored: found.remove(&entry.seq), is_damaged: page.lost.contains(&entry.seq) };
         match append_of(shard, queue.session, &due) {
             Ok(append) => {
                 let topic = MountedMessage::of(&append.message).tenant_topic();

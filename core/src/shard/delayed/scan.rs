@@ -3,7 +3,7 @@
 use super::envelope::{Envelope, cancelled_by};
 use super::queue::{Entry, MARGIN_MS, Queue};
 use super::schedule::{Progress, Step};
-use super::{read_page, review};
+use super::{cursor_of, read_page, review};
 use crate::ids::TenantId;
 use crate::pending::ops::Op;
 use crate::shard::Shard;
@@ -40,7 +40,9 @@ pub(super) fn page_read(
     page: &LogPage,
 ) -> Progress {
     shard.cx.meter.charge(page.entries.len());
-    for entry in &page.entries {
+    // A purge can move the cursor during the read.
+    let cursor = cursor_of(shard, queue);
+    for entry in page.entries.iter().filter(|entry| !cursor.covers(entry.seq.partition(), entry.seq)) {
         add(shard, queue, entry);
     }
     for (reason, count) in [(Drop::LogTrimmed, page.trimmed), (Drop::StoreDamaged, page.lost.len() as u64)] {

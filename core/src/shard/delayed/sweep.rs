@@ -34,7 +34,7 @@ pub(super) fn begin(shard: &mut Shard, tenant: TenantId, queue: &mut Queue) -> P
     let now = shard.cx.clients.now.mono;
     if queue.prune_at <= now {
         queue.prune_at = now.after_millis(interval_ms(shard));
-        // A limit or a purge has deleted these.
+        // A limit has deleted these.
         let cursor = cursor_of(shard, queue);
         let lost = Lost::unseen(queue.index.remove_at(|seq| cursor.covers(seq.partition(), seq)), None);
         shard.cx.clients.dropped_of(queue.session, Role::Publisher, Drop::LogTrimmed, &lost);
