@@ -386,6 +386,7 @@ pub(super) fn new_user(tenant: String, new: NewUser, hash: String, created: u64)
         created,
         needs_prefix: false,
         replaced_hashes: Vec::new(),
+        password_history: Vec::new(),
     }
 }
 

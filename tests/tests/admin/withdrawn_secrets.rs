@@ -29,6 +29,19 @@ fn an_earlier_export_brings_back_no_password_token_or_code() {
 }
 
 #[test]
+fn a_former_password_in_a_file_does_not_undo_a_rotation() {
+    let broker = mast_tests::Broker::with("");
+    broker.write("acme.toml", "[user.ann]\npassword = { env = 'PW' }\n");
+    sh(&broker, "mkdir -p git/tenants; mv acme.toml git/tenants; PW=leaked mast apply -f git");
+    sh(&broker, "echo second | mast user rotate -t acme ann; mast user rotate -t acme ann --finish");
+    assert_contains(&sh_fails(&broker, "PW=leaked mast apply -f git"), &["replaced or revoked"]);
+    assert_eq!(["leaked", "second"].map(|password| login(&broker, "ann", password)), [0x86, 0]);
+    assert_contains(&sh(&broker, "PW=second mast apply -f git"), &["No changes."]);
+    sh(&broker, "PW=third mast apply -f git");
+    assert_eq!(login(&broker, "ann", "third"), 0);
+}
+
+#[test]
 fn the_tokens_that_a_person_has_created_end_with_the_account() {
     const REQUEST: &str = r#"{"expires_in": 3600}"#;
     for broker in node_and_cluster("") {

@@ -6,9 +6,12 @@ use crate::{Admin, Batch};
 use mast_base::model::problem::Problem;
 use mast_base::model::records::{Object, UserObject, decode, fingerprint, kind_of};
 use mast_core::store::port::Write;
+use mast_net::auth::hash::StoredHash;
 use std::collections::BTreeSet;
 
 const MAX_REPLACED_HASHES: usize = 16;
+/// Each costs a verification when a file changes the password.
+const MAX_PASSWORD_HISTORY: usize = 3;
 
 /// The replaced hashes of a user once it has `hash`.
 fn replaced_hashes(former: &UserObject, hash: &str) -> Vec<String> {
@@ -17,6 +20,15 @@ fn replaced_hashes(former: &UserObject, hash: &str) -> Vec<String> {
         replaced.push(fingerprint(&former.hash));
     }
     replaced.split_off(replaced.len().saturating_sub(MAX_REPLACED_HASHES))
+}
+
+/// The password history of a user once it has `hash`. A weak hash is not kept, because its password may still be the current one.
+fn password_history(former: &UserObject, hash: &str) -> Vec<String> {
+    let mut history = former.password_history.clone();
+    if former.hash != hash && StoredHash::parse(&former.hash).is_ok_and(|parsed| !parsed.is_weak()) {
+        history.push(former.hash.clone());
+    }
+    history.split_off(history.len().saturating_sub(MAX_PASSWORD_HISTORY))
 }
 
 /// The user that an entry writes. An entry that is charged to no tenant, such as a restore's, is complete already.
@@ -46,8 +58,13 @@ impl Admin {
             };
             let replaced_hashes =
                 former.map(|former| replaced_hashes(former, &user.hash)).unwrap_or_default();
-            if needs_prefix != user.needs_prefix || replaced_hashes != user.replaced_hashes {
-                entry.amend(UserObject { needs_prefix, replaced_hashes, ..user })?;
+            let password_history =
+                former.map(|former| password_history(former, &user.hash)).unwrap_or_default();
+            if needs_prefix != user.needs_prefix
+                || replaced_hashes != user.replaced_hashes
+                || password_history != user.password_history
+            {
+                entry.amend(UserObject { needs_prefix, replaced_hashes, password_history, ..user })?;
             }
         }
         Ok(())

@@ -131,6 +131,7 @@ impl<'a> Intake<'a> {
                 created,
                 needs_prefix: false,
                 replaced_hashes: Vec::new(),
+                password_history: Vec::new(),
             },
             enrolled: EnrolledObject {
                 tenant: self.tenant.to_owned(),

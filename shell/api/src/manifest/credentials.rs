@@ -2,6 +2,7 @@
 
 use super::declarable::{Change, Declarable, Mistakes, Wanted, commit, spec_of};
 use super::format::{Resource, Spec};
+use super::withdrawn;
 use crate::wire::{Caller, check_description};
 use crate::{operators, tokens as routes, users};
 use mast_admin::Admin;
@@ -23,12 +24,21 @@ use zeroize::Zeroizing;
 const PENDING_HASH: &str = "pending";
 const MIN_TOKEN_BYTES: usize = 37;
 
-/// The hash to store. A password that matches the stored hash keeps it, so that applying it again changes nothing.
+async fn is_password_of(caller: &Caller, hash: &str, password: &str) -> Result<bool, Problem> {
+    let Ok(parsed) = StoredHash::parse(hash) else { return Ok(false) };
+    let given = Zeroizing::new(password.as_bytes().to_vec());
+    let cost = parsed.cost_of_check(&given);
+    caller.admin.hash(caller.tenant.as_deref(), cost, move || parsed.verify(&given)).await
+}
+
+/// The hash to store. A password that matches the stored hash keeps it, so that applying it again changes nothing. One that
+/// matches a hash in `history` is refused.
 async fn hash_of(
     wanted: &Wanted<'_>,
     password: Option<String>,
     hash: Option<String>,
     stored: Option<&str>,
+    history: &[String],
 ) -> Result<String, Mistakes> {
     let caller = wanted.caller;
     if password.is_some() || hash.as_deref() != stored {
@@ -37,15 +47,18 @@ async fn hash_of(
     let Some(password) = password else {
         return hash.ok_or_else(|| Mistakes::at("", "password or hash is required"));
     };
-    let parsed = stored.and_then(|stored| StoredHash::parse(stored).ok());
-    let is_scram = parsed.as_ref().is_some_and(StoredHash::is_scram);
-    if let Some((stored, parsed)) = stored.zip(parsed) {
-        let given = Zeroizing::new(password.clone().into_bytes());
-        let cost = parsed.cost_of_check(&given);
-        if caller.admin.hash(caller.tenant.as_deref(), cost, move || parsed.verify(&given)).await? {
-            return Ok(stored.to_owned());
+    if let Some(stored) = stored
+        && is_password_of(caller, stored, &password).await?
+    {
+        return Ok(stored.to_owned());
+    }
+    for replaced in history {
+        if is_password_of(caller, replaced, &password).await? {
+            return Err(Mistakes::at("password", withdrawn::MISTAKE));
         }
     }
+    let is_scram =
+        stored.is_some_and(|stored| StoredHash::parse(stored).is_ok_and(|parsed| parsed.is_scram()));
     Ok(match wanted.dry_run {
         true => PENDING_HASH.to_owned(),
         false if is_scram => users::scram_verifier(caller, Zeroizing::new(password)).await?,
@@ -111,8 +124,9 @@ impl Declarable for UserObject {
             mistakes.check("client_id", users::bind_by_default(&mut user));
         }
         mistakes.check("client_id", users::check_profile(&user));
-        let hash =
-            mistakes.check("hash", hash_of(wanted, password, hash, former.map(|former| &*former.hash)).await);
+        let stored = former.map(|former| &*former.hash);
+        let history = former.map(|former| former.password_history.as_slice()).unwrap_or_default();
+        let hash = mistakes.check("hash", hash_of(wanted, password, hash, stored, history).await);
         let created = former.map_or_else(
             || users::creation_time(&caller.admin, &[&*user.name].into()),
             |former| former.created,
@@ -161,8 +175,8 @@ impl Declarable for OperatorObject {
         let (OperatorKeys { role, password, hash }, mut mistakes) = (wanted.typed()?, Mistakes::default());
         mistakes.check("", operators::check_name(&wanted.resource.name));
         mistakes.check("", operators::check_password(password.as_deref()));
-        let hash =
-            mistakes.check("hash", hash_of(wanted, password, hash, former.map(|former| &*former.hash)).await);
+        let stored = former.map(|former| &*former.hash);
+        let hash = mistakes.check("hash", hash_of(wanted, password, hash, stored, &[]).await);
         let role = mistakes.check("", role.ok_or_else(|| Mistakes::at("", "role is required")));
         let account = OperatorObject {
             id: operator_id(wanted.resource),

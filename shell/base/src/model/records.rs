@@ -108,6 +108,9 @@ pub struct UserObject {
     /// The [`fingerprint`]s of the latest hashes that `hash` has replaced, oldest first. The commit of a user sets them.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub replaced_hashes: Vec<String>,
+    /// The latest of those hashes in full, except for weak ones, to recognize a former password. The commit of a user sets them.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub password_history: Vec<String>,
 }
 
 impl Object for UserObject {
@@ -127,6 +130,7 @@ impl Object for UserObject {
             fields.remove("hash");
             fields.remove("needs_prefix");
             fields.remove("replaced_hashes");
+            fields.remove("password_history");
         }
         value
     }
@@ -361,6 +365,7 @@ mod tests {
             created: 0,
             needs_prefix: false,
             replaced_hashes: Vec::new(),
+            password_history: Vec::new(),
         };
         let token = TokenObject {
             id: "t".into(),

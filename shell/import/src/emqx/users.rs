@@ -157,6 +157,7 @@ pub(super) fn convert(plan: &mut Plan<'_>, authenticator: &Node, tables: &mut Ta
             created,
             needs_prefix: false,
             replaced_hashes: Vec::new(),
+            password_history: Vec::new(),
         };
         plan.store(&place, &user);
         stored += 1;

@@ -151,6 +151,7 @@ impl Closing<'_> {
                     created,
                     needs_prefix: String::from_utf8_lossy(value).contains("\"needs_prefix\":true"),
                     replaced_hashes: Vec::new(),
+                    password_history: Vec::new(),
                 })?;
                 self.findings.closed.push(format!(
                     "user {user:?} of tenant {tenant} cannot log in; set its groups, attributes, client ID pattern \

@@ -220,6 +220,7 @@ impl Comparison<'_> {
                 let user = UserObject {
                     hash: current.hash.clone(),
                     replaced_hashes: current.replaced_hashes.clone(),
+                    password_history: current.password_history.clone(),
                     enabled: saved.enabled && current.enabled,
                     superuser: saved.superuser && current.superuser,
                     ..saved.clone()

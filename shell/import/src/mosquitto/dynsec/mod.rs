@@ -180,5 +180,6 @@ fn user(plan: &mut Plan<'_>, text: &Text, client: &Client) -> Option<UserObject>
         created: Clock::wall().0,
         needs_prefix: false,
         replaced_hashes: Vec::new(),
+        password_history: Vec::new(),
     })
 }
