@@ -1,7 +1,8 @@
-//! Finds the rules that confine a client only if it cannot choose its client ID.
+//! Finds the rules that confine a client only if it cannot choose its client ID, or its name.
 
+use super::mosquitto::Acl;
 use super::ordered::{Effect, OrderedRule};
-use super::policy::Who;
+use super::policy::{Policy, Who};
 use super::template::Template;
 use crate::identity::Claims;
 use alloc::string::ToString;
@@ -37,4 +38,13 @@ pub fn may_apply_in(rule: &OrderedRule, tenant: &str) -> bool {
     let patterns = &rule.conditions.tenants;
     // As in a deny rule, a placeholder without a value matches any text.
     patterns.is_empty() || patterns.iter().any(|pattern| pattern.matches_glob(&who, true, tenant))
+}
+
+/// Whether a policy allows a client topics that contain its user name or client ID, from some address and with some client ID.
+#[must_use]
+pub fn grants_by_name(policy: &Policy<'_>, who: &Who<'_>) -> bool {
+    let has_name = |topic: &Template| topic.has_user() || topic.has_client_id();
+    let mut rules = policy.node.into_iter().chain(policy.tenant).flat_map(|list| list.rules());
+    rules.any(|rule| rule.effect == Effect::Allow && rule.topics.iter().any(has_name) && may_apply(rule, who))
+        || policy.list.is_some_and(Acl::grants_by_name)
 }

@@ -121,6 +121,14 @@ impl Acl {
         })
     }
 
+    /// Whether a `pattern` line grants topics by user name or client ID.
+    pub(super) fn grants_by_name(&self) -> bool {
+        let mut patterns = self.patterns.iter().filter_map(|index| self.rules.get(*index as usize));
+        patterns.any(|rule| {
+            rule.grant != Grant::Deny && (rule.filter.contains("%u") || rule.filter.contains("%c"))
+        })
+    }
+
     /// Appends a client's rules to `out`, and returns the verdict that applies if no rule matches.
     pub(super) fn resolve_into(&self, who: &Who<'_>, out: &mut Vec<ResolvedRule>) -> Verdict {
         let (user, client_id) = (who.user, who.client_id);

@@ -1,6 +1,6 @@
 //! Devices create their own users with one-time and factory codes.
 
-use crate::support::{assert_contains, edge, login, node_and_cluster, sh, sh_fails};
+use crate::support::{JWT_SECRET, assert_contains, edge, login, node_and_cluster, sh, sh_fails};
 use mast_tests::certs::{self, Authority};
 use mast_tests::nats::Servers;
 use mast_tests::{Api, Broker, Connect};
@@ -154,6 +154,33 @@ fn only_an_assigned_name_gets_the_rules_for_that_name() {
     );
     sh(&broker, "mast enrollment unassign factory backend-2");
     assert_eq!(allowed(Connect::v5("backend-2").login("default:backend-2", SECRET)), ["common/a"]);
+}
+
+#[test]
+fn a_device_cannot_choose_a_name_that_gives_it_the_topics_of_a_token_user() {
+    let broker = Broker::with("");
+    sh(&broker, "mast tenant create acme");
+    let api = Api::bootstrap(&broker);
+    let set_rules = |rules: Value| api.put("/api/v1/tenants/acme/rules", &json!({ "rules": rules })).ok();
+    set_rules(json!([{ "effect": "allow", "topics": ["own/%u/#"] }]));
+    let kit = Code::create(&broker, "-t acme kit --uses 5 --groups devices");
+    let factory = Code::create(&broker, "factory");
+    assert_eq!(kit.enroll(&broker, "SN1", SECRET), 0);
+    sh(
+        &broker,
+        &format!(
+            "mast identity set -t acme jwt issuer=own algorithms=HS256 audience=mast secret={JWT_SECRET}"
+        ),
+    );
+    sh(&broker, "mast enrollment assign factory SN2 -t acme");
+
+    assert_eq!(kit.enroll(&broker, "ann", SECRET), WRONG);
+    assert_eq!([kit.enroll(&broker, "SN1", SECRET), factory.enroll(&broker, "SN2", SECRET)], [0; 2]);
+    set_rules(json!([
+        { "effect": "allow", "topics": ["devices/%u/#"], "groups": ["devices"] },
+        { "effect": "allow", "topics": ["own/%u/#"], "groups": ["people"] },
+    ]));
+    assert_eq!(kit.enroll(&broker, "SN3", SECRET), 0);
 }
 
 #[test]

@@ -1,12 +1,14 @@
 //! Checks the active rules for `%c` against stored users and the other logins. See [`mast_net::auth::client_binding`].
 
+use super::session_owners::has_unlisted_users;
 use crate::Admin;
 use crate::state::State;
 use mast_base::model::client_type::ClientType;
 use mast_base::model::records::UserObject;
 use mast_config::tenant_identity::Part;
-use mast_core::authz::client_binding::binds;
-use mast_core::identity::{Attributes, Claims};
+use mast_core::authz::Who;
+use mast_core::authz::client_binding::{binds, grants_by_name};
+use mast_core::identity::{Attributes, Claims, Enrolled};
 use mast_core::tenant::Tenancy;
 use mast_net::auth::AuthState;
 use mast_net::auth::client_binding::{ClientIdRules, MAX_WARNINGS, Unbound};
@@ -56,6 +58,26 @@ fn warning_about_tenant(admin: &Admin, tenancy: &Tenancy, tenant: &str) -> Optio
 pub fn binds_new_users(admin: &Admin, tenant: &str) -> bool {
     let tenancy = admin.control.active_tenancy();
     ClientIdRules::of(&admin.control.config(), &tenancy.registry, &tenancy.rules, tenant).is_some()
+}
+
+/// Whether a device that chooses this name could get the topics of a user that the broker cannot list. A rule that selects a group
+/// or an attribute does not count, because the operator decides who has those.
+pub(crate) fn may_take_topics(admin: &Admin, tenant: &str, name: &str) -> bool {
+    if !has_unlisted_users(admin, tenant) {
+        return false;
+    }
+    let tenancy = admin.control.active_tenancy();
+    let Some(id) = tenancy.registry.id(tenant) else { return false };
+    let config = admin.control.config();
+    let with_acl = config.listeners.iter().filter(|listener| {
+        listener.acl_file.is_some() && listener.tenant.as_deref().is_none_or(|own| own == tenant)
+    });
+    let mut listeners = with_acl.map(|listener| Some(listener.name.as_str())).chain([None]);
+    listeners.any(|listener| {
+        let claims = Claims::default().with_enrolled(Some(Enrolled::SelfNamed)).with_listener(listener);
+        let who = Who { tenant, user: Some(name), client_id: name, claims: &claims };
+        grants_by_name(&tenancy.rules.of_client(id, &claims), &who)
+    })
 }
 
 /// The warnings about one tenant, or about all. It may visit all their users.

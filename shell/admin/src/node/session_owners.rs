@@ -10,7 +10,7 @@ use mast_core::time::Wall;
 use mast_net::auth::changing_names::is_renewal;
 
 /// Whether a tenant can have users that the broker cannot list. A disabled authenticator still has its users.
-fn has_unlisted_users(admin: &Admin, tenant: &str) -> bool {
+pub(super) fn has_unlisted_users(admin: &Admin, tenant: &str) -> bool {
     let auth = &admin.control.auth;
     let config = admin.control.config();
     let has_stored_authenticator = !admin.state().authenticators.is_empty();

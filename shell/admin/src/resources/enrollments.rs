@@ -7,6 +7,7 @@
 use super::users::apply_users;
 use crate::changes::propagation;
 use crate::changes::reconcile::{Cause, Resource};
+use crate::node::client_binding::may_take_topics;
 use crate::objects::enrollments::{EnrolledObject, EnrollmentObject, SerialObject};
 use crate::state::Kind;
 use crate::state::enrollments::{Intake, NewDevice, USER_EXISTS};
@@ -26,6 +27,8 @@ use zeroize::Zeroizing;
 
 /// The most devices in one commit. Each needs up to six writes, and a cluster's store accepts 1000.
 const BATCH_DEVICES: usize = 64;
+const SHARED_NAMES: &str = "a chosen name could get the %u or %c topics of a token, certificate, HTTP or database user; limit \
+                            those rules to groups, or use a factory code";
 /// How long a refusal waits for proof that this edge has not missed the code.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(3);
 /// The pause before a device is decided again, as after a write conflict.
@@ -113,17 +116,19 @@ pub(crate) fn start(admin: &Arc<Admin>) {
     admin.control.auth.enrollments().set_registrar(Arc::new(enroller));
 }
 
-/// Adds the password files to the decision of the stored objects.
+/// Adds the password files and the other authenticators to the decision of the stored objects.
 fn look_up(admin: &Admin, request: &Request) -> Verdict {
     let verdict = admin.state().decide_enrollment(request, admin.now());
     let (Verdict::New { tenant } | Verdict::Enrolled { tenant }) = &verdict else { return verdict };
     let config = admin.control.config();
+    let is_new = matches!(verdict, Verdict::New { .. });
+    let is_self_named = request.tenant.is_some();
     let why = if config.tenant_sections.get(tenant).is_some_and(|section| section.password_file.is_some()) {
         "the tenant's users are in a password file"
-    } else if matches!(verdict, Verdict::New { .. })
-        && admin.control.auth.has_file_user(tenant, &request.serial)
-    {
+    } else if is_new && admin.control.auth.has_file_user(tenant, &request.serial) {
         USER_EXISTS
+    } else if is_new && is_self_named && may_take_topics(admin, tenant, &request.serial) {
+        SHARED_NAMES
     } else {
         return verdict;
     };
