@@ -208,3 +208,14 @@ fn accepting_the_acls_of_unbound_tokens_needs_a_confirmation() {
         sh(&broker, &format!("{set} client_id_claim=sub"));
     }
 }
+
+#[test]
+fn accepting_unbound_tokens_under_a_rule_by_client_id_needs_a_confirmation() {
+    let (broker, api) = with_tenant();
+    api.put(RULES, &json!({ "rules": [by_client_id()] })).ok();
+    let set = format!(
+        "mast identity set -t acme jwt issuer=own secret={JWT_SECRET} algorithms=HS256 audience=mast"
+    );
+    assert_contains(&sh_fails(&broker, &set), &[WARNING, "client_id_claim", "--yes"]);
+    sh(&broker, &format!("{set} client_id_claim=sub"));
+}

@@ -14,7 +14,7 @@ use mast_config::given::Settings;
 use mast_config::tenant_identity::Part;
 use mast_core::authz::RuleList;
 use mast_net::auth::AuthState;
-use mast_net::auth::client_binding::ClientIdRules;
+use mast_net::auth::client_binding::{ClientIdRules, Unbound};
 use serde_json::Value;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -54,12 +54,22 @@ impl<'a> Lists<'a> {
         Some(Arc::clone(list))
     }
 
-    fn exposure(&mut self, auth: &AuthState, tenant: &str) -> Option<String> {
+    /// Calls `find` if the tenant has rules that allow topics by client ID.
+    fn search(
+        &mut self,
+        tenant: &str,
+        find: impl FnOnce(&ClientIdRules<'_>) -> Option<String>,
+    ) -> Option<String> {
         let own = list_of(self.view, tenant, self.view.config.rules.tenants.get(tenant));
         let of_plan = self.plan_list(tenant);
         let rules =
             ClientIdRules::of_lists(tenant, self.node.as_deref(), &[own.as_deref(), of_plan.as_deref()])?;
-        client_binding::exposure(&rules, auth, self.view.state, tenant)
+        find(&rules)
+    }
+
+    fn exposure(&mut self, auth: &AuthState, tenant: &str) -> Option<String> {
+        let state = self.view.state;
+        self.search(tenant, |rules| client_binding::exposure(rules, auth, state, tenant))
     }
 }
 
@@ -101,37 +111,52 @@ pub(super) fn of_rules(
     hazards
 }
 
-/// Whether an issuer's tokens can have an ACL and work with any client ID. What an ACL says is known only at the login.
-fn has_unbound_acls(settings: &Settings) -> bool {
-    let is_set = |key: &str| settings.get(key).and_then(Value::as_str).is_some_and(|claim| !claim.is_empty());
-    is_set("acl_claim") && !is_set("client_id_claim")
+fn names_claim(settings: &Settings, key: &str) -> bool {
+    settings.get(key).and_then(Value::as_str).is_some_and(|claim| !claim.is_empty())
 }
 
-/// One hazard for each tenant whose own issuer, or the node's, comes to accept such tokens.
+/// Whether an issuer's tokens work with any client ID.
+fn is_unbound(settings: &Settings) -> bool {
+    !names_claim(settings, "client_id_claim")
+}
+
+/// Whether an issuer's tokens can have an ACL and work with any client ID. What an ACL says is known only at the login.
+fn has_unbound_acls(settings: &Settings) -> bool {
+    names_claim(settings, "acl_claim") && is_unbound(settings)
+}
+
+/// The kind and the settings of the node's stored issuer, and of the tenant's.
+fn issuers<'a>(view: View<'a>, tenant: &str) -> [(&'static str, Option<&'a Settings>); 2] {
+    let of_node = view.get::<AuthenticatorObject>(&[JWT]).filter(|jwt| jwt.enabled);
+    let own = view.get::<IdentityObject>(&[tenant, JWT]);
+    [
+        (AuthenticatorObject::KIND, of_node.map(|jwt| &jwt.settings)),
+        (IdentityObject::KIND, own.map(|jwt| jwt.settings.expose())),
+    ]
+}
+
+/// One hazard for each issuer of a tenant that comes to accept any client ID, if an ACL or a rule can allow topics by that ID.
 pub(super) fn of_tokens(
     before: View<'_>,
     after: View<'_>,
     catalog: &Catalog,
     tenants: &[String],
 ) -> Vec<Hazard> {
-    let of_node = |view: View<'_>| {
-        view.get::<AuthenticatorObject>(&[JWT])
-            .is_some_and(|jwt| jwt.enabled && has_unbound_acls(&jwt.settings))
-    };
-    let of_tenant = |view: View<'_>, tenant: &str| {
-        view.get::<IdentityObject>(&[tenant, JWT]).is_some_and(|jwt| has_unbound_acls(jwt.settings.expose()))
-    };
-    let opens_node = of_node(after) && !of_node(before);
+    let mut lists = None;
     let mut hazards = Vec::new();
     for tenant in tenants {
-        let kind = if opens_node {
-            AuthenticatorObject::KIND
-        } else if of_tenant(after, tenant) && !of_tenant(before, tenant) {
-            IdentityObject::KIND
-        } else {
-            continue;
-        };
-        hazards.push(opening(before, catalog, tenant, &format!("{kind}/{JWT}"), UNBOUND_ACL.to_owned()));
+        for ((_, old), (kind, new)) in issuers(before, tenant).into_iter().zip(issuers(after, tenant)) {
+            let cause = if new.is_some_and(has_unbound_acls) && !old.is_some_and(has_unbound_acls) {
+                Some(UNBOUND_ACL.to_owned())
+            } else if new.is_some_and(is_unbound) && !old.is_some_and(is_unbound) {
+                let lists = lists.get_or_insert_with(|| Lists::new(after));
+                lists.search(tenant, |rules| rules.exposure(std::iter::once(Unbound::Tokens)))
+            } else {
+                None
+            };
+            hazards
+                .extend(cause.map(|cause| opening(before, catalog, tenant, &format!("{kind}/{JWT}"), cause)));
+        }
     }
     hazards
 }
