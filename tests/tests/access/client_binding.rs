@@ -196,6 +196,21 @@ fn a_reload_and_a_start_warn_about_stored_users_under_a_configured_rule() {
 }
 
 #[test]
+fn a_reload_asks_before_a_rule_by_client_id_opens_topics() {
+    let config = |topic: &str| {
+        format!("[auth]\nallow_anonymous = false\n[[rule]]\neffect = 'allow'\ntopics = ['{topic}']")
+    };
+    let broker = Broker::with(&config("devices/%u/#"));
+    sh(&broker, "echo pw | mast user create -t default d1");
+    let mut device = Connect::v5("victim").login("d1", "pw").open(&broker);
+    broker.configure(&config("devices/%c/#"));
+    assert_contains(&sh_fails(&broker, "mast reload </dev/null"), &[WARNING, "d1", "--yes"]);
+    assert_eq!(device.publish("devices/victim/state", "on", 1), 0x87);
+    sh(&broker, "mast reload --yes");
+    assert!(broker.reload(), "only the first such rule asks");
+}
+
+#[test]
 fn accepting_the_acls_of_unbound_tokens_needs_a_confirmation() {
     let (broker, _) = with_tenant();
     broker.write("secret", JWT_SECRET);

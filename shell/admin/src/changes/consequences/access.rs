@@ -179,6 +179,12 @@ pub(super) fn users_of(view: View<'_>, catalog: &Catalog, tenant: &str) -> Count
     }
 }
 
+/// Whether a tenant's clients are denied the topics that no rule names.
+pub(super) fn denies_other_topics(view: View<'_>, tenant: &str) -> bool {
+    let other_topics = Outliner::new(view).lists_of(tenant).other_topics;
+    matches!(other_topics, OtherTopics::DeniedByRule | OtherTopics::DeniedByDefault)
+}
+
 pub(super) fn may_affect(before: View<'_>, after: View<'_>, tenant: &str) -> bool {
     after.changes::<RulesObject>(&[tenant])
         || before.plan_of(tenant).and_then(|plan| plan.rules.as_ref())

@@ -1,7 +1,7 @@
 //! The hazards of allowing topics by client ID to a login that can choose that ID, and so any device's topics.
 
 use super::Hazard;
-use super::access::{may_affect, users_of};
+use super::access::{denies_other_topics, may_affect, users_of};
 use super::counting::Probe;
 use super::view::View;
 use crate::node::client_binding;
@@ -92,7 +92,7 @@ pub(super) fn of_rules(
     catalog: &Catalog,
     tenants: &[String],
 ) -> Vec<Hazard> {
-    let changes_node = after.changes::<RulesObject>(&[NODE]);
+    let changes_node = after.is_reloaded || after.changes::<RulesObject>(&[NODE]);
     let tenants =
         Vec::from_iter(tenants.iter().filter(|tenant| changes_node || may_affect(before, after, tenant)));
     let mut hazards = Vec::new();
@@ -105,6 +105,10 @@ pub(super) fn of_rules(
         if let Some(cause) = new.exposure(auth, tenant)
             && old.exposure(auth, tenant).is_none()
         {
+            // Nobody may be there to confirm a reload, and its refusal would leave open what the new rules close.
+            if after.is_reloaded && !denies_other_topics(before, tenant) {
+                continue;
+            }
             hazards.push(opening(before, catalog, tenant, RulesObject::KIND, cause));
         }
     }

@@ -134,6 +134,7 @@ impl Admin {
         let before = View::current(&state, &current);
         let after = before.reloaded(config);
         let mut hazards = access::hazards(before, after, &self.catalog(), &tenants);
+        hazards.extend(client_ids::of_rules(before, after, &self.control.auth, &self.catalog(), &tenants));
         for tenant in &tenants {
             retention::of_queues(before, after, tenant, &mut hazards);
         }
