@@ -142,3 +142,17 @@ fn a_removed_tenant_that_is_still_served_can_be_adopted_or_deleted() {
     assert_eq!(api.get("/api/v1/tenants/bolt/retained").ok()["items"], json!([]));
     assert_eq!(unloaded_alarms(&api), 0);
 }
+
+#[test]
+fn a_reload_asks_before_a_removed_tenant_returns_with_its_users() {
+    let mut broker = Broker::with(&with_acme(BASE));
+    create_user(&Api::bootstrap(&broker));
+    broker.configure(BASE);
+    broker.restart();
+    broker.configure(&with_acme(BASE));
+    let refusal = sh_fails(&broker, "mast reload </dev/null");
+    assert_contains(&refusal, &["former users", "mast tenant delete acme", "--yes"]);
+    assert!(login(&broker, "acme:ann", "pw") >= 0x80);
+    sh(&broker, "mast reload --yes");
+    assert_eq!(login(&broker, "acme:ann", "pw"), 0);
+}

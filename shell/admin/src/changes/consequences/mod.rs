@@ -10,6 +10,7 @@ pub mod counting;
 mod demotions;
 mod departures;
 mod retention;
+mod returns;
 pub mod review;
 mod view;
 
@@ -126,14 +127,15 @@ impl Admin {
         Some(consequences)
     }
 
-    /// Refuses a reload if the rules or limits of its configuration have consequences that the current [`Review`] does not confirm.
+    /// Refuses a reload if the tenants, rules or limits of its configuration have consequences that the current [`Review`] does not confirm.
     pub fn check_reload<'a>(&'a self, config: &Config) -> BoxFuture<'a, Result<(), String>> {
+        let mut hazards = returns::hazards(self, config);
         let current = self.control.config();
         let tenants = self.control.tenant_names();
         let state = self.state();
         let before = View::current(&state, &current);
         let after = before.reloaded(config);
-        let mut hazards = access::hazards(before, after, &self.catalog(), &tenants);
+        hazards.extend(access::hazards(before, after, &self.catalog(), &tenants));
         hazards.extend(client_ids::of_rules(before, after, &self.control.auth, &self.catalog(), &tenants));
         for tenant in &tenants {
             retention::of_queues(before, after, tenant, &mut hazards);
