@@ -26,10 +26,23 @@ fn is_missing(settings: &Settings) -> bool {
     !settings.is_empty() && jwt.is_ok_and(|jwt| jwt.audience.is_empty())
 }
 
-/// Refuses an issuer without an audience, unless its `former` settings had none either. Earlier releases stored such issuers.
+/// Refuses an issuer without an audience, unless the `former` settings had the same issuer without one. Earlier releases stored such issuers.
 pub fn check_change(settings: &Settings, former: &Settings) -> Result<(), Problem> {
-    if is_missing(settings) && !is_missing(former) {
+    let is_inherited = is_missing(former) && former.get("issuer") == settings.get("issuer");
+    if is_missing(settings) && !is_inherited {
         return Err(InvalidSetting::new("audience", REQUIRED).into());
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_stored_issuer_may_lack_an_audience() {
+        let of = |issuer: &str| Settings::from([("issuer".to_owned(), issuer.into())]);
+        assert!(check_change(&of("stored"), &of("stored")).is_ok());
+        assert!(check_change(&of("another"), &of("stored")).is_err());
+    }
 }
