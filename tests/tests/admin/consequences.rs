@@ -181,6 +181,30 @@ fn leaving_a_plan_with_rules_waits_for_a_confirmation() {
 }
 
 #[test]
+fn files_that_have_lost_their_rules_open_topics_only_after_a_confirmation() {
+    let broker = Broker::with("");
+    let apply = "mast apply -f git --prune </dev/null";
+    let tenant = "plan = 'pro'\n[user.ann]\npassword = { file = 'secrets/ann' }\n";
+    put(&broker, "git/secrets/ann", "pw");
+    put(&broker, "git/plans/pro.toml", "");
+    put(&broker, "git/tenants/acme.toml", tenant);
+    for (file, rest, lost) in [
+        ("git/tenants/acme.toml", tenant, "its own rules"),
+        ("git/plans/pro.toml", "", "the rules of the plan pro"),
+        ("git/broker.toml", "", "the node rules"),
+    ] {
+        put(&broker, file, &format!("{rest}[[rule]]\neffect = 'allow'\ntopics = ['meters/#']\n"));
+        sh(&broker, &format!("{apply} --yes"));
+        put(&broker, file, rest);
+        let consequence = format!("tenant acme: it loses {lost}");
+        assert_contains(&sh_fails(&broker, apply), &[consequence.as_str()]);
+        assert_eq!(ann(&broker).subscribe("secret", 0), 0x87);
+        sh(&broker, &format!("{apply} --yes"));
+        assert_eq!(ann(&broker).subscribe("secret", 0), 0);
+    }
+}
+
+#[test]
 fn a_start_or_reload_keeps_the_messages_that_its_file_would_delete() {
     let file = |max: u64| format!("[tenant.default.group.jobs]\nfilter = 'jobs'\nmax_messages = {max}\n");
     let mut broker = Broker::with(&file(100));

@@ -31,6 +31,8 @@ pub struct Batch {
     pub(crate) entries: Vec<BatchEntry>,
     /// The revision that each of these keys must still have in a cluster.
     pub(super) conditions: BTreeMap<Key, Expect>,
+    /// It makes the store match files, so its sender has not named what it removes.
+    pub is_declarative: bool,
 }
 
 /// Applies a committed write to the in-memory state, with the revision that it was given.
@@ -270,6 +272,7 @@ impl Admin {
             shared,
             entries: Vec::new(),
             conditions: BTreeMap::new(),
+            is_declarative: false,
         }
     }
 

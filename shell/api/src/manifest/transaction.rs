@@ -110,11 +110,17 @@ impl Changed {
     }
 }
 
+fn declarative_batch(caller: &Caller) -> Batch {
+    let mut batch = caller.admin.batch(&caller.who);
+    batch.is_declarative = true;
+    batch
+}
+
 /// Call it only within [`Admin::change`]. Returns the revision of the first write.
 async fn commit(caller: Caller, entries: Vec<Entry>) -> Result<u64, Problem> {
     let admin = &caller.admin;
     let Changed { new_tenants, moved_tenants, .. } = Changed::of(&entries);
-    let mut batch = admin.batch(&caller.who);
+    let mut batch = declarative_batch(&caller);
     for Entry { tenant, write, .. } in &entries {
         if let Some(tenant) = tenant
             && !new_tenants.contains(tenant)
@@ -214,7 +220,7 @@ pub(super) async fn apply(
     entries.sort_by_key(position);
     if dry_run {
         let admin = &caller.admin;
-        let mut batch = admin.batch(&caller.who);
+        let mut batch = declarative_batch(&caller);
         entries.iter().try_for_each(|entry| entry.write.draft(admin, &mut batch))?;
         applied.consequences = admin.preview(batch).await;
         return Ok(applied);

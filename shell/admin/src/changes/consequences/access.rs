@@ -75,6 +75,7 @@ enum OtherTopics {
 
 /// The rule lists of one tenant.
 struct Lists {
+    of_node: Option<Outline>,
     own: Option<Outline>,
     of_plan: Option<Outline>,
     other_topics: OtherTopics,
@@ -136,7 +137,7 @@ impl<'a> Outliner<'a> {
         } else {
             OtherTopics::DeniedByDefault
         };
-        Lists { own, of_plan, other_topics }
+        Lists { of_node: self.node.clone(), own, of_plan, other_topics }
     }
 }
 
@@ -155,19 +156,35 @@ fn lockout(before: &Lists, after: &Lists) -> Option<&'static str> {
     })
 }
 
-/// Whether the loss of its plan's rules lets a tenant's clients use topics that those kept from them.
-fn opens(before: &Lists, after: &Lists) -> bool {
-    let Some(lost) = &before.of_plan else { return false };
+/// Whether the loss of one of its lists lets a tenant's clients use topics that the list kept from them.
+fn opens(before: &Lists, after: &Lists, list: fn(&Lists) -> Option<&Outline>) -> bool {
+    let Some(lost) = list(before) else { return false };
     let was_restricted = lost.denies || before.other_topics == OtherTopics::DeniedByDefault;
-    was_restricted && after.of_plan.is_none() && after.other_topics == OtherTopics::Unrestricted
+    was_restricted && list(after).is_none() && after.other_topics == OtherTopics::Unrestricted
 }
 
-/// Whether a change only deletes the rules of a tenant's plan, or gives the tenant others in their place.
+/// Whether a command only deletes the rules of a tenant's plan, or gives the tenant others in their place.
 fn is_meant_to_remove_rules(before: View<'_>, after: View<'_>, tenant: &str) -> bool {
     let gets_own_rules =
         after.changes::<RulesObject>(&[tenant]) && after.get::<RulesObject>(&[tenant]).is_some();
     let without_rules = before.plan_of(tenant).map(|plan| PlanObject { rules: None, ..plan.clone() });
-    gets_own_rules || without_rules.as_ref() == after.plan_of(tenant)
+    let deletes_only_rules = !after.is_declarative() && without_rules.as_ref() == after.plan_of(tenant);
+    gets_own_rules || deletes_only_rules
+}
+
+/// Names the rules whose loss opens a tenant's topics, unless the sender has asked to delete them.
+fn lost_rules(before: View<'_>, after: View<'_>, old: &Lists, new: &Lists, tenant: &str) -> Option<String> {
+    if opens(old, new, |lists| lists.of_plan.as_ref()) && !is_meant_to_remove_rules(before, after, tenant) {
+        Some(format!("the rules of the plan {}", before.plan_name_of(tenant).unwrap_or_default()))
+    } else if !after.is_declarative() {
+        None
+    } else if opens(old, new, |lists| lists.own.as_ref()) {
+        Some("its own rules".to_owned())
+    } else if opens(old, new, |lists| lists.of_node.as_ref()) {
+        Some("the node rules".to_owned())
+    } else {
+        None
+    }
 }
 
 pub(super) fn users_of(view: View<'_>, catalog: &Catalog, tenant: &str) -> Count {
@@ -223,10 +240,8 @@ pub(super) fn hazards(
         };
         if let Some(cause) = lockout(&old, &new) {
             hazards.push(hazard(Effect::LocksOut, cause.to_owned()));
-        } else if opens(&old, &new) && !is_meant_to_remove_rules(before, after, tenant) {
-            let plan = before.plan_name_of(tenant).unwrap_or_default();
-            let cause =
-                format!("it loses the rules of the plan {plan}, which opens the topics that they denied");
+        } else if let Some(rules) = lost_rules(before, after, &old, &new, tenant) {
+            let cause = format!("it loses {rules}, which opens the topics that they denied");
             hazards.push(hazard(Effect::Opens, cause));
         }
     }

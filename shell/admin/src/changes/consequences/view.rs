@@ -32,6 +32,7 @@ pub(super) struct Proposal {
     written: State,
     /// Those of `written`, and the deleted ones.
     keys: BTreeSet<Key>,
+    is_declarative: bool,
 }
 
 impl Proposal {
@@ -47,6 +48,7 @@ impl Proposal {
                 _ => None,
             };
             let proposal = proposal.get_or_insert_default();
+            proposal.is_declarative = batch.is_declarative;
             let record = CommittedRecord { seq: Seq(0), key: entry.key.clone(), value };
             if proposal.written.follow(&record).is_ok() {
                 proposal.keys.insert(record.key);
@@ -102,6 +104,11 @@ impl<'a> View<'a> {
     /// The view after a reload of `config`.
     pub const fn reloaded(self, config: &'a Config) -> View<'a> {
         View { config, is_reloaded: true, ..self }
+    }
+
+    /// See [`Batch::is_declarative`].
+    pub fn is_declarative(self) -> bool {
+        self.proposal.is_some_and(|proposal| proposal.is_declarative)
     }
 
     /// Whether the proposal writes or deletes this object.
