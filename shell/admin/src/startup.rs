@@ -60,18 +60,19 @@ impl Admin {
         loop {
             let token = token.clone();
             let committed = self.change(|admin| async move {
-                if !admin.state().marks.is_empty() {
+                let mark = admin.state().mark();
+                if mark.bootstrapped {
                     return Err(Problem::write_conflict());
                 }
                 let mut batch = admin.batch(SELF);
                 batch.put(&admin.state(), token)?;
-                batch.put_unaudited(MarkObject { bootstrapped: true, ..MarkObject::default() })?;
+                batch.put_unaudited(MarkObject { bootstrapped: true, ..mark })?;
                 admin.commit(batch).await
             });
             match committed.await {
                 Err(problem) if problem.is_write_conflict() => {
                     let known = async {
-                        while self.state().marks.is_empty() {
+                        while !self.state().mark().bootstrapped {
                             tokio::time::sleep(BOOTSTRAP_POLL_INTERVAL).await;
                         }
                     };
@@ -90,7 +91,7 @@ impl Admin {
     /// At the first start, creates the bootstrap token and logs where it is.
     async fn bootstrap(self: &Arc<Admin>) -> Result<(), Problem> {
         let config = self.control.config();
-        if !self.state().marks.is_empty() {
+        if self.state().mark().bootstrapped {
             // Another edge may have stored its own token while this one was down, or revoked this one's.
             if self.is_shared()
                 && let Ok(text) = std::fs::read_to_string(config.data_dir.join(tokens::BOOTSTRAP_FILE))

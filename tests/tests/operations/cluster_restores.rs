@@ -152,6 +152,29 @@ fn the_connectors_of_a_copy_stay_off_until_they_are_started() {
 }
 
 #[test]
+fn the_connectors_of_a_tenant_stay_off_in_a_new_store() {
+    let hook = Server::start(|_| Response::ok(""));
+    let site = Broker::start();
+    sh(&site, &format!("mast connector create hook url={} topics=up/#", hook.url("/")));
+    sh(&site, "mast backup tenant.backup --tenant default");
+
+    let mut copy = Broker::prepared();
+    let from = site.dir().display();
+    let script = format!("mast restore {from}/tenant.backup --force -c mast.toml --data-dir data");
+    for _ in 0..2 {
+        assert_contains(&sh(&copy, &script), &["mast connector start"]);
+    }
+    copy.launch();
+    let api = Api::bootstrap(&copy);
+    assert_eq!(copy.client("").publish("up/a", "of the copy", 1), 0);
+    let path = "/api/v1/tenants/default/connectors/hook";
+    copy.until("a disabled connector", || api.get(path).ok()["state"] == "disabled");
+    assert!(hook.seen().is_empty());
+    sh(&copy, "mast connector start");
+    copy.until("the webhook", || !hook.seen().is_empty());
+}
+
+#[test]
 fn a_bridge_updates_a_hub_that_was_restored_from_an_older_backup() {
     let mut hub = Broker::start();
     let site = Broker::with(&bridge(&hub, "'up/# out 1', 'shared/# out 1', 'shared/+ in 1'"));

@@ -21,7 +21,7 @@ impl Admin {
         let mut tenants = self.anonymous_tenants();
         let state = self.state();
         tenants.retain(|tenant| state.of_tenant::<UserObject>(tenant).next().is_some());
-        let mark = state.get::<MarkObject>(&[]).map(|stored| stored.value.clone()).unwrap_or_default();
+        let mark = state.mark();
         tenants.extend(mark.tenants_with_users);
         UserHistory { anywhere: mark.had_users || !state.users.is_empty(), tenants }
     }

@@ -13,6 +13,11 @@ use mast_connector::Target;
 use std::sync::Arc;
 
 impl State {
+    /// The default if none is stored.
+    pub(crate) fn mark(&self) -> MarkObject {
+        self.get::<MarkObject>(&[]).map(|stored| stored.value.clone()).unwrap_or_default()
+    }
+
     pub fn holds_connectors(&self) -> bool {
         self.marks.values().any(|mark| mark.value.holds_connectors)
     }

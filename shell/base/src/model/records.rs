@@ -208,7 +208,7 @@ impl Object for TokenObject {
     }
 }
 
-/// Marks that the broker has completed its first start.
+/// What a store remembers of its own past. Its first start writes it, unless a restore has done so.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct MarkObject {
     /// A bootstrap token has already been created for this store.

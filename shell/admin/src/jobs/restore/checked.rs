@@ -10,7 +10,7 @@ use crate::objects::shared_connectors::MemberObject;
 use crate::state::{Kind, State, Stored, StoredObject};
 use bytes::Bytes;
 use mast_base::model::declared::StreamObject;
-use mast_base::model::records::{Object, TenantObject, TokenObject, decode, encode, key};
+use mast_base::model::records::{MarkObject, Object, TenantObject, TokenObject, decode, encode, key};
 use mast_base::model::usage::RecordId;
 use mast_config::Config;
 use mast_core::erasure::{Boundary, Erasure, is_covered};
@@ -52,7 +52,7 @@ pub struct CheckedBackup {
     gaps: HistoryGaps,
 }
 
-/// Whether the source of a whole backup may still be running.
+/// Whether the source of a backup may still be running.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Original {
     /// It may, unless the target is that broker itself.
@@ -237,6 +237,11 @@ impl CheckedBackup {
     pub fn plan(&self, config: &Config, target: &State, original: Original) -> io::Result<Plan> {
         let mut state = State::read(&self.objects).map_err(io::Error::other)?;
         let is_copy = target.holds_connectors() || !is_continued(&state, target, None);
+        // A tenant's backup has no mark. The hold covers all tenants, so it gets one only in a store that has never run.
+        let value = target.mark();
+        if self.manifest.tenant.is_some() && self.has_connectors && !value.bootstrapped {
+            state.marks.insert(value.name(), Stored { value, revision: 0 });
+        }
         for mark in state.marks.values_mut() {
             mark.value.holds_connectors = match original {
                 Original::MayRun => self.has_connectors && is_copy,
@@ -292,11 +297,10 @@ impl CheckedBackup {
         let members = MemberObject::table(&state).values().map(|stored| stored.value.clone()).collect();
         let objects = state.stored()?;
         if let Some(tenant) = &self.manifest.tenant {
-            merge::check_owners(target, tenant, objects.iter().map(|object| &object.key)).map_err(
-                |conflict| {
-                    io::Error::other(format!("{conflict}; if that is intended, remove them there first"))
-                },
-            )?;
+            let restored = objects.iter().filter(|object| object.kind != MarkObject::KIND);
+            merge::check_owners(target, tenant, restored.map(|object| &object.key)).map_err(|conflict| {
+                io::Error::other(format!("{conflict}; if that is intended, remove them there first"))
+            })?;
         }
         Ok(Plan { objects, evicted, restrictions, notes, streams, service_groups, members, erasures })
     }
