@@ -175,6 +175,27 @@ fn the_connectors_of_a_tenant_stay_off_in_a_new_store() {
 }
 
 #[test]
+fn a_copy_takes_no_scheduled_backups_until_its_connectors_are_started() {
+    let hook = Server::start(|_| Response::ok(""));
+    let site = Broker::start();
+    sh(&site, &format!("mast connector create hook url={} topics=up/#", hook.url("/")));
+    sh(&site, "mast backup all.backup");
+
+    let directory = tempfile::tempdir().unwrap();
+    let mut copy = Broker::prepared();
+    copy.configure(&format!("[backup]\ndir = {:?}\ninterval = '1s'\n", directory.path()));
+    let from = site.dir().display();
+    sh(&copy, &format!("mast restore {from}/all.backup -c mast.toml --data-dir data"));
+    copy.launch();
+    sh(&copy, &format!("cp {from}/data/bootstrap-token data"));
+    let api = Api::bootstrap(&copy);
+    copy.until("the alarm", || api.get("/api/v1/alarms").text.contains("takes no backups"));
+    assert!(api.get("/api/v1/backups").items("file").is_empty());
+    sh(&copy, "mast connector start");
+    copy.until("a backup", || !api.get("/api/v1/backups").items("file").is_empty());
+}
+
+#[test]
 fn a_bridge_updates_a_hub_that_was_restored_from_an_older_backup() {
     let mut hub = Broker::start();
     let site = Broker::with(&bridge(&hub, "'up/# out 1', 'shared/# out 1', 'shared/+ in 1'"));

@@ -96,6 +96,12 @@ impl Schedule {
         if !left.is_zero() {
             return Ok(left);
         }
+        // The original may use the same place, where the copy's backups would displace its own and count as the newest.
+        if admin.state().holds_connectors() {
+            return Err(io::Error::other(
+                "a restored copy takes no backups; if it replaces the original, run `mast connector start`",
+            ));
+        }
         let Some(_guard) = exclude()? else { return Ok(Duration::ZERO) };
         if self.refresh(admin, list())?.is_zero() {
             let path = add().inspect_err(|_| self.pause(admin, RETRY_PAUSE))?;
