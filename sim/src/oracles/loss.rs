@@ -86,7 +86,10 @@ pub(super) fn may_exceed_queue(session: &SessionFacts, message: &Publication, tr
     let may_be_newer = |other: &&Publication| {
         let is_older = other.publish_delay_secs == 0 && other.acked_at.is_some_and(|acked| acked < sent);
         let mut filters = session.ever_qos.keys().filter(|filter| !is_shared(filter));
+        // Such a message is dropped alone.
+        let is_oversized = (other.topic.len() + other.size) as u64 > limits.max_bytes;
         other.tenant == message.tenant
+            && (other.uid == message.uid || !is_oversized)
             && (other.qos > 0 || tracker.keeps_qos0)
             && !is_older
             && filters.any(|filter| naive_matches(filter, &other.topic))

@@ -248,30 +248,11 @@ impl World {
                 }
                 ReadResult::Page(LogPage { entries, upto, ..LogPage::default() })
             }
-            Read::Bound { read, measurement, .. } => {
-                let (max_count, max_bytes) = measurement.limits();
-                let (mut entries, mut measured) =
-                    (self.backlog(layout, read, &head), Measured { upto: head, ..Measured::default() });
-                entries.sort_by_key(|entry| entry.seq.in_stream());
-                while let Some(kept) = entries.pop_if(|entry| {
-                    measured.kept < max_count
-                        && measured.kept_bytes + entry.message.size() as u64 <= max_bytes
-                }) {
-                    measured.kept += 1;
-                    measured.kept_bytes += kept.message.size() as u64;
-                }
-                measured.floor = entries.iter().map(|entry| entry.seq).collect();
-                // The reader also skips the expired messages before the cut.
-                let with_expired = self.backlog(
-                    layout,
-                    &LogRead { now: Default::default(), ..read.clone() },
-                    &measured.upto,
-                );
-                measured.dropped = with_expired
-                    .iter()
-                    .filter(|entry| measured.floor.covers(entry.seq.partition(), entry.seq))
-                    .count() as u64;
-                ReadResult::Bound(measured)
+            Read::Bound { read, measurement, exempt, .. } => {
+                let mut backlog = self.backlog(layout, &read.clone().with_expired(), &head);
+                backlog.sort_by_key(|entry| entry.seq.in_stream());
+                let measured = super::state::measure(backlog, read.now, *measurement, exempt);
+                ReadResult::Bound(Measured { upto: head, ..measured })
             }
             Read::At { seqs, .. } => {
                 let entries = seqs

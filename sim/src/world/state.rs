@@ -8,6 +8,7 @@ use mast_core::cluster::cursor_page;
 use mast_core::history::is_since;
 use mast_core::ids::{NodeId, TenantId};
 use mast_core::message::Message;
+use mast_core::store::exempt::Exempt;
 use mast_core::store::key::{Key, Space};
 use mast_core::store::needs::LogNeeds;
 use mast_core::store::partitioned;
@@ -217,40 +218,14 @@ impl State {
     }
 
     /// Computes how far a backlog's start must advance to fit the limits, and how much is dropped and kept.
-    pub fn bound(&self, read: &LogRead, upto: u64, measurement: Measurement) -> Measured {
-        let (max_count, max_bytes) = measurement.limits();
-        let after = read.after_seq().0;
-        let matching: Vec<(u64, u64)> = self
-            .log
-            .range((Bound::Excluded(after.min(upto)), Bound::Included(upto)))
-            .filter(|(seq, append)| match_entry(read, **seq, append).is_some())
-            .map(|(seq, append)| (*seq, append.message.size() as u64))
-            .collect();
-        let (mut kept, mut kept_bytes) = (0, 0);
-        let newest = matching.iter().rev().take_while(|(_, size)| {
-            let fits = kept < max_count && kept_bytes + size <= max_bytes;
-            if fits {
-                kept += 1;
-                kept_bytes += size;
-            }
-            fits
-        });
-        let old = matching.len() - newest.count();
-        let floor = old.checked_sub(1).map_or(0, |last| matching[last].0);
-        // The reader also skips the expired messages before the cut.
+    pub fn bound(&self, read: &LogRead, upto: u64, measurement: Measurement, exempt: &Exempt) -> Measured {
         let with_expired = read.clone().with_expired();
-        let skipped = self.log.range((Bound::Excluded(after.min(floor)), Bound::Included(floor)));
-        let dropped = skipped
-            .filter(|(seq, append)| match_entry(&with_expired, **seq, append).is_some())
-            .count() as u64;
-        Measured {
-            floor: Seq(floor).into(),
-            dropped,
-            kept,
-            kept_bytes,
-            has_oversized: false,
-            upto: Seq(upto).into(),
-        }
+        let unread = self.log.range((Bound::Excluded(read.after_seq().0.min(upto)), Bound::Included(upto)));
+        let backlog = unread.filter_map(|(seq, append)| {
+            let spilled = match_entry(&with_expired, *seq, append)?;
+            Some(LogEntry { seq: Seq(*seq), message: Arc::clone(&append.message), spilled })
+        });
+        Measured { upto: Seq(upto).into(), ..measure(backlog.collect(), read.now, measurement, exempt) }
     }
 
     /// A sequence number before all messages since this time. As in the real stores, older messages can follow it.
@@ -279,6 +254,28 @@ impl State {
     pub fn position(&self) -> Position {
         Position::at(PARTITION, Seq(self.head))
     }
+}
+
+/// Measures a backlog, which is oldest first and includes expired messages. The caller sets `upto`.
+pub fn measure(mut backlog: Vec<LogEntry>, now: Wall, measurement: Measurement, exempt: &Exempt) -> Measured {
+    let (max_count, max_bytes) = measurement.limits();
+    backlog.retain(|entry| !exempt.is_own(entry));
+    let size = |entry: &LogEntry| entry.message.size() as u64;
+    let mut waiting = Vec::from_iter(backlog.iter().filter(|entry| !entry.message.is_expired(now)));
+    let has_oversized = waiting.iter().any(|entry| exempt.is_oversized(size(entry)));
+    waiting.retain(|entry| !exempt.is_oversized(size(entry)));
+    let mut measured = Measured { has_oversized, ..Measured::default() };
+    while let Some(kept) =
+        waiting.pop_if(|entry| measured.kept < max_count && measured.kept_bytes + size(entry) <= max_bytes)
+    {
+        measured.kept += 1;
+        measured.kept_bytes += size(kept);
+    }
+    measured.floor = waiting.iter().map(|entry| entry.seq).collect();
+    // The reader also skips the expired and oversized messages before the cut.
+    let is_cut = |entry: &&LogEntry| measured.floor.covers(entry.seq.partition(), entry.seq);
+    measured.dropped = backlog.iter().filter(is_cut).count() as u64;
+    measured
 }
 
 /// Returns `None` if the read does not match this entry, and otherwise whether the entry is a spilled message.

@@ -284,8 +284,8 @@ impl SimStore {
         match read {
             Read::Log { read, .. } => ReadResult::Page(self.state.read(read, self.announced)),
             Read::At { seqs, .. } => ReadResult::Page(self.state.at(seqs, self.announced)),
-            Read::Bound { read, measurement, .. } => {
-                ReadResult::Bound(self.state.bound(read, self.announced, *measurement))
+            Read::Bound { read, measurement, exempt, .. } => {
+                ReadResult::Bound(self.state.bound(read, self.announced, *measurement, exempt))
             }
             Read::Client { tenant, client, .. } if self.shared => {
                 // The world names each tenant after its ID.

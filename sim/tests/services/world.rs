@@ -71,7 +71,7 @@ impl World {
         let names = Vec::from_iter((0..tenants).map(|number| format!("t{number:03}")));
         let mut node = Node::new(shards, Settings::default());
         node.tenancy.registry =
-            Registry::placed(&Vec::from_iter(names.iter().map(|name| (name.as_str(), true)))).expect("valid names");
+            Registry::new(&Vec::from_iter(names.iter().map(String::as_str))).expect("valid names");
         node.restart_with_tenancy();
         let group = service_group(SERVICE, DURABLE);
         let mut policy = GroupPolicy::new(DURABLE);

@@ -143,6 +143,7 @@ impl World {
         }
         self.follow_timeline(node);
         self.restore_shards(node, &restored);
+        store.log().set_listening();
         admin.start(store);
         if self.now > self.started {
             self.record(Fact::Restarted);
