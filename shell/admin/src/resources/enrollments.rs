@@ -4,7 +4,7 @@
 //! with the use counts. In a cluster, that commit's audit records make it fail if another edge has changed anything since
 //! the decision, so a use cannot be taken twice.
 
-use super::users::apply_users;
+use super::users::{apply_users, check_logins};
 use crate::changes::propagation;
 use crate::changes::reconcile::{Cause, Resource};
 use crate::node::client_binding::may_take_topics;
@@ -61,8 +61,8 @@ impl Resource for SerialObject {
                 admin.catalog().namesakes(serial).map(|(_, tenant)| vec![tenant.to_owned(), serial.clone()]),
             );
         }
-        apply_users(admin, users).await?;
-        admin.control.auth.open_logins().check_again();
+        apply_users(admin, users.clone()).await?;
+        check_logins(admin, &users);
         Ok(())
     }
 }

@@ -62,7 +62,7 @@ impl Resource for RotationObject {
         for name in cause.changed::<Self>() {
             if let [tenant, user] = &name[..] {
                 admin.apply_rotation(tenant, user);
-                admin.control.auth.open_logins().check_again();
+                admin.control.auth.open_logins().check_user(tenant, user);
             }
         }
         Ok(())

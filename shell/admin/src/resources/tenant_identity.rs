@@ -84,7 +84,7 @@ impl Admin {
             object.prepare(self).inspect_err(log).ok()
         });
         self.control.auth.identities().set(tenant, part, prepared);
-        self.control.auth.open_logins().check_again();
+        self.control.auth.open_logins().check_tenant(tenant);
         if part == Part::Authorization {
             // With invalid settings, every request fails.
             let cache_ttl =

@@ -22,10 +22,19 @@ impl Resource for UserObject {
         };
         apply_users(admin, names).await?;
         let changed = cause.changed::<UserObject>();
-        let followed = crate::node::lockout::follow_users(admin, changed).await;
+        let followed = crate::node::lockout::follow_users(admin, changed.clone()).await;
         // Last, because the end of a clean session would publish a delayed will that has yet to be discarded.
-        admin.control.auth.open_logins().check_again();
+        check_logins(admin, &changed);
         followed.map_err(|_| Problem::slow())
+    }
+}
+
+/// Has the open connections of `users` checked again. Each is a tenant and a user name.
+pub(super) fn check_logins(admin: &Admin, users: &[Vec<String>]) {
+    for key in users {
+        if let [tenant, name] = &key[..] {
+            admin.control.auth.open_logins().check_user(tenant, name);
+        }
     }
 }
 

@@ -312,7 +312,12 @@ impl AuthState {
 
     /// Sets or removes one stored user. `holder` is the tenant whose user of this name needs no `tenant:` prefix.
     pub fn set_stored_user(&self, tenant: &str, name: &str, user: Option<StoredUser>, holder: Option<&str>) {
+        let is_first = user.is_some() && !self.stored.has_tenant(tenant);
         self.stored.set(tenant, name, user, holder);
+        if is_first {
+            // The tenant's listeners no longer use the node's password file.
+            self.open_logins.check_tenant(tenant);
+        }
         self.offer_passwords(&lock(&self.has_files));
     }
 

@@ -1,5 +1,6 @@
 //! The token issuers of open connections. Their keys can change without a reload, so the watcher compares their versions.
 
+use super::index::Changes;
 use crate::auth::AuthState;
 use crate::auth::jwt::{JwtVerifier, Token};
 use crate::auth::login_basis::{TokenProof, Withdrawal};
@@ -56,8 +57,18 @@ impl IssuerVersions {
         *current == Some(proof.version)
     }
 
-    pub(super) fn have_changed(&self, auth: &AuthState) -> bool {
-        self.0.iter().any(|(tenant, version)| version_of(auth, tenant.as_deref()) != *version)
+    /// Adds the logins whose issuer has another version now, and forgets its former one.
+    pub(super) fn take_changed(&mut self, auth: &AuthState, changes: &mut Changes) {
+        self.0.retain(|tenant, version| {
+            if version_of(auth, tenant.as_deref()) == *version {
+                return true;
+            }
+            match tenant.as_deref() {
+                Some(tenant) => changes.add_tenant(tenant),
+                None => changes.affects_all = true,
+            }
+            false
+        });
     }
 
     /// Otherwise only a login would fetch a tenant's keys. The node's are always kept fresh.

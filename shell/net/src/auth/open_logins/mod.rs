@@ -1,6 +1,7 @@
 //! The logins of open connections. Each is checked again when something that it may rest on changes, and is withdrawn if it
 //! would now fail or give other access. The shards then close its connection.
 
+mod index;
 mod issuers;
 mod recheck;
 mod standing;
@@ -10,6 +11,7 @@ pub use watcher::watch;
 
 use super::login_basis::{Evidence, LoginBasis, LoginPlace, Withdrawal};
 use arc_swap::ArcSwap;
+use index::Changes;
 use mast_base::sync::lock;
 use mast_config::certificate_rule::CertificateRule;
 use mast_config::{Config, Listener};
@@ -21,6 +23,7 @@ use std::time::Duration;
 pub(super) struct LoginRules {
     listeners: Vec<Listener>,
     certificate_rules: Vec<CertificateRule>,
+    default_tenant: Option<String>,
     /// How often the rows of login databases are read again.
     recheck_interval: Duration,
 }
@@ -30,6 +33,7 @@ impl LoginRules {
         LoginRules {
             listeners: config.listeners.clone(),
             certificate_rules: config.certificate_rules.clone(),
+            default_tenant: config.default_tenant.clone(),
             recheck_interval: config.auth.recheck_interval,
         }
     }
@@ -42,7 +46,7 @@ pub struct OpenLogins {
     new: Mutex<Vec<Weak<LoginBasis>>>,
     /// Likewise, those that have re-authenticated.
     renewed: Mutex<Vec<Weak<LoginBasis>>>,
-    has_changes: AtomicBool,
+    changes: Mutex<Changes>,
     /// Whether a login was withdrawn since the shards were last notified.
     has_withdrawals: AtomicBool,
 }
@@ -53,7 +57,7 @@ impl OpenLogins {
             rules: ArcSwap::from_pointee(rules),
             new: Mutex::default(),
             renewed: Mutex::default(),
-            has_changes: AtomicBool::new(false),
+            changes: Mutex::default(),
             has_withdrawals: AtomicBool::new(false),
         }
     }
@@ -77,9 +81,19 @@ impl OpenLogins {
         lock(&self.renewed).push(Arc::downgrade(basis));
     }
 
-    /// Call it after applying a change that can make a login fail.
+    /// Call it after applying a change that can make any tenant's login fail.
     pub fn check_again(&self) {
-        self.has_changes.store(true, Ordering::Release);
+        lock(&self.changes).affects_all = true;
+    }
+
+    /// Like [`OpenLogins::check_again`], for a change to one tenant.
+    pub fn check_tenant(&self, tenant: &str) {
+        lock(&self.changes).add_tenant(tenant);
+    }
+
+    /// Like [`OpenLogins::check_again`], for a change to one user.
+    pub fn check_user(&self, tenant: &str, user: &str) {
+        lock(&self.changes).add_user(tenant, user);
     }
 
     fn withdraw(&self, basis: &LoginBasis, checked: &Arc<Evidence>, cause: Withdrawal) {

@@ -22,7 +22,7 @@ const MAX_FAILED_LOOKUPS: u32 = 10;
 /// One run over some of a tenant's logins.
 pub(super) struct Recheck {
     auth: Arc<AuthState>,
-    /// It is charged for the hashes.
+    /// The tenant of the logins, which is charged for the hashes.
     tenant: String,
     /// The latest hashes and passwords, and whether they have matched.
     results: VecDeque<(String, Secret, bool)>,
@@ -61,7 +61,7 @@ impl Recheck {
         match &evidence.proof {
             Proof::Password(proof) => {
                 let hashes = self.auth.hashes(basis, proof, &evidence.user, now)?;
-                Ok(self.check_password(proof, hashes).await?.map(Proof::Password))
+                Ok(self.check_password(proof, &evidence.user, hashes).await?.map(Proof::Password))
             }
             Proof::Row(proof) => Ok(self.check_row(basis, proof, &evidence.user, now).await?.map(Proof::Row)),
             Proof::Token(proof) => Ok(self.check_token(basis, proof, &evidence.user, now)?.map(Proof::Token)),
@@ -90,8 +90,8 @@ impl Recheck {
         self.failed_lookups = 0;
         let (hash, current) = row.ok_or("the user's row is gone, has expired or is invalid")?;
         basis.check_access(user, &current)?;
-        let login =
-            self.check_password(&proof.login, Hashes { current: Arc::new(hash), previous: None }).await?;
+        let hashes = Hashes { current: Arc::new(hash), previous: None };
+        let login = self.check_password(&proof.login, user, hashes).await?;
         Ok(login.map(|login| RowProof {
             login,
             addressed: proof.addressed.clone(),
@@ -130,6 +130,7 @@ impl Recheck {
     async fn check_password(
         &mut self,
         proof: &PasswordProof,
+        user: &User,
         hashes: Hashes,
     ) -> Result<Option<PasswordProof>, Withdrawal> {
         let (Standing::NewHash, Some(password)) = (hashes.standing(proof)?, &proof.password) else {
@@ -140,7 +141,7 @@ impl Recheck {
             let is_match = self.verify(&hash, password).await;
             // The watcher has to repeat the check, or to learn when the rotation ends.
             if is_match.is_none() || is_previous {
-                self.auth.open_logins().check_again();
+                self.auth.open_logins().check_user(&self.tenant, &user.name);
             }
             match is_match {
                 Some(true) => return Ok(Some(proof.with_hash(hash))),

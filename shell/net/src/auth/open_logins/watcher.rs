@@ -1,11 +1,12 @@
 //! The task that decides when to check which logins. It runs beside the shards, which hear from it only after a withdrawal.
 
+use super::index::{Changes, LoginIndex};
 use super::issuers::IssuerVersions;
 use super::recheck::Recheck;
 use super::standing::Standing;
 use crate::auth::AuthState;
 use crate::auth::hash_pool::NO_TENANT;
-use crate::auth::login_basis::{LoginBasis, Proof};
+use crate::auth::login_basis::{Evidence, LoginBasis, Proof};
 use mast_base::clock::Clock;
 use mast_base::sync::lock;
 use mast_base::task;
@@ -25,7 +26,8 @@ const LOGINS_PER_TURN: usize = 256;
 /// The logins of one tenant that need a [`Recheck`].
 #[derive(Default)]
 struct Queue {
-    waiting: Vec<Weak<LoginBasis>>,
+    /// By address, so that no login waits twice.
+    waiting: BTreeMap<usize, Weak<LoginBasis>>,
     running: Option<JoinHandle<()>>,
 }
 
@@ -35,24 +37,22 @@ struct Queues(BTreeMap<String, Queue>);
 
 impl Queues {
     fn push(&mut self, tenant: &str, basis: &Arc<LoginBasis>) {
-        self.0.entry(tenant.to_owned()).or_default().waiting.push(Arc::downgrade(basis));
-    }
-
-    fn clear(&mut self) {
-        self.0.values_mut().for_each(|queue| queue.waiting.clear());
+        let queue = self.0.entry(tenant.to_owned()).or_default();
+        queue.waiting.insert(Arc::as_ptr(basis).addr(), Arc::downgrade(basis));
     }
 
     fn start_waiting(&mut self, auth: &Arc<AuthState>, clock: Clock) {
         self.0.retain(|tenant, queue| {
             if queue.running.as_ref().is_some_and(|running| !running.is_finished()) {
-                queue.waiting.retain(|login| login.strong_count() > 0);
+                queue.waiting.retain(|_, login| login.strong_count() > 0);
                 return true;
             }
             if queue.waiting.is_empty() {
                 return false;
             }
             let recheck = Recheck::new(Arc::clone(auth), tenant.clone());
-            queue.running = Some(task::spawn(recheck.run(std::mem::take(&mut queue.waiting), clock)));
+            let logins = Vec::from_iter(std::mem::take(&mut queue.waiting).into_values());
+            queue.running = Some(task::spawn(recheck.run(logins, clock)));
             true
         });
     }
@@ -61,11 +61,11 @@ impl Queues {
 struct Watcher {
     auth: Arc<AuthState>,
     clock: Clock,
-    logins: Vec<Weak<LoginBasis>>,
-    /// The length of `logins` after the closed connections were last removed.
-    pruned_len: usize,
-    /// When the first login fails without any change.
-    deadline: Option<Wall>,
+    /// As at the start, because a reload does not change it.
+    default_tenant: String,
+    logins: LoginIndex<LoginBasis>,
+    /// For each tenant, when its first login fails without any change.
+    deadlines: BTreeMap<String, Wall>,
     issuers: IssuerVersions,
     /// Passwords and tokens.
     credentials: Queues,
@@ -75,45 +75,62 @@ struct Watcher {
     rows_read: Instant,
 }
 
+/// The tenant that a login was admitted to.
+fn tenant_of<'a>(basis: &'a LoginBasis, evidence: &'a Evidence, default_tenant: &'a str) -> &'a str {
+    evidence.user.tenant.as_deref().or(basis.place.listener.tenant.as_deref()).unwrap_or(default_tenant)
+}
+
 impl Watcher {
     async fn round(&mut self) {
         let now = self.clock.now().wall;
-        let has_changes = self.auth.open_logins().has_changes.swap(false, Ordering::AcqRel);
         let reads_rows = self.rows_read.elapsed() >= self.auth.open_logins().rules.load().recheck_interval;
-        let is_due = reads_rows || self.deadline.is_some_and(|deadline| deadline <= now);
-        let checks_all = has_changes || is_due || self.issuers.have_changed(&self.auth);
-        let new = std::mem::take(&mut *lock(&self.auth.open_logins().new));
-        if checks_all || self.logins.len() > 2 * self.pruned_len {
-            self.logins.retain(|login| login.strong_count() > 0);
-            self.logins.shrink_to(2 * self.logins.len());
-            self.pruned_len = self.logins.len();
-        }
-        let first = if checks_all { 0 } else { self.logins.len() };
-        self.logins.extend(new);
-        if checks_all {
-            self.deadline = None;
-            self.issuers = IssuerVersions::default();
-            self.credentials.clear();
-        }
+        let mut changes = self.take_changes(now);
         if reads_rows {
             self.rows_read = Instant::now();
-            self.rows.clear();
+            changes.affects_all = true;
         }
-        for index in first..self.logins.len() {
-            if let Some(basis) = self.logins[index].upgrade() {
+        if changes.affects_all {
+            self.issuers = IssuerVersions::default();
+        }
+        if changes.affects_all || self.logins.has_doubled() {
+            self.logins.prune();
+        }
+        let mut due = self.logins.affected_by(&changes);
+        let new = std::mem::take(&mut *lock(&self.auth.open_logins().new));
+        for basis in new.iter().filter_map(Weak::upgrade) {
+            self.add(&basis);
+        }
+        due.extend(new);
+        due.append(&mut lock(&self.auth.open_logins().renewed));
+        for turn in due.chunks(LOGINS_PER_TURN) {
+            for basis in turn.iter().filter_map(Weak::upgrade) {
                 self.check(&basis, now, reads_rows);
             }
-            if (index + 1).is_multiple_of(LOGINS_PER_TURN) {
-                tokio::task::yield_now().await;
-            }
-        }
-        let renewed = std::mem::take(&mut *lock(&self.auth.open_logins().renewed));
-        for basis in renewed.iter().filter_map(Weak::upgrade) {
-            self.check(&basis, now, false);
+            tokio::task::yield_now().await;
         }
         self.issuers.fetch_due_keys(&self.auth);
         self.rows.start_waiting(&self.auth, self.clock);
         self.credentials.start_waiting(&self.auth, self.clock);
+    }
+
+    /// The reported changes, new keys, and the rotations that have ended.
+    fn take_changes(&mut self, now: Wall) -> Changes {
+        let mut changes = std::mem::take(&mut *lock(&self.auth.open_logins().changes));
+        self.issuers.take_changed(&self.auth, &mut changes);
+        self.deadlines.retain(|tenant, deadline| {
+            let is_due = *deadline <= now;
+            if is_due {
+                changes.add_tenant(tenant);
+            }
+            !is_due
+        });
+        changes
+    }
+
+    fn add(&mut self, basis: &Arc<LoginBasis>) {
+        let evidence = basis.evidence();
+        let tenant = tenant_of(basis, &evidence, &self.default_tenant);
+        self.logins.add(tenant, &evidence.user.name, Arc::downgrade(basis));
     }
 
     fn check(&mut self, basis: &Arc<LoginBasis>, now: Wall, reads_rows: bool) {
@@ -121,13 +138,13 @@ impl Watcher {
             return;
         }
         let evidence = basis.evidence();
-        let tenant = evidence.user.tenant.as_deref().or(basis.place.listener.tenant.as_deref());
-        let tenant = tenant.unwrap_or(NO_TENANT);
+        let tenant = tenant_of(basis, &evidence, &self.default_tenant);
         match self.auth.standing(basis, &evidence, now) {
             Ok(Standing::Row) if reads_rows => self.rows.push(tenant, basis),
             Ok(Standing::Valid | Standing::Row) => {}
             Ok(Standing::ValidUntil(until)) => {
-                self.deadline = Some(self.deadline.filter(|earlier| *earlier < until).unwrap_or(until));
+                let deadline = self.deadlines.entry(tenant.to_owned()).or_insert(until);
+                *deadline = until.min(*deadline);
             }
             Ok(Standing::NewHash) => self.credentials.push(tenant, basis),
             Ok(Standing::Token) => {
@@ -144,12 +161,13 @@ impl Watcher {
 
 /// Calls `close_withdrawn` after logins were withdrawn. Never returns.
 pub async fn watch(auth: Arc<AuthState>, clock: Clock, close_withdrawn: impl Fn() + Send) {
+    let default_tenant = auth.open_logins().rules.load().default_tenant.clone();
     let mut watcher = Watcher {
         auth,
         clock,
-        logins: Vec::new(),
-        pruned_len: 0,
-        deadline: None,
+        default_tenant: default_tenant.unwrap_or_else(|| NO_TENANT.to_owned()),
+        logins: LoginIndex::new(),
+        deadlines: BTreeMap::new(),
         issuers: IssuerVersions::default(),
         credentials: Queues::default(),
         rows: Queues::default(),
