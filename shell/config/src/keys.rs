@@ -193,7 +193,7 @@ section! {
         trusted_proxies: Vec<String> = "", Kind::List;
         /// Replace a stored user's weak password hash with Argon2id after a login. Checking the password then takes about 50 ms of CPU.
         replace_weak_hashes: bool = "false", Kind::Bool;
-        /// How often the rows of connected clients are read again from the login databases of the node and its tenants.
+        /// How often the login databases, HTTP authenticators and authorization services of the node and its tenants are asked again about connected clients.
         recheck_interval: Duration = "1m", Kind::Time { min_ms: 1000, max_ms: DAY };
     }
 }

@@ -135,7 +135,8 @@ pub(super) fn authenticator(plan: &mut Plan<'_>, node: &Node) -> Result<(), Stri
     }
     plan.document.append(document.validated()?);
     let note = "a client without a user name is refused, with 0x88 (3) if the service allows it; the attribute \
-                `tenant` must name a tenant of mast";
+                `tenant` must name a tenant of mast; each connected client's request is repeated every \
+                auth.recheck_interval with the header `mast-recheck: true`, and a denial disconnects it";
     plan.report.add(Outcome::Changed, node.place(), "HTTP logins", note);
     Ok(())
 }

@@ -17,7 +17,7 @@ use super::{
     database::DatabaseLogin,
     http::{HttpLogin, wire::AuthRequest},
     jwt::Token,
-    login_basis::{PasswordProof, Proof, TokenProof},
+    login_basis::{HttpProof, PasswordProof, Proof, TokenProof},
     login_rate::{LoginRates, Permit},
     refused::{LoginDiagnostics, Owner},
     scram::{self, Exchange},
@@ -416,7 +416,7 @@ impl ChainRunner {
             diagnostics.record(HTTP, "the server returned no tenant");
             return Some(Err(Denial::NotAuthorized));
         }
-        Some(Ok(diagnostics.accept(Proof::Http, user)))
+        Some(Ok(diagnostics.accept(Proof::Http(HttpProof::of(&client)), user)))
     }
 
     async fn password(

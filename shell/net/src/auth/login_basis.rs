@@ -3,11 +3,14 @@
 use super::certificate::CertificateNames;
 use super::chain::User;
 use super::hash::StoredHash;
+use super::http::wire::AuthRequest;
 use crate::listen::tls::TlsListener;
 use mast_base::sync::lock;
 use mast_config::Listener;
 use mast_config::certificate_rule::Fingerprint;
+use mast_core::codec::Version;
 use std::fmt;
+use std::net::IpAddr;
 use std::sync::{Arc, Mutex, OnceLock};
 use zeroize::Zeroizing;
 
@@ -78,6 +81,45 @@ impl TokenProof {
     }
 }
 
+/// The request that an HTTP authenticator has allowed, without the parts that are in the [`LoginPlace`].
+pub struct HttpProof {
+    user: Option<Box<str>>,
+    password: Option<Secret>,
+    address: Option<IpAddr>,
+    port: u16,
+    version: Version,
+    clean_start: bool,
+    certificate_cn: Option<Box<str>>,
+}
+
+impl HttpProof {
+    pub(super) fn of(client: &AuthRequest<'_>) -> HttpProof {
+        HttpProof {
+            user: client.user.map(Box::from),
+            password: client.password.map(|password| Zeroizing::new(password.to_vec())),
+            address: client.address,
+            port: client.port,
+            version: client.version,
+            clean_start: client.clean_start,
+            certificate_cn: client.certificate_cn.map(Box::from),
+        }
+    }
+
+    pub(super) fn request<'a>(&'a self, place: &'a LoginPlace) -> AuthRequest<'a> {
+        AuthRequest {
+            client_id: &place.client_id,
+            user: self.user.as_deref(),
+            password: self.password.as_ref().map(|password| password.as_slice()),
+            address: self.address,
+            port: self.port,
+            version: self.version,
+            clean_start: self.clean_start,
+            listener: &place.listener.name,
+            certificate_cn: self.certificate_cn.as_deref(),
+        }
+    }
+}
+
 /// How a client has proved who it is.
 pub enum Proof {
     Anonymous,
@@ -92,10 +134,10 @@ pub enum Proof {
     },
     /// Likewise, a certificate of the CA of the user's tenant.
     TenantCertificate(CertificateNames),
-    /// The node's HTTP service has accepted the client. It is not asked again, because its credentials may be for one use.
-    Http,
+    /// The node's HTTP service has accepted the client.
+    Http(HttpProof),
     /// Likewise, the service of the user's tenant.
-    TenantHttp,
+    TenantHttp(HttpProof),
 }
 
 /// An accepted credential, and the user that it stood for.

@@ -46,6 +46,13 @@ const SLOT_PARTS: usize = 8;
 /// The highest `limits.max_handshakes`. That setting is what bounds the waiting logins.
 const MAX_WAITING: usize = 1_000_000;
 
+/// `headers`, and one that marks a request about an open connection. A service needs it if it accepts a password only once.
+fn recheck_headers(headers: &[(HeaderName, HeaderValue)]) -> Vec<(HeaderName, HeaderValue)> {
+    let mut all = headers.to_vec();
+    all.push((HeaderName::from_static("mast-recheck"), HeaderValue::from_static("true")));
+    all
+}
+
 /// Why the HTTP authenticator cannot be set up.
 #[derive(Debug, thiserror::Error)]
 pub enum HttpAuthError {
@@ -185,7 +192,11 @@ impl HttpAuthenticator {
                 cache.had(&digest(&cache, client))
             };
             // Credentials that were accepted before are not a guess, so they bypass the rate limit.
-            if accepted_before || permitted() { self.verdict(client, now).await.map(Some) } else { Ok(None) }
+            if accepted_before || permitted() {
+                self.verdict(client, &self.headers, now).await.map(Some)
+            } else {
+                Ok(None)
+            }
         };
         let login = match tokio::time::timeout(self.timeout, verdict).await {
             Ok(Ok(None)) => HttpLogin::NotPermitted,
@@ -218,8 +229,33 @@ impl HttpAuthenticator {
         login
     }
 
-    async fn verdict(&self, client: &AuthRequest<'_>, now: Wall) -> Result<Verdict, String> {
-        let request = self.template.request(client, &self.headers, || wire::request(self.wire, client));
+    /// The server's present verdict on a connected client of `tenant`. `None` if the server cannot be used.
+    pub(super) async fn ask_again(
+        &self,
+        shares: &Arc<Shares>,
+        tenant: &str,
+        client: &AuthRequest<'_>,
+        now: Wall,
+    ) -> Option<Verdict> {
+        let _slot = self.acquire_slot(shares, Some(tenant)).await?;
+        let headers = recheck_headers(&self.headers);
+        self.verdict(client, &headers, now).await.ok()
+    }
+
+    /// Removes the cached response that has accepted a client as `user`.
+    pub(super) fn forget(&self, client: &AuthRequest<'_>, user: &User) {
+        let mut cache = lock(&self.cache);
+        let key = digest(&cache, client);
+        cache.remove(user.tenant.as_deref().unwrap_or(client.listener), &key);
+    }
+
+    async fn verdict(
+        &self,
+        client: &AuthRequest<'_>,
+        headers: &[(HeaderName, HeaderValue)],
+        now: Wall,
+    ) -> Result<Verdict, String> {
+        let request = self.template.request(client, headers, || wire::request(self.wire, client));
         let Some(request) = request else { return Ok(Verdict::Deny) };
         let (status, body) = self.client.send(request).await.map_err(|e| e.to_string())?;
         wire::parse_response(

@@ -1,11 +1,12 @@
 //! A tenant's HTTP authenticator. It sends the same requests as the node's, within the tenant's share and destinations.
 
-use super::digest;
 use super::template::Template;
 use super::wire::{self, AuthRequest, Verdict};
+use super::{digest, recheck_headers};
 use crate::auth::chain::User;
 use crate::auth::success_cache::SuccessCache;
 use crate::auth::tenant_identity::{Egress, Endpoint, RequestError};
+use hyper::StatusCode;
 use hyper::header::{HeaderName, HeaderValue};
 use mast_base::sync::lock;
 use mast_config::HttpWire;
@@ -76,13 +77,41 @@ impl TenantHttp {
             return Ok(Some(Verdict::Deny));
         };
         let (status, body) = self.endpoint.send(slot, request).await?;
-        let user = crate::auth::changing_names::default_user(client);
-        let verdict = wire::parse_response(self.wire, status, &body, user.as_deref(), now)
-            .map_err(RequestError::Failed)?;
+        let verdict = self.parse(client, status, &body, now).map_err(RequestError::Failed)?;
         if let (Verdict::Allow(user), true) = (&verdict, body.len() <= MAX_CACHED_BYTES) {
             let remaining = user.expires.map(|at| Duration::from_millis(at.millis_since(now)));
             lock(&self.cache).put(key, User::clone(user), Instant::now(), remaining);
         }
         Ok(Some(verdict))
+    }
+
+    /// The server's present verdict on a connected client. `None` if the server cannot be used.
+    pub(in crate::auth) async fn ask_again(&self, client: &AuthRequest<'_>, now: Wall) -> Option<Verdict> {
+        let slot = self.endpoint.slot().await.ok()?;
+        let headers = recheck_headers(&self.headers);
+        let Some(request) = self.template.request(client, &headers, || wire::request(self.wire, client))
+        else {
+            return Some(Verdict::Deny);
+        };
+        let (status, body) = self.endpoint.send(slot, request).await.ok()?;
+        self.parse(client, status, &body, now).ok()
+    }
+
+    /// Removes the cached response for a client.
+    pub(in crate::auth) fn forget(&self, client: &AuthRequest<'_>) {
+        let mut cache = lock(&self.cache);
+        let key = digest(&cache, client);
+        cache.remove("", &key);
+    }
+
+    fn parse(
+        &self,
+        client: &AuthRequest<'_>,
+        status: StatusCode,
+        body: &[u8],
+        now: Wall,
+    ) -> Result<Verdict, String> {
+        let user = crate::auth::changing_names::default_user(client);
+        wire::parse_response(self.wire, status, body, user.as_deref(), now)
     }
 }

@@ -4,6 +4,7 @@
 mod index;
 mod issuers;
 mod recheck;
+mod schedule;
 mod standing;
 mod watcher;
 
@@ -24,7 +25,6 @@ pub(super) struct LoginRules {
     listeners: Vec<Listener>,
     certificate_rules: Vec<CertificateRule>,
     default_tenant: Option<String>,
-    /// How often the rows of login databases are read again.
     recheck_interval: Duration,
 }
 
@@ -65,6 +65,11 @@ impl OpenLogins {
     pub(super) fn set_rules(&self, rules: LoginRules) {
         self.rules.store(Arc::new(rules));
         self.check_again();
+    }
+
+    /// How often databases and HTTP services are asked about open connections.
+    pub fn recheck_interval(&self) -> Duration {
+        self.rules.load().recheck_interval
     }
 
     /// Watches a login until the result is dropped.

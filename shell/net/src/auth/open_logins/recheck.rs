@@ -1,13 +1,14 @@
 //! The checks that take time. A tenant's logins are checked one at a time, so that they leave room for new ones.
 
 use super::issuers::TokenIssuer;
-use super::standing::{Hashes, PASSWORD_CHANGED, Standing};
+use super::standing::{Hashes, NO_HTTP, PASSWORD_CHANGED, Standing};
 use crate::auth::AuthState;
 use crate::auth::chain::User;
 use crate::auth::hash::StoredHash;
+use crate::auth::http::wire::Verdict;
 use crate::auth::jwt::Token;
 use crate::auth::login_basis::{
-    Evidence, LoginBasis, PasswordProof, Proof, RowProof, Secret, TokenProof, Withdrawal,
+    Evidence, HttpProof, LoginBasis, PasswordProof, Proof, RowProof, Secret, TokenProof, Withdrawal,
 };
 use mast_base::clock::Clock;
 use mast_core::time::Wall;
@@ -16,8 +17,7 @@ use std::sync::{Arc, Weak};
 
 /// The clients of one user are checked in a row, and have only a few different passwords.
 const REMEMBERED_RESULTS: usize = 8;
-/// After this many failed lookups in a row, the database counts as down until the next interval.
-const MAX_FAILED_LOOKUPS: u32 = 10;
+const HTTP_REFUSED: Withdrawal = "the HTTP authenticator no longer accepts the client";
 
 /// One run over some of a tenant's logins.
 pub(super) struct Recheck {
@@ -26,12 +26,11 @@ pub(super) struct Recheck {
     tenant: String,
     /// The latest hashes and passwords, and whether they have matched.
     results: VecDeque<(String, Secret, bool)>,
-    failed_lookups: u32,
 }
 
 impl Recheck {
     pub(super) const fn new(auth: Arc<AuthState>, tenant: String) -> Recheck {
-        Recheck { auth, tenant, results: VecDeque::new(), failed_lookups: 0 }
+        Recheck { auth, tenant, results: VecDeque::new() }
     }
 
     pub(super) async fn run(mut self, mut logins: Vec<Weak<LoginBasis>>, clock: Clock) {
@@ -43,9 +42,6 @@ impl Recheck {
                 Ok(Some(proof)) => basis.settle(&evidence, Ok(proof)),
                 Ok(None) => {}
                 Err(cause) => self.auth.open_logins().withdraw(&basis, &evidence, cause),
-            }
-            if self.failed_lookups == MAX_FAILED_LOOKUPS {
-                return;
             }
             tokio::task::yield_now().await;
         }
@@ -65,12 +61,50 @@ impl Recheck {
             }
             Proof::Row(proof) => Ok(self.check_row(basis, proof, &evidence.user, now).await?.map(Proof::Row)),
             Proof::Token(proof) => Ok(self.check_token(basis, proof, &evidence.user, now)?.map(Proof::Token)),
-            Proof::Anonymous
-            | Proof::Certificate { .. }
-            | Proof::TenantCertificate(_)
-            | Proof::Http
-            | Proof::TenantHttp => Ok(None),
+            Proof::Http(proof) => self.check_http(basis, proof, &evidence.user, now).await.map(|()| None),
+            Proof::TenantHttp(proof) => {
+                self.check_tenant_http(basis, proof, &evidence.user, now).await.map(|()| None)
+            }
+            Proof::Anonymous | Proof::Certificate { .. } | Proof::TenantCertificate(_) => Ok(None),
         }
+    }
+
+    /// A service that cannot be asked disconnects nobody.
+    async fn check_http(
+        &self,
+        basis: &LoginBasis,
+        proof: &HttpProof,
+        user: &User,
+        now: Wall,
+    ) -> Result<(), Withdrawal> {
+        let server = self.auth.http().ok_or(NO_HTTP)?;
+        let client = proof.request(&basis.place);
+        let outcome = match server.ask_again(self.auth.shares(), &self.tenant, &client, now).await {
+            None => Ok(()),
+            Some(Verdict::Allow(current)) => basis.check_access(user, &current),
+            Some(Verdict::Deny | Verdict::Ignore) => Err(HTTP_REFUSED),
+        };
+        outcome.inspect_err(|_| server.forget(&client, user))
+    }
+
+    /// Likewise. The user belongs to the service's tenant, whatever the response says.
+    async fn check_tenant_http(
+        &self,
+        basis: &LoginBasis,
+        proof: &HttpProof,
+        user: &User,
+        now: Wall,
+    ) -> Result<(), Withdrawal> {
+        let server = self.auth.identities().http(&self.tenant).ok_or(NO_HTTP)?;
+        let client = proof.request(&basis.place);
+        let outcome = match server.ask_again(&client, now).await {
+            None => Ok(()),
+            Some(Verdict::Allow(current)) => {
+                basis.check_access(user, &User { tenant: user.tenant.clone(), ..*current })
+            }
+            Some(Verdict::Deny | Verdict::Ignore) => Err(HTTP_REFUSED),
+        };
+        outcome.inspect_err(|_| server.forget(&client))
     }
 
     /// A database that cannot be asked disconnects nobody.
@@ -84,10 +118,8 @@ impl Recheck {
         let database = self.auth.database_of(basis, proof)?;
         let Ok(row) = database.read_again(self.auth.shares(), proof, &basis.place.client_id, now).await
         else {
-            self.failed_lookups += 1;
             return Ok(None);
         };
-        self.failed_lookups = 0;
         let (hash, current) = row.ok_or("the user's row is gone, has expired or is invalid")?;
         basis.check_access(user, &current)?;
         let hashes = Hashes { current: Arc::new(hash), previous: None };

@@ -16,7 +16,7 @@ use std::sync::Arc;
 pub(super) const PASSWORD_CHANGED: Withdrawal = "the user's password has changed";
 const USER_GONE: Withdrawal = "the user was deleted or disabled, or is no longer in the password file";
 const NO_MAPPING: Withdrawal = "the client certificate no longer maps to a user";
-const NO_HTTP: Withdrawal = "the HTTP authenticator was removed";
+pub(super) const NO_HTTP: Withdrawal = "the HTTP authenticator was removed";
 
 /// The field of a client's certificate that holds its user name on this listener.
 fn username_from(basis: &LoginBasis, listener: &Listener) -> Result<UsernameFrom, Withdrawal> {
@@ -36,8 +36,8 @@ pub(super) enum Standing {
     NewHash,
     /// Its token has to be verified again if its issuer's keys or settings have changed.
     Token,
-    /// Only its database knows.
-    Row,
+    /// Only its database or HTTP authenticator knows.
+    Remote,
 }
 
 /// The hashes that a user's password may match.
@@ -105,7 +105,7 @@ impl AuthState {
             }
             Proof::Row(proof) => {
                 require(Authenticator::Password)?;
-                self.database_of(basis, proof).map(|_| Standing::Row)
+                self.database_of(basis, proof).map(|_| Standing::Remote)
             }
             Proof::Token(proof) => {
                 require(Authenticator::Jwt)?;
@@ -121,13 +121,13 @@ impl AuthState {
                 require(Authenticator::Certificate)?;
                 basis.check_access(user, &self.certified_user(own_tenant, names)?).map(|()| Standing::Valid)
             }
-            Proof::Http => {
+            Proof::Http(_) => {
                 require(Authenticator::Http)?;
-                self.http().map(|_| Standing::Valid).ok_or(NO_HTTP)
+                self.http().map(|_| Standing::Remote).ok_or(NO_HTTP)
             }
-            Proof::TenantHttp => {
+            Proof::TenantHttp(_) => {
                 require(Authenticator::Http)?;
-                self.identities().http(own_tenant).map(|_| Standing::Valid).ok_or(NO_HTTP)
+                self.identities().http(own_tenant).map(|_| Standing::Remote).ok_or(NO_HTTP)
             }
         }
     }

@@ -3,6 +3,7 @@
 use super::index::{Changes, LoginIndex};
 use super::issuers::IssuerVersions;
 use super::recheck::Recheck;
+use super::schedule::Schedule;
 use super::standing::Standing;
 use crate::auth::AuthState;
 use crate::auth::hash_pool::NO_TENANT;
@@ -69,10 +70,14 @@ struct Watcher {
     issuers: IssuerVersions,
     /// Passwords and tokens.
     credentials: Queues,
+    /// The logins that only a database or an HTTP authenticator can check.
+    schedule: Schedule<LoginBasis>,
     /// These are apart, so that a slow database delays no other check.
     rows: Queues,
-    /// When the rows were last due.
-    rows_read: Instant,
+    /// Likewise for HTTP authenticators.
+    requests: Queues,
+    /// Once per interval, all logins are looked up, and those of closed connections are forgotten.
+    last_sweep: Instant,
 }
 
 /// The tenant that a login was admitted to.
@@ -83,10 +88,11 @@ fn tenant_of<'a>(basis: &'a LoginBasis, evidence: &'a Evidence, default_tenant: 
 impl Watcher {
     async fn round(&mut self) {
         let now = self.clock.now().wall;
-        let reads_rows = self.rows_read.elapsed() >= self.auth.open_logins().rules.load().recheck_interval;
+        let interval = self.auth.open_logins().recheck_interval();
+        self.schedule.set_interval(interval, Instant::now());
         let mut changes = self.take_changes(now);
-        if reads_rows {
-            self.rows_read = Instant::now();
+        if self.last_sweep.elapsed() >= interval {
+            self.last_sweep = Instant::now();
             changes.affects_all = true;
         }
         if changes.affects_all {
@@ -94,6 +100,7 @@ impl Watcher {
         }
         if changes.affects_all || self.logins.has_doubled() {
             self.logins.prune();
+            self.schedule.prune();
         }
         let mut due = self.logins.affected_by(&changes);
         let new = std::mem::take(&mut *lock(&self.auth.open_logins().new));
@@ -104,11 +111,13 @@ impl Watcher {
         due.append(&mut lock(&self.auth.open_logins().renewed));
         for turn in due.chunks(LOGINS_PER_TURN) {
             for basis in turn.iter().filter_map(Weak::upgrade) {
-                self.check(&basis, now, reads_rows);
+                self.check(&basis, now);
             }
             tokio::task::yield_now().await;
         }
+        self.queue_scheduled();
         self.issuers.fetch_due_keys(&self.auth);
+        self.requests.start_waiting(&self.auth, self.clock);
         self.rows.start_waiting(&self.auth, self.clock);
         self.credentials.start_waiting(&self.auth, self.clock);
     }
@@ -131,17 +140,28 @@ impl Watcher {
         let evidence = basis.evidence();
         let tenant = tenant_of(basis, &evidence, &self.default_tenant);
         self.logins.add(tenant, &evidence.user.name, Arc::downgrade(basis));
+        if matches!(evidence.proof, Proof::Row(_) | Proof::Http(_) | Proof::TenantHttp(_)) {
+            self.schedule.add(Arc::downgrade(basis), Instant::now());
+        }
     }
 
-    fn check(&mut self, basis: &Arc<LoginBasis>, now: Wall, reads_rows: bool) {
+    fn queue_scheduled(&mut self) {
+        for basis in self.schedule.take_due(Instant::now()) {
+            let evidence = basis.evidence();
+            let is_row = matches!(evidence.proof, Proof::Row(_));
+            let queues = if is_row { &mut self.rows } else { &mut self.requests };
+            queues.push(tenant_of(&basis, &evidence, &self.default_tenant), &basis);
+        }
+    }
+
+    fn check(&mut self, basis: &Arc<LoginBasis>, now: Wall) {
         if basis.withdrawal().is_some() {
             return;
         }
         let evidence = basis.evidence();
         let tenant = tenant_of(basis, &evidence, &self.default_tenant);
         match self.auth.standing(basis, &evidence, now) {
-            Ok(Standing::Row) if reads_rows => self.rows.push(tenant, basis),
-            Ok(Standing::Valid | Standing::Row) => {}
+            Ok(Standing::Valid | Standing::Remote) => {}
             Ok(Standing::ValidUntil(until)) => {
                 let deadline = self.deadlines.entry(tenant.to_owned()).or_insert(until);
                 *deadline = until.min(*deadline);
@@ -162,6 +182,7 @@ impl Watcher {
 /// Calls `close_withdrawn` after logins were withdrawn. Never returns.
 pub async fn watch(auth: Arc<AuthState>, clock: Clock, close_withdrawn: impl Fn() + Send) {
     let default_tenant = auth.open_logins().rules.load().default_tenant.clone();
+    let schedule = Schedule::new(auth.open_logins().recheck_interval());
     let mut watcher = Watcher {
         auth,
         clock,
@@ -170,8 +191,10 @@ pub async fn watch(auth: Arc<AuthState>, clock: Clock, close_withdrawn: impl Fn(
         deadlines: BTreeMap::new(),
         issuers: IssuerVersions::default(),
         credentials: Queues::default(),
+        schedule,
         rows: Queues::default(),
-        rows_read: Instant::now(),
+        requests: Queues::default(),
+        last_sweep: Instant::now(),
     };
     loop {
         tokio::time::sleep(until_tick(ROUND_INTERVAL)).await;

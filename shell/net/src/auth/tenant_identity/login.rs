@@ -6,7 +6,7 @@ use crate::auth::chain::{ChainRunner, ConnectionDetails, Credentials, Denial, Us
 use crate::auth::http::tenant::TenantHttp;
 use crate::auth::http::wire::{AuthRequest, Verdict};
 use crate::auth::jwt::{self, Token};
-use crate::auth::login_basis::{Proof, TokenProof};
+use crate::auth::login_basis::{HttpProof, Proof, TokenProof};
 use crate::auth::{AuthState, LoginDiagnostics, Owner};
 use mast_core::time::Now;
 use std::net::IpAddr;
@@ -100,7 +100,7 @@ impl ChainRunner {
             Ok(Some(Verdict::Allow(user))) => {
                 permit.give_back();
                 let user = User { tenant: Some(tenant.to_owned()), ..*user };
-                return Some(Ok(diagnostics.accept(Proof::TenantHttp, user)));
+                return Some(Ok(diagnostics.accept(Proof::TenantHttp(HttpProof::of(&client)), user)));
             }
             Ok(Some(Verdict::Deny)) => ("denied by the tenant's server", Some(Denial::BadUserNameOrPassword)),
             Ok(Some(Verdict::Ignore)) => ("the tenant's server does not know this client", None),
