@@ -16,9 +16,10 @@ pub(crate) fn run(cx: &mut Context, token: u64, request: &Lockout) {
         LockoutAction::DiscardWill => discard_will(cx, request.tenant, &request.client),
         LockoutAction::NoteDeletedUser => note_deleted_user(cx, request.tenant, &request.client),
         // The shard has done that.
-        LockoutAction::RefuseConnect(_) | LockoutAction::Revoke | LockoutAction::DiscardDelayed(_) => {
-            AdminResponse::Done
-        }
+        LockoutAction::RefuseConnect(_)
+        | LockoutAction::Revoke
+        | LockoutAction::DiscardDelayed(_)
+        | LockoutAction::EndSubscriptions(_) => AdminResponse::Done,
     };
     cx.effects.push(Effect::AdminResponse { token, response });
 }

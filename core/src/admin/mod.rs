@@ -7,6 +7,7 @@ mod meters;
 pub(crate) mod queue;
 pub(crate) mod read;
 pub(crate) mod stored_purge;
+mod subscribers;
 
 /// Maximum number of sessions that one request examines.
 const MAX_SESSIONS_VISITED: usize = 4096;

@@ -2,6 +2,7 @@
 #![allow(missing_docs, reason = "each type describes its fields")]
 
 use crate::admin_request::SubscriptionInfo;
+use crate::conn::service::ServiceRequest;
 use crate::ids::{SessionUid, TenantId};
 use crate::message::Message;
 use crate::store::position::Position;
@@ -38,6 +39,9 @@ pub enum Inspection {
     /// The sessions from slot `from` on whose client ID or user name contains `text`, in one tenant or in all. ASCII case is
     /// ignored.
     Find { tenant: Option<TenantId>, text: Box<str>, from: u32 },
+    /// The sessions from slot `from` on that have been connected since `since`, and have subscriptions that need the permission of
+    /// the tenant's authorization service.
+    Subscribers { tenant: TenantId, since: Wall, from: u32 },
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -57,7 +61,8 @@ crate::field::variants! {
         0 Totals, 1 Subscriptions { tenant, from, topic }, 2 Groups { tenant }, 3 GroupLag { tenant, name, filter },
         4 Queue { tenant, client }, 5 Purge { tenant, client }, 6 CollectTraffic { from }, 7 Meters { from },
         8 Group { tenant, name, filter, action }, 9 Members { tenant, filter, from },
-        10 History { tenant, filter, after, since, max }, 11 Find { tenant, text, from }
+        10 History { tenant, filter, after, since, max }, 11 Find { tenant, text, from },
+        12 Subscribers { tenant, since, from }
     }
     GroupAction { 0 Show, 1 Peek, 2 Purge, 3 Rewind(since) }
 }
@@ -80,6 +85,16 @@ pub enum Inspected {
     History(HistoryPage),
     /// Each with its client ID and whether it is connected, and the slot at which to continue.
     Found(Vec<(TenantId, Box<str>, bool)>, Option<u32>),
+    /// The sessions, and the slot at which to continue.
+    Subscribers(Vec<Subscriber>, Option<u32>),
+}
+
+/// A session, and its filters with the requests that ask the authorization service about them.
+#[derive(Clone, Debug)]
+pub struct Subscriber {
+    pub client: Box<str>,
+    pub uid: SessionUid,
+    pub requests: Vec<(Box<str>, ServiceRequest)>,
 }
 
 /// A group's state in memory. `waiting` messages are with no member; if it `is_behind`, the log has more. `oldest` is the

@@ -1,9 +1,10 @@
 //! Requests that change the session of a client that can no longer log in.
 
-use crate::ids::{ConnId, TenantId};
+use crate::ids::{ConnId, SessionUid, TenantId};
 use alloc::boxed::Box;
 use alloc::collections::BTreeSet;
 use alloc::string::String;
+use alloc::vec::Vec;
 
 /// A change to one session. Repeat it while the response is [`AdminResponse::Busy`](super::Answer::Busy).
 #[derive(Clone, Debug)]
@@ -30,6 +31,9 @@ pub enum LockoutAction {
     Revoke,
     /// Drops their messages from a [queue of delayed publishes](crate::identity::is_delay_queue), and counts them.
     DiscardDelayed(Box<Publishers>),
+    /// Removes subscriptions that the authorization service now denies, and disconnects the client. The response is
+    /// `Missing` if the session has none of them.
+    EndSubscriptions(Box<DeniedFilters>),
 }
 
 /// The clients with one of these IDs or users.
@@ -41,5 +45,14 @@ pub struct Publishers {
     pub users: BTreeSet<String>,
 }
 
-crate::field::fields! { Lockout { tenant, client, action } Publishers { clients, users } }
-crate::field::variants! { LockoutAction { 0 DiscardWill, 1 NoteDeletedUser, 2 RefuseConnect(conn), 3 Revoke, 4 DiscardDelayed(publishers) } }
+/// Subscriptions of one session.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct DeniedFilters {
+    /// The session that the service was asked about. Another may have its client ID by now.
+    pub uid: SessionUid,
+    /// With their `$share` prefixes.
+    pub filters: Vec<Box<str>>,
+}
+
+crate::field::fields! { Lockout { tenant, client, action } Publishers { clients, users } DeniedFilters { uid, filters } }
+crate::field::variants! { LockoutAction { 0 DiscardWill, 1 NoteDeletedUser, 2 RefuseConnect(conn), 3 Revoke, 4 DiscardDelayed(publishers), 5 EndSubscriptions(denied) } }

@@ -2,9 +2,10 @@
 //! permitted are removed from the queue, and denials are recorded.
 
 use crate::authz::denied::Attempt;
-use crate::authz::{Access, Denials, Policy, Principal, Verdict, Who};
+use crate::authz::{Access, Denials, Policy, Principal, Request, Verdict, Who};
 use crate::clients::{Clients, Followup};
 use crate::codec::{Property, PropsBuf};
+use crate::conn::service::Operation;
 use crate::context::Context;
 use crate::delivery::sharing;
 use crate::identity::{Claims, HTTP_CLIENT_PREFIX};
@@ -47,6 +48,25 @@ pub(crate) fn resolve(
         principal.confine_to(mount_point);
     }
     (!principal.is_open()).then(|| Box::new(principal))
+}
+
+/// The verdict if the authorization service need not be asked: the rules deny the operation, or the credential grants it.
+pub(crate) fn local_verdict(
+    claims: &Claims,
+    permissions: Option<&Principal>,
+    operation: &Operation,
+) -> Option<bool> {
+    let request = if operation.is_subscribe {
+        Request::subscribe(&operation.topic, operation.qos)
+    } else {
+        Request::publish(&operation.topic, operation.qos, operation.retain)
+    };
+    if permissions.is_some_and(|permissions| !permissions.check(&request).allowed) {
+        return Some(false);
+    }
+    (claims.superuser
+        || permissions.is_some_and(|permissions| permissions.is_granted_by_credential(&request)))
+    .then_some(true)
 }
 
 /// Resolves the permissions again for the sessions that are not at rest and whose tenant's rules differ from `former`.

@@ -8,7 +8,7 @@ use crate::effect::Effect;
 use crate::ids::{OpId, TenantId};
 use crate::pending::ops::{AdminCommit, Op};
 use crate::retained::cache::Waiter;
-use crate::shard::{Shard, delayed, delete_tenant};
+use crate::shard::{Shard, delayed, delete_tenant, service_checks};
 use crate::store::partitioned::ALL_TOPICS;
 use crate::store::port::{CommitResult, Durability, Write};
 use crate::sys::discards::Cause;
@@ -70,6 +70,14 @@ impl Shard {
             AdminRequest::Lockout(Lockout { tenant, client, action: LockoutAction::Revoke }) => {
                 Some(self.revoke_client(tenant, &client))
             }
+            AdminRequest::Lockout(Lockout {
+                tenant,
+                client,
+                action: LockoutAction::EndSubscriptions(denied),
+            }) => Some(match self.cx.tenants.client(tenant, &client) {
+                Some(id) => service_checks::end_subscriptions(self, id, denied.uid, &denied.filters),
+                None => AdminResponse::Missing,
+            }),
             AdminRequest::Lockout(request) => return self.lock_out(token, &request),
             AdminRequest::Inspect(inspection) => {
                 inspect::run(&mut self.cx, &mut self.groups, &mut self.persistence, token, inspection)

@@ -1,38 +1,26 @@
-//! Holds packets and wills until their tenant's [authorization service](crate::conn::service) has decided.
+//! Holds packets and wills until their tenant's [authorization service](crate::conn::service) has decided, and ends
+//! the subscriptions that it denies later.
 
-use crate::authz::{Access, Principal, Request, Verdict};
+use crate::admin_request::AdminResponse;
+use crate::authz::{Access, Verdict};
 use crate::codec::{self, Frame, PacketType, Publish, Reason};
 use crate::conn::decisions::Need;
 use crate::conn::handshake::Admission;
 use crate::conn::service::{Decision, MAX_WAIT_MS, Operation, ServiceRequest};
 use crate::context::Context;
-use crate::delivery::permissions::{self, Requester};
+use crate::delivery::permissions::{self, Requester, local_verdict};
 use crate::effect::Effect;
-use crate::identity::{Claims, Identity};
-use crate::ids::TenantId;
-use crate::ids::{ConnId, OpId};
+use crate::identity::Identity;
+use crate::ids::{ConnId, OpId, SessionId, SessionUid, TenantId};
 use crate::pending::ops::Op;
+use crate::persistence::filters;
 use crate::policy::TenantPolicies;
 use crate::shard::Shard;
+use crate::shard::subscribe::Removals;
 use crate::topic;
 use alloc::boxed::Box;
 use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
-
-/// The verdict if the service need not be asked: the rules deny the operation, or the credential grants it.
-fn local_verdict(claims: &Claims, permissions: Option<&Principal>, operation: &Operation) -> Option<bool> {
-    let request = if operation.is_subscribe {
-        Request::subscribe(&operation.topic, operation.qos)
-    } else {
-        Request::publish(&operation.topic, operation.qos, operation.retain)
-    };
-    if permissions.is_some_and(|permissions| !permissions.check(&request).allowed) {
-        return Some(false);
-    }
-    (claims.superuser
-        || permissions.is_some_and(|permissions| permissions.is_granted_by_credential(&request)))
-    .then_some(true)
-}
 
 /// Applies changed services to the open connections.
 pub(super) fn follow_policies(cx: &mut Context, former: &TenantPolicies, tenants: &BTreeSet<TenantId>) {
@@ -211,4 +199,34 @@ pub(super) fn will_decided(shard: &mut Shard, id: ConnId, admission: Box<Admissi
             shard.refuse_admission(id, Reason::NOT_AUTHORIZED);
         }
     }
+}
+
+/// Removes the subscriptions that the service no longer allows, and disconnects their client, which cannot be told otherwise.
+pub(super) fn end_subscriptions(
+    shard: &mut Shard,
+    id: SessionId,
+    uid: SessionUid,
+    denied: &[Box<str>],
+) -> AdminResponse {
+    let Some(session) = shard.cx.clients.session(id).filter(|session| session.uid() == uid) else {
+        return AdminResponse::Missing;
+    };
+    let conn = session.conn();
+    let mut ended = denied.to_vec();
+    ended.retain(|filter| session.subscriptions().contains_key(filter));
+    if ended.is_empty() {
+        return AdminResponse::Missing;
+    }
+    let mut removals = Removals::default();
+    for filter in &ended {
+        let verdict = Verdict::NOT_GRANTED_BY_SERVICE;
+        permissions::note_denial(&mut shard.cx, Requester::Session(id), Access::Subscribe, filter, verdict);
+        shard.drop_subscription(id, filter, &mut removals);
+    }
+    shard.discard_unsubscribed(id, removals);
+    filters::mark_uncertain(&mut shard.cx, id, ended);
+    if let Some(conn) = conn {
+        shard.disconnect(conn, Reason::NOT_AUTHORIZED);
+    }
+    AdminResponse::Done
 }

@@ -298,8 +298,13 @@ impl SessionTable {
     }
 
     pub fn of_tenant(&self, tenant: TenantId) -> impl Iterator<Item = (SessionId, Held<'_>)> {
+        self.of_tenant_from(tenant, 0)
+    }
+
+    /// A tenant's sessions from the index `from` on.
+    pub fn of_tenant_from(&self, tenant: TenantId, from: u32) -> impl Iterator<Item = (SessionId, Held<'_>)> {
         let firsts = self.chunks_of(tenant).map(|(chunk, _)| chunk * CHUNK as u32);
-        let near = firsts.flat_map(|first| self.between(first, first + CHUNK as u32));
+        let near = firsts.flat_map(move |first| self.between(first.max(from), first + CHUNK as u32));
         near.filter(move |(_, held)| held.tenant() == tenant)
     }
 

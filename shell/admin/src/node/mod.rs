@@ -16,4 +16,5 @@ pub mod request_pools;
 pub mod session_owners;
 pub mod shard_config;
 pub mod shard_rpc;
+pub(crate) mod subscription_checks;
 pub(crate) mod traces;

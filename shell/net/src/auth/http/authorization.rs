@@ -161,26 +161,39 @@ impl AuthorizationService {
         Ok(Outcome::Answered { is_allowed: result.unwrap_or(self.allows_ignored) })
     }
 
+    /// Whether a subscription that exists has to end. That cannot be undone, so a status that may mean a wrong URL is not enough.
+    pub async fn withdraws(&self, tenant: &str, request: &ServiceRequest) -> bool {
+        let outcome = self.request(tenant, request).await;
+        self.note(&outcome);
+        matches!(outcome, Ok(Outcome::Answered { is_allowed: false } | Outcome::Unsendable))
+    }
+
+    /// Records what an attempt says about the service's health.
+    fn note(&self, outcome: &Result<Outcome, RequestError>) {
+        let failure = match outcome {
+            Ok(Outcome::Answered { .. }) => None,
+            Ok(Outcome::Rejected(status)) => {
+                Some(format!("status {}; check url and headers, or deny with 403", status.as_u16()))
+            }
+            Ok(Outcome::Unsendable) => return,
+            Err(error) => Some(error.to_string()),
+        };
+        *lock(&self.failure) = failure;
+    }
+
     /// Repeats a request that fails quickly, so that a restart of the service disconnects nobody.
     pub async fn decide(&self, tenant: &str, request: &ServiceRequest) -> Decision {
         let mut pause = FIRST_RETRY_PAUSE;
         loop {
-            let error = match self.request(tenant, request).await {
-                Ok(Outcome::Answered { is_allowed }) => {
-                    *lock(&self.failure) = None;
-                    return if is_allowed { Decision::Allowed } else { Decision::Denied };
-                }
-                Ok(Outcome::Rejected(status)) => {
-                    let cause =
-                        format!("status {}; check url and headers, or deny with 403", status.as_u16());
-                    *lock(&self.failure) = Some(cause);
+            let outcome = self.request(tenant, request).await;
+            self.note(&outcome);
+            let error = match outcome {
+                Ok(Outcome::Answered { is_allowed: true }) => return Decision::Allowed,
+                Ok(Outcome::Answered { is_allowed: false } | Outcome::Rejected(_) | Outcome::Unsendable) => {
                     return Decision::Denied;
                 }
-                // No later attempt could succeed, and this one says nothing about the service's health.
-                Ok(Outcome::Unsendable) => return Decision::Denied,
                 Err(error) => error,
             };
-            *lock(&self.failure) = Some(error.to_string());
             let has_waited = matches!(error, RequestError::Busy | RequestError::TimedOut);
             if has_waited || pause * 2 > self.endpoint.timeout() {
                 return Decision::Failed;

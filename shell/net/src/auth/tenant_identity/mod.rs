@@ -218,6 +218,12 @@ impl TenantIdentities {
         }
     }
 
+    /// The tenants that have an authorization service.
+    pub fn with_authorization(&self) -> Vec<String> {
+        let name = |(name, tenant): (&String, &Tenant)| tenant.authorization.as_ref().map(|_| name.clone());
+        self.read().tenants.iter().filter_map(name).collect()
+    }
+
     /// The tenants whose latest authorization request on this node failed, each with the cause.
     pub fn authorization_failures(&self) -> Vec<(String, String)> {
         let failure = |(name, tenant): (&String, &Tenant)| {
