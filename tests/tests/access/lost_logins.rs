@@ -1,4 +1,4 @@
-//! Every kind of login, through every way of losing it. The connection ends, and all other connections stay.
+//! Every kind of login, through every way of losing it. The connection ends in time, and all other connections stay.
 
 use super::{pki, scram};
 use crate::support::*;
@@ -9,8 +9,13 @@ use mast_tests::postgres::{PASSWORD, Postgres, USER};
 use mast_tests::{Api, Broker, Client, Connect, Property, Reason, certs, ws};
 use serde_json::{Value, json};
 use std::sync::{Arc, Mutex};
+use std::time::{Duration, Instant};
 
 const NOT_AUTHORIZED: u8 = 0x87;
+/// The manual's bound, from the moment at which a change is acknowledged.
+const BOUND: Duration = Duration::from_secs(5);
+/// Every interval and expiry that this test waits for. It adds to the bound.
+const INTERVAL: Duration = Duration::from_secs(1);
 /// Cheap hashes keep the test quick. `hash PASSWORD [SALT]` prints one.
 const HASH: &str = r#"hash() {
     echo "\$sha256\$suffix\$$(printf %s "${2:-salt}" | base64)\$$(printf %s "$1${2:-salt}" | sha256sum | cut -d' ' -f1)"
@@ -56,14 +61,27 @@ impl<'a> Fleet<'a> {
         assert!(self.broker.reload(), "{}", self.broker.log());
     }
 
-    /// The connections with these names end, and no others.
+    /// The connections with these names end within the bound, and no others. Call it directly after the change.
     #[track_caller]
     fn expect_lost(&mut self, names: &[&str]) {
+        self.expect_lost_within(BOUND, names);
+    }
+
+    /// Likewise, after a change that mast notices only at an interval.
+    #[track_caller]
+    fn expect_lost_at_interval(&mut self, names: &[&str]) {
+        self.expect_lost_within(INTERVAL + BOUND, names);
+    }
+
+    #[track_caller]
+    fn expect_lost_within(&mut self, bound: Duration, names: &[&str]) {
+        let changed = Instant::now();
         let lost = Vec::from_iter(self.clients.extract_if(.., |client| names.contains(&client.0)));
         assert_eq!(lost.len(), 2 * names.len());
         for (name, mut client) in lost {
             println!("waiting for the end of {name}");
             client.expect_end(NOT_AUTHORIZED);
+            assert!(changed.elapsed() <= bound, "{name} ended after {:?}", changed.elapsed());
         }
         for (name, client) in &mut self.clients {
             println!("pinging {name}");
@@ -101,12 +119,14 @@ fn stored_users(fleet: &mut Fleet<'_>) {
     with_scram.ping();
 
     fleet.add_login("rotated", "acme:finished", "new");
-    fleet.run(
-        "mast user rotate -t acme finished --finish; mast user rotate -t acme expired --extend --expires-in 1s
-         echo new | mast user set -t acme scram --password",
-    );
-    fleet.expect_lost(&["finished", "expired"]);
+    fleet.run("mast user rotate -t acme finished --finish");
+    fleet.expect_lost(&["finished"]);
+    fleet.run("mast user rotate -t acme expired --extend --expires-in 1s");
+    fleet.expect_lost_at_interval(&["expired"]);
+    fleet.run("echo new | mast user set -t acme scram --password");
+    let changed = Instant::now();
     with_scram.expect_end(NOT_AUTHORIZED);
+    assert!(changed.elapsed() <= BOUND, "scram ended after {:?}", changed.elapsed());
 }
 
 fn password_files(fleet: &mut Fleet<'_>) {
@@ -178,7 +198,7 @@ fn tokens_of_a_tenant(fleet: &mut Fleet<'_>) {
         );
     }
     serve(key_set(broker, &["new"]));
-    fleet.expect_lost(&["old"]);
+    fleet.expect_lost_at_interval(&["old"]);
     serve("an outage".to_owned());
     let before = server.seen().len();
     broker.until("failed fetches", || server.seen().len() >= before + 2);
@@ -231,6 +251,94 @@ fn http_services(fleet: &mut Fleet<'_>) {
     fleet.expect_lost(&["by-node"]);
 }
 
+/// What an HTTP service thinks of the users and topics that are named after a change.
+#[derive(Clone, Copy)]
+enum Stage {
+    Unchanged,
+    Failing,
+    Changed,
+}
+
+/// An authenticator and an authorization service in one.
+fn changing_service(stage: Arc<Mutex<Stage>>) -> Server {
+    Server::start(move |request| {
+        let body: Value = serde_json::from_str(&request.body).expect("JSON");
+        let subject = body["topic"].as_str().or(body["username"].as_str()).expect("a topic or a user");
+        let is_recheck = request.head.contains("mast-recheck: true");
+        let stage = *stage.lock().expect("the stage");
+        let allow = |groups: &[&str]| json!({ "result": "allow", "tenant": "default", "groups": groups });
+        match (stage, subject) {
+            (Stage::Failing, "hung-up") => Response { status: None, ..Response::ok("") },
+            (Stage::Failing, _) => Response::with(503, ""),
+            (Stage::Changed, "denied") => Response::ok(json!({ "result": "deny" })),
+            (Stage::Changed, "one-use") if !is_recheck => Response::ok(json!({ "result": "deny" })),
+            (Stage::Changed, "unknown") => Response::ok(json!({ "result": "ignore" })),
+            (Stage::Changed, "regrouped") => Response::ok(allow(&[])),
+            (Stage::Unchanged | Stage::Changed, _) => Response::ok(allow(&["ops"])),
+        }
+    })
+}
+
+fn http_responses(fleet: &mut Fleet<'_>) {
+    let broker = fleet.broker;
+    let stage = Arc::new(Mutex::new(Stage::Unchanged));
+    let enter = |next: Stage| *stage.lock().expect("the stage") = next;
+    let server = changing_service(Arc::clone(&stage));
+    let url = server.url("/");
+    fleet.run(&format!(
+        "mast authenticator set http url={url} cache_ttl=1h; mast identity set -t acme http url={url} cache_ttl=1h
+         mast identity set -t acme authorization url={url}"
+    ));
+    for name in ["denied", "unknown", "regrouped", "one-use", "hung-up"] {
+        fleet.add_login(name, name, "pw");
+    }
+    for (name, user) in
+        [("tenant-denied", "denied"), ("tenant-regrouped", "regrouped"), ("tenant-one-use", "one-use")]
+    {
+        fleet.add_login(name, &format!("acme:{user}"), "pw");
+    }
+    let subscriber = |connect: Connect, filter: &str| {
+        let mut client = connect.persistent().login("acme:reader", "pw").open(broker);
+        assert_eq!([client.subscribe("allowed", 1), client.subscribe(filter, 1)], [1, 1]);
+        client
+    };
+    for (name, filter) in [("reader", "denied"), ("member", "$share/g/denied"), ("bystander", "other")] {
+        fleet.add(name, |connect| subscriber(connect, filter));
+    }
+
+    enter(Stage::Failing);
+    let before = server.seen().len();
+    broker.until("failed requests about every client", || {
+        let failed = server.seen().split_off(before);
+        let has_failed = |text: &str| failed.iter().any(|request| request.body.contains(text));
+        ["\"denied-1", "hung-up-2", "tenant-denied-1", "\"topic\":\"denied"].into_iter().all(has_failed)
+    });
+    fleet.expect_lost(&[]);
+    enter(Stage::Changed);
+    fleet.expect_lost_at_interval(&[
+        "denied",
+        "unknown",
+        "regrouped",
+        "tenant-denied",
+        "tenant-regrouped",
+        "reader",
+        "member",
+    ]);
+
+    // Neither a cached response nor a persistent session brings the access back.
+    Connect::v5("denied-1").login("denied", "pw").expect_refusal(broker, 0x86);
+    Connect::v5("tenant-denied-1").login("acme:denied", "pw").expect_refusal(broker, 0x86);
+    let mut resumed = Connect::v5("reader-1").persistent().login("acme:reader", "pw").open(broker);
+    fleet.run("mast identity delete -t acme authorization");
+    for topic in ["denied", "allowed"] {
+        let publish = json!({ "topic": topic, "payload": topic, "qos": 1 });
+        Api::bootstrap(broker).post("/api/v1/tenants/acme/publish", &publish).ok();
+    }
+    assert_eq!(resumed.message().text(), "allowed");
+    fleet.run("mast identity delete -t acme http; mast authenticator off http");
+    fleet.expect_lost(&["one-use", "hung-up", "tenant-one-use", "bystander"]);
+}
+
 const QUERY: &str = "SELECT hash, acl FROM devices WHERE name = $1";
 
 fn rows(fleet: &mut Fleet<'_>, database: &mut Postgres) {
@@ -261,7 +369,7 @@ fn rows(fleet: &mut Fleet<'_>, database: &mut Postgres) {
         hash("pw pepper"),
         hash("new")
     ));
-    fleet.expect_lost(&["dropped", "limited", "reset", "tenant-dropped"]);
+    fleet.expect_lost_at_interval(&["dropped", "limited", "reset", "tenant-dropped"]);
     api.delete(part).ok();
     fleet.expect_lost(&["tenant-kept"]);
 }
@@ -329,9 +437,12 @@ fn lose_every_login(mut broker: Broker) {
 
     // Until here, no connection may have waited for the interval.
     let mut database = Postgres::start();
+    let config = CONFIG.replace("'1h'", "'1s'");
+    broker.configure(&config);
+    assert!(broker.reload());
+    http_responses(&mut fleet);
     broker.configure(&format!(
-        "{}[postgres_auth]\nurl = '{}'\nusername = '{USER}'\npassword = \"{PASSWORD}\"\nquery = '{QUERY}'",
-        CONFIG.replace("'1h'", "'1s'"),
+        "{config}[postgres_auth]\nurl = '{}'\nusername = '{USER}'\npassword = \"{PASSWORD}\"\nquery = '{QUERY}'",
         database.url()
     ));
     assert!(broker.reload());
