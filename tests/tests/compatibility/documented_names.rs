@@ -53,12 +53,23 @@ fn declared_flags(help: &str) -> BTreeSet<String> {
     words.filter(|word| word.starts_with('-')).map(str::to_owned).collect()
 }
 
+/// It has no effect any more, so the help omits it.
+const HIDDEN_FLAG: &str = "--disconnect";
+
 #[test]
 fn documented_commands_and_flags_exist() {
     let scratch = Broker::prepared();
+    let commands = documented("command");
     assert_none_missing("command", |command| {
         let (success, help) = try_sh(&scratch, &command.replacen("mast", "mast help", 1));
-        success.then(|| declared_flags(&help))
+        let mut flags = declared_flags(&help);
+        if commands[command].contains(&HIDDEN_FLAG) {
+            assert!(!help.contains(HIDDEN_FLAG), "{help}");
+            if try_sh(&scratch, &format!("{command} {HIDDEN_FLAG} --help")).0 {
+                flags.insert(HIDDEN_FLAG.to_owned());
+            }
+        }
+        success.then_some(flags)
     });
 }
 

@@ -213,7 +213,7 @@ pub enum UserCommand {
         #[arg(required = true)]
         names: Vec<String>,
         /// Has no effect: their clients are always disconnected.
-        #[arg(long)]
+        #[arg(long, hide = true)]
         disconnect: bool,
     },
     /// Delete users.
@@ -222,7 +222,7 @@ pub enum UserCommand {
         #[arg(required = true)]
         names: Vec<String>,
         /// Has no effect: their clients are always disconnected.
-        #[arg(long)]
+        #[arg(long, hide = true)]
         disconnect: bool,
     },
     /// Create users from a CSV file. If any row is invalid, none is created.
