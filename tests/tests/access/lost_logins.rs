@@ -270,6 +270,7 @@ fn changing_service(stage: Arc<Mutex<Stage>>) -> Server {
         match (stage, subject) {
             (Stage::Failing, "hung-up") => Response { status: None, ..Response::ok("") },
             (Stage::Failing, _) => Response::with(503, ""),
+            (Stage::Changed, "wrong-key") => Response::with(401, ""),
             (Stage::Changed, "denied") => Response::ok(json!({ "result": "deny" })),
             (Stage::Changed, "one-use") if !is_recheck => Response::ok(json!({ "result": "deny" })),
             (Stage::Changed, "unknown") => Response::ok(json!({ "result": "ignore" })),
@@ -302,7 +303,7 @@ fn http_responses(fleet: &mut Fleet<'_>) {
         assert_eq!([client.subscribe("allowed", 1), client.subscribe(filter, 1)], [1, 1]);
         client
     };
-    for (name, filter) in [("reader", "denied"), ("member", "$share/g/denied"), ("bystander", "other")] {
+    for (name, filter) in [("reader", "denied"), ("member", "$share/g/denied"), ("bystander", "wrong-key")] {
         fleet.add(name, |connect| subscriber(connect, filter));
     }
 

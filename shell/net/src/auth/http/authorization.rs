@@ -24,6 +24,8 @@ const FIRST_RETRY_PAUSE: Duration = Duration::from_millis(250);
 enum Outcome {
     Answered {
         is_allowed: bool,
+        /// A wrong URL or API key can get the same status.
+        is_ambiguous: bool,
     },
     /// A 4xx status that a service for EMQX may mean as a denial. A wrong URL or API key has the same result.
     Rejected(StatusCode),
@@ -158,14 +160,15 @@ impl AuthorizationService {
             return Ok(Outcome::Rejected(status));
         }
         let result = read_response(self.wire, status, &body).map_err(RequestError::Failed)?;
-        Ok(Outcome::Answered { is_allowed: result.unwrap_or(self.allows_ignored) })
+        let is_ambiguous = matches!(status.as_u16(), 401 | 403 | 404);
+        Ok(Outcome::Answered { is_allowed: result.unwrap_or(self.allows_ignored), is_ambiguous })
     }
 
-    /// Whether a subscription that exists has to end. That cannot be undone, so a status that may mean a wrong URL is not enough.
+    /// Whether a subscription that exists has to end. That cannot be undone, so a mistake in the settings must not cause it.
     pub async fn withdraws(&self, tenant: &str, request: &ServiceRequest) -> bool {
         let outcome = self.request(tenant, request).await;
         self.note(&outcome);
-        matches!(outcome, Ok(Outcome::Answered { is_allowed: false } | Outcome::Unsendable))
+        matches!(outcome, Ok(Outcome::Answered { is_allowed: false, is_ambiguous: false }))
     }
 
     /// Records what an attempt says about the service's health.
@@ -188,8 +191,8 @@ impl AuthorizationService {
             let outcome = self.request(tenant, request).await;
             self.note(&outcome);
             let error = match outcome {
-                Ok(Outcome::Answered { is_allowed: true }) => return Decision::Allowed,
-                Ok(Outcome::Answered { is_allowed: false } | Outcome::Rejected(_) | Outcome::Unsendable) => {
+                Ok(Outcome::Answered { is_allowed: true, .. }) => return Decision::Allowed,
+                Ok(Outcome::Answered { is_allowed: false, .. } | Outcome::Rejected(_) | Outcome::Unsendable) => {
                     return Decision::Denied;
                 }
                 Err(error) => error,
