@@ -42,11 +42,17 @@ def toml(settings: dict[str, object]) -> str:
 
 
 def is_intended(path: str, consequences: list[dict[str, object]]) -> bool:
-    """A step may lower the limits of the object or plan that it names, and a tenant may leave its plan's rules."""
+    """A step may lower the limits of the object or plan that it names, and a tenant may leave its plan's rules.
+
+    A list of rules may deny queued messages. A plan's rules deny none, but the broker cannot read every queue.
+    """
     for consequence in consequences:
         kind, _, name = str(consequence["object"]).partition("/")
         is_of_plan = path.startswith("/plans/") or path == f"/tenants/{consequence['tenant']}"
         is_expected_of_plan = is_of_plan and (kind == "limit" or consequence["effect"] == "opens")
+        denies_backlog = kind == "rules" and consequence["effect"] == "deletes"
+        if denies_backlog and (path.endswith("/rules") or (is_of_plan and consequence["count"] == 0)):
+            continue
         if not is_expected_of_plan and not path.endswith(f"/{kind}s/{name}"):
             return False
     return True

@@ -145,6 +145,7 @@ pub(crate) fn run(
         }
         Inspection::Find { tenant, text, from } => find(&cx.clients, tenant, &text, from),
         Inspection::Subscribers { tenant, since, from } => super::subscribers::list(cx, tenant, since, from),
+        Inspection::Narrowed { rules, from } => super::narrowing::sessions(cx, &rules, from),
         Inspection::Members { tenant, filter, from } => members(&cx.clients, tenant, &filter, from),
         Inspection::History { tenant, filter, mut after, since, max } => {
             if max > 0 && after == Position::start() {

@@ -4,6 +4,7 @@
 pub(crate) mod inspect;
 pub(crate) mod lockout;
 mod meters;
+mod narrowing;
 pub(crate) mod queue;
 pub(crate) mod read;
 pub(crate) mod stored_purge;

@@ -2,7 +2,7 @@
 
 use crate::admin::stored_purge;
 use crate::admin_request::AdminResponse;
-use crate::admin_request::inspect::{HistoryPage, Inspected};
+use crate::admin_request::inspect::{HistoryPage, Inspected, MAX_SHOWN};
 use crate::clients::{Clients, Followup};
 use crate::context::Context;
 use crate::delivery::{offline, pages};
@@ -19,8 +19,6 @@ use crate::sys::drops::{Lost, Role};
 use alloc::boxed::Box;
 use alloc::vec::Vec;
 
-/// The most messages that are shown.
-const MAX_SHOWN: usize = 100;
 /// A peek reads at most this many pages to get past the messages that only a history holds.
 const MAX_FURTHER_PAGES: u64 = 128;
 /// It reads no further page once it holds this much.

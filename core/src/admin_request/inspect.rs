@@ -2,14 +2,19 @@
 #![allow(missing_docs, reason = "each type describes its fields")]
 
 use crate::admin_request::SubscriptionInfo;
+use crate::admin_request::narrowed::NarrowedSession;
 use crate::conn::service::ServiceRequest;
 use crate::ids::{SessionUid, TenantId};
 use crate::message::Message;
 use crate::store::position::Position;
+use crate::tenant::rules::Rules;
 use crate::time::Wall;
 use alloc::boxed::Box;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
+
+/// The most messages that [`Inspection::Queue`] returns.
+pub const MAX_SHOWN: usize = 100;
 
 #[derive(Clone, Debug)]
 pub enum Inspection {
@@ -42,6 +47,8 @@ pub enum Inspection {
     /// The sessions from slot `from` on that have been connected since `since`, and have subscriptions that need the permission of
     /// the tenant's authorization service.
     Subscribers { tenant: TenantId, since: Wall, from: u32 },
+    /// The offline sessions from slot `from` on, of any tenant, whose queued messages `rules` may deny in place of the active ones.
+    Narrowed { rules: Arc<Rules>, from: u32 },
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -62,7 +69,7 @@ crate::field::variants! {
         4 Queue { tenant, client }, 5 Purge { tenant, client }, 6 CollectTraffic { from }, 7 Meters { from },
         8 Group { tenant, name, filter, action }, 9 Members { tenant, filter, from },
         10 History { tenant, filter, after, since, max }, 11 Find { tenant, text, from },
-        12 Subscribers { tenant, since, from }
+        12 Subscribers { tenant, since, from }, 13 Narrowed { rules, from }
     }
     GroupAction { 0 Show, 1 Peek, 2 Purge, 3 Rewind(since) }
 }
@@ -85,6 +92,8 @@ pub enum Inspected {
     History(HistoryPage),
     /// Each with its client ID and whether it is connected, and the slot at which to continue.
     Found(Vec<(TenantId, Box<str>, bool)>, Option<u32>),
+    /// The sessions, and the slot at which to continue.
+    Narrowed(Vec<NarrowedSession>, Option<u32>),
     /// The sessions, and the slot at which to continue.
     Subscribers(Vec<Subscriber>, Option<u32>),
 }

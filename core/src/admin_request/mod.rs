@@ -6,6 +6,7 @@
 
 pub mod inspect;
 pub mod lockout;
+pub mod narrowed;
 
 pub use crate::conn::disconnected::Disconnected;
 

@@ -19,6 +19,7 @@ mod glob;
 mod index;
 pub mod joining;
 pub mod mosquitto;
+mod narrowing;
 pub mod network;
 pub mod ordered;
 mod policy;

@@ -217,6 +217,12 @@ impl RuleList {
         RuleList { rules: rules.into(), index, clients }
     }
 
+    /// Its rules, and then those of `later`.
+    #[must_use]
+    pub fn followed_by(&self, later: &RuleList) -> RuleList {
+        RuleList::new([self.rules(), later.rules()].concat())
+    }
+
     /// All rules in order. [`Verdict::rule`] indexes this slice.
     #[must_use]
     pub fn rules(&self) -> &[OrderedRule] {

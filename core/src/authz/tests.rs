@@ -412,3 +412,33 @@ fn joining_a_group_needs_the_whole_filter_and_no_rule_against_the_group() {
         assert_eq!(verdict.allowed, is_allowed, "{:?}", list.rules());
     }
 }
+
+#[test]
+fn a_change_narrows_a_subscription_only_if_it_may_deny_more_of_its_topics() {
+    let claims = Claims::default();
+    let permissions = |rules: &[OrderedRule]| {
+        let list = RuleList::new(rules.to_vec());
+        Policy { tenant: Some(&list), ..Policy::default() }.resolve(&who(Some("ann"), "panel", &claims))
+    };
+    let former = permissions(&[deny(Action::All, &["cmd/%u/root"]), allow(Action::All, &["cmd/%u/#"])]);
+    let narrows = |rules: &[OrderedRule], filter: &str| {
+        permissions(rules).may_narrow(&former, filter, QoS::AtLeastOnce)
+    };
+    for filter in ["cmd/ann/door", "cmd/ann/#", "#"] {
+        assert!(narrows(&[allow(Action::All, &["cdm/%u/#"])], filter), "{filter}");
+        assert!(
+            narrows(&[deny(Action::Receive, &["+/+/door"]), allow(Action::All, &[])], filter),
+            "{filter}"
+        );
+        assert!(narrows(&[allow(Action::Receive, &[])], filter), "{filter}");
+        assert!(!narrows(&[allow(Action::All, &["cmd/%u/#"])], filter), "{filter}");
+        assert!(!narrows(&[deny(Action::Publish, &[]), allow(Action::All, &[])], filter), "{filter}");
+        let longer = [
+            allow(Action::All, &["+/news"]),
+            deny(Action::All, &["cmd/%u/root"]),
+            allow(Action::All, &["cmd/%u/#"]),
+        ];
+        assert!(!narrows(&longer, filter), "{filter}");
+    }
+    assert!(!narrows(&[], "cmd/bob/#"));
+}

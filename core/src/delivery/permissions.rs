@@ -32,7 +32,20 @@ pub(crate) fn resolve(
     client_id: &str,
     claims: &Claims,
 ) -> Option<Box<Principal>> {
-    let mut policy = cx.tenancy.rules.of_client(tenant, claims);
+    let principal = resolve_under(cx, &cx.tenancy.rules, tenant, user, client_id, claims);
+    (!principal.is_open()).then(|| Box::new(principal))
+}
+
+/// The permissions that `rules` would give a client.
+pub(crate) fn resolve_under(
+    cx: &Context,
+    rules: &Rules,
+    tenant: TenantId,
+    user: Option<&str>,
+    client_id: &str,
+    claims: &Claims,
+) -> Principal {
+    let mut policy = rules.of_client(tenant, claims);
     // Without rules, the service decides whatever the credential's ACL omits.
     policy.allow_otherwise |= policy.is_open() && cx.policies.of(tenant).service.is_some();
     let name = cx.tenants.get(tenant.0 as usize).map_or("", |t| &*t.name);
@@ -47,7 +60,7 @@ pub(crate) fn resolve(
     if let Some(mount_point) = claims.mount_point() {
         principal.confine_to(mount_point);
     }
-    (!principal.is_open()).then(|| Box::new(principal))
+    principal
 }
 
 /// The verdict if the authorization service need not be asked: the rules deny the operation, or the credential grants it.

@@ -225,6 +225,11 @@ fn put_response(response: &AdminResponse, out: &mut Sink) {
         AdminResponse::Inspected(crate::admin_request::inspect::Inspected::History(page)) => {
             out.number(page.messages.len() as u64)
         }
+        // Permissions include the indexes of their rule lists.
+        AdminResponse::Inspected(crate::admin_request::inspect::Inspected::Narrowed(sessions, next)) => {
+            out.number(sessions.len() as u64);
+            next.put(out);
+        }
         // Snapshots omit the connection meters.
         AdminResponse::Inspected(crate::admin_request::inspect::Inspected::Meters(_, next)) => next.put(out),
         // Only the totals: the details include a hash map, whose order depends on the machine.

@@ -54,10 +54,15 @@ impl Rules {
         self.ordered.set(tenant, Some(rules));
     }
 
+    /// Removes a tenant's ordered rules.
+    pub fn remove_ordered(&mut self, tenant: TenantId) {
+        self.ordered.set(tenant, None);
+    }
+
     /// Removes a tenant's own ACL and its ordered rules.
     pub fn remove(&mut self, tenant: TenantId) {
         self.own.set(tenant, None);
-        self.ordered.set(tenant, None);
+        self.remove_ordered(tenant);
     }
 
     /// Sets or clears the operator's rules, which are evaluated before any tenant's.

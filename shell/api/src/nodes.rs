@@ -14,8 +14,8 @@ use axum::response::Response;
 use hyper::service::Service;
 use hyper_util::service::TowerToHyperService;
 use mast_admin::Admin;
-use mast_admin::changes::consequences::counting;
 use mast_admin::changes::consequences::review::Review;
+use mast_admin::changes::consequences::{backlogs, counting};
 use mast_admin::changes::propagation;
 use mast_admin::jobs::tenant_deletion;
 use mast_admin::node::edge::Edge;
@@ -384,6 +384,10 @@ pub async fn reply(edge: &Edge, router: Router, admin: &Weak<Admin>, question: Q
         },
         Question::Api(forwarded) if forwarded.uri == counting::URI => match admin.upgrade() {
             Some(admin) => counting::reply(&admin, forwarded.body).await,
+            None => reply_of(&Problem::slow()),
+        },
+        Question::Api(forwarded) if forwarded.uri == backlogs::URI => match admin.upgrade() {
+            Some(admin) => backlogs::reply(&admin, forwarded.body).await,
             None => reply_of(&Problem::slow()),
         },
         Question::Api(forwarded) if forwarded.uri == report::URI => match admin.upgrade() {

@@ -35,7 +35,7 @@ fn fill(broker: &Broker) -> Server {
 fn deny_secrets(api: &Api) {
     let rules = json!([{ "name": "secret", "effect": "deny", "action": "all", "topics": ["s/secret/#"] },
         { "name": "rest", "effect": "allow", "action": "all" }]);
-    api.put("/api/v1/rules", &json!({ "rules": rules })).ok();
+    api.put_confirmed("/api/v1/rules", &json!({ "rules": rules })).ok();
 }
 
 fn with_role(api: &Api, tenant: Option<&str>, role: &str) -> Api {

@@ -224,6 +224,50 @@ fn a_start_or_reload_keeps_the_messages_that_its_file_would_delete() {
 }
 
 #[test]
+fn rules_that_deny_the_queue_of_an_offline_session_wait_for_a_confirmation() {
+    let allowing = |topics: &[&str]| json!({ "rules": [{ "effect": "allow", "topics": topics }] });
+    let rules = format!("{ACME}/rules");
+    for broker in node_and_cluster("") {
+        let api = Api::bootstrap(&broker);
+        sh(&broker, &format!("mast tenant create acme; {ANN}"));
+        api.put(&rules, &allowing(&["cmd/%u/#", "news"])).ok();
+        let device = |client: &str| Connect::v5(client).persistent().login("acme:ann", "pw").open(&broker);
+        // A cluster's connections alternate between its edges.
+        for (client, filter) in [("one", "#"), ("two", "cmd/ann/#"), ("idle", "cmd/ann/idle")] {
+            let mut client = device(client);
+            assert_eq!(client.subscribe(filter, 1), 1);
+            client.disconnect();
+        }
+        publish(&mut ann(&broker), "cmd/ann/door", 3);
+
+        let typo = allowing(&["cdm/%u/#", "news"]);
+        let refusal = api.put(&rules, &typo);
+        assert_eq!(listed(&refusal), json!([["deletes", "acme", "rules", 2]]));
+        let of_node = json!({ "rules": [{ "effect": "deny", "topics": ["cmd/#"] }, { "effect": "allow" }] });
+        assert_eq!(listed(&api.put(NODE_RULES, &of_node)), listed(&refusal));
+        // No queue has a message on the topic that this takes away.
+        api.put(&rules, &allowing(&["cmd/%u/#"])).ok();
+        assert_eq!(device("one").message().text(), "reading");
+        repeat_confirmed(&api, "PUT", &rules, &typo, &refusal).ok();
+    }
+}
+
+#[test]
+fn a_reload_whose_rules_deny_a_queue_waits_for_a_confirmation() {
+    let file = |topic: &str| format!("[[rule]]\neffect = 'allow'\ntopics = ['{topic}']\n");
+    let broker = Broker::with(&file("cmd/#"));
+    subscribe_and_leave(&broker, "sleeper", "cmd/door");
+    publish(&mut Connect::v5("device").open(&broker), "cmd/door", 1);
+    broker.configure(&file("cdm/#"));
+    assert_contains(
+        &sh_fails(&broker, "mast reload </dev/null"),
+        &["1 offline session", "mast reload --yes"],
+    );
+    broker.configure(&file("cmd/+"));
+    assert!(broker.reload());
+}
+
+#[test]
 fn a_reload_whose_rules_would_deny_every_topic_waits_for_a_confirmation() {
     for broker in node_and_cluster("") {
         sh(&broker, &format!("mast tenant create acme; {ANN}"));

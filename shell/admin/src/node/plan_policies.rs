@@ -85,7 +85,7 @@ impl PlanPolicies {
             Some(cached) if Arc::ptr_eq(&cached.own, own) && Arc::ptr_eq(&cached.of_plan, &of_plan) => {
                 cached.joined
             }
-            Some(_) | None => Arc::new(RuleList::new([own.rules(), of_plan.rules()].concat())),
+            Some(_) | None => Arc::new(own.followed_by(&of_plan)),
         };
         let entry = JoinedRules { own: Arc::clone(own), of_plan, joined: Arc::clone(&joined) };
         self.joined.insert(tenant.to_owned(), entry);

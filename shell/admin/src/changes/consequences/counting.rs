@@ -19,8 +19,8 @@ use tokio::time::{Instant, timeout_at};
 /// The path of the request for another edge's counts, which exists only between edges.
 pub const URI: &str = "/internal/counts";
 /// How long counting may take. The change lock is held meanwhile.
-const COUNT_TIMEOUT: Duration = Duration::from_secs(4);
-const REPLY_TIMEOUT: Duration = Duration::from_secs(5);
+pub(super) const COUNT_TIMEOUT: Duration = Duration::from_secs(4);
+pub(super) const REPLY_TIMEOUT: Duration = Duration::from_secs(5);
 /// Later hazards stay uncounted. A bound on their number gives the same result when the change is repeated.
 const MAX_PROBES: usize = 500;
 const PARALLEL_PROBES: usize = 8;
@@ -36,13 +36,13 @@ pub(super) struct Count {
 
 impl Count {
     pub const ZERO: Count = Count::exactly(0);
-    const UNKNOWN: Count = Count { known: 0, is_lower_bound: true };
+    pub const UNKNOWN: Count = Count { known: 0, is_lower_bound: true };
 
-    const fn exactly(known: u64) -> Count {
+    pub const fn exactly(known: u64) -> Count {
         Count { known, is_lower_bound: false }
     }
 
-    const fn plus(self, other: Count) -> Count {
+    pub const fn plus(self, other: Count) -> Count {
         Count {
             known: self.known.saturating_add(other.known),
             is_lower_bound: self.is_lower_bound || other.is_lower_bound,
@@ -170,7 +170,7 @@ impl GroupNames {
     }
 }
 
-async fn inspect(admin: &Admin, shard: ShardIx, inspection: Inspection) -> Option<Inspected> {
+pub(super) async fn inspect(admin: &Admin, shard: ShardIx, inspection: Inspection) -> Option<Inspected> {
     match admin.shard_rpc().request(shard, AdminRequest::Inspect(inspection)).await.ok()?.0 {
         AdminResponse::Inspected(inspected) => Some(inspected),
         _ => None,

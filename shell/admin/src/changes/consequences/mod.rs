@@ -5,6 +5,7 @@
 //! The stored objects before and after a batch give its *hazards*. A hazard is a consequence unless its count is zero.
 
 mod access;
+pub mod backlogs;
 mod client_ids;
 pub mod counting;
 mod demotions;
@@ -14,11 +15,13 @@ mod returns;
 pub mod review;
 mod view;
 
+use self::backlogs::RuleChange;
 use self::counting::{Count, Probe};
 use self::review::Review;
 use self::view::{Proposal, View};
 use crate::{Admin, Batch, SELF};
 use aws_lc_rs::digest;
+use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use mast_base::model::consequences::{Consequence, Consequences, Effect};
 use mast_base::model::problem::Problem;
@@ -69,12 +72,18 @@ impl Hazard {
 #[derive(Default)]
 struct Findings {
     hazards: Vec<Hazard>,
+    rule_change: Option<RuleChange>,
     /// Effects that need no confirmation, but that the response names.
     warnings: Vec<String>,
 }
 
-/// The consequences among counted hazards. Their confirmation leaves out the counts, which change with every message.
-fn consequences_among(hazards: &[Hazard], counts: Vec<Count>) -> Option<Consequences> {
+/// The consequences among counted hazards, followed by those for `backlogs`. Their confirmation leaves out the counts, which change
+/// with every message.
+fn consequences_among(
+    hazards: &[Hazard],
+    counts: Vec<Count>,
+    backlogs: Vec<Consequence>,
+) -> Option<Consequences> {
     let mut items = Vec::new();
     let mut hash = digest::Context::new(&digest::SHA256);
     for (hazard, count) in hazards.iter().zip(counts) {
@@ -82,6 +91,10 @@ fn consequences_among(hazards: &[Hazard], counts: Vec<Count>) -> Option<Conseque
             hash.update(format!("{}\n{}\n{}\n", hazard.tenant, hazard.object, hazard.cause).as_bytes());
             items.push(consequence);
         }
+    }
+    for consequence in backlogs {
+        hash.update(format!("{}\n{}\nbacklogs\n", consequence.tenant, consequence.object).as_bytes());
+        items.push(consequence);
     }
     let total = items.len();
     items.truncate(MAX_LISTED);
@@ -104,20 +117,28 @@ impl Admin {
         hazards.extend(client_ids::of_rules(before, after, &self.control.auth, &self.catalog(), &tenants));
         hazards.extend(client_ids::of_tokens(before, after, &self.catalog(), &tenants));
         hazards.extend(retention::hazards(before, after, &tenants));
-        Findings { hazards, warnings: departures::warnings(before, after, &tenants) }
+        let rule_change = RuleChange::of(before, after, &tenants);
+        Findings { hazards, rule_change, warnings: departures::warnings(before, after, &tenants) }
     }
 
-    async fn assess(&self, hazards: &[Hazard]) -> Option<Consequences> {
-        if hazards.is_empty() {
+    async fn assess(&self, hazards: &[Hazard], rule_change: Option<RuleChange>) -> Option<Consequences> {
+        if hazards.is_empty() && rule_change.is_none() {
             return None;
         }
         let probes = Vec::from_iter(hazards.iter().map(|hazard| &hazard.probe));
-        consequences_among(hazards, counting::count(self, &probes).await)
+        let backlogs = async {
+            match &rule_change {
+                Some(change) => change.consequences(self).boxed().await,
+                None => Vec::new(),
+            }
+        };
+        let (counts, backlogs) = tokio::join!(counting::count(self, &probes), backlogs);
+        consequences_among(hazards, counts, backlogs)
     }
 
     /// The consequences, unless the current [`Review`] confirms them.
-    async fn unconfirmed(&self, hazards: &[Hazard]) -> Option<Consequences> {
-        let consequences = self.assess(hazards).await?;
+    async fn unconfirmed(&self, hazards: &[Hazard], rule_change: Option<RuleChange>) -> Option<Consequences> {
+        let consequences = self.assess(hazards, rule_change).await?;
         if let Some(review) = Review::current() {
             if review.confirms(&consequences) {
                 return None;
@@ -140,8 +161,9 @@ impl Admin {
         for tenant in &tenants {
             retention::of_queues(before, after, tenant, &mut hazards);
         }
+        let rule_change = RuleChange::of(before, after, &tenants);
         Box::pin(async move {
-            let Some(consequences) = self.unconfirmed(&hazards).await else { return Ok(()) };
+            let Some(consequences) = self.unconfirmed(&hazards, rule_change).await else { return Ok(()) };
             let message = Problem::needs_confirmation(consequences).message;
             Err(format!("{message}; confirm it with `mast reload --yes`, or undo the edit"))
         })
@@ -149,11 +171,11 @@ impl Admin {
 
     /// The consequences that committing a batch would have now. The current [`Review`] gets its warnings.
     pub fn preview(&self, batch: Batch) -> BoxFuture<'_, Option<Consequences>> {
-        let Findings { hazards, warnings } = self.examine(&batch);
+        let Findings { hazards, rule_change, warnings } = self.examine(&batch);
         if let Some(review) = Review::current() {
             review.add_warnings(warnings);
         }
-        Box::pin(async move { self.assess(&hazards).await })
+        Box::pin(async move { self.assess(&hazards, rule_change).await })
     }
 
     /// Refuses a batch whose consequences the current [`Review`] does not confirm. Otherwise it returns the warnings about it.
@@ -161,11 +183,13 @@ impl Admin {
         &'a self,
         batch: &Batch,
     ) -> BoxFuture<'a, Result<Vec<String>, Problem>> {
-        let Findings { hazards, warnings } = self.examine(batch);
+        let Findings { hazards, rule_change, warnings } = self.examine(batch);
         // The broker's own changes have consequences only if they come from the configuration file.
         let is_of_file = batch.who == SELF;
         Box::pin(async move {
-            let Some(consequences) = self.unconfirmed(&hazards).await else { return Ok(warnings) };
+            let Some(consequences) = self.unconfirmed(&hazards, rule_change).await else {
+                return Ok(warnings);
+            };
             let mut problem = Problem::needs_confirmation(consequences);
             if is_of_file {
                 problem.message += "; the stored settings stay until `mast reload --yes` confirms it";
