@@ -11,9 +11,7 @@ use alloc::collections::BTreeSet;
 use core::mem;
 
 pub(super) fn apply(shard: &mut Shard, config: ShardConfig) {
-    let ShardConfig { mut settings, tenancy, policies, loaders } = config;
-    // The store keeps its maximum age until a restart.
-    settings.max_age_ms = shard.cx.clients.settings.max_age_ms;
+    let ShardConfig { settings, tenancy, policies, loaders } = config;
     shard.cx.rules_version += 1;
     // Permissions depend on both the rules and the policies, so replace everything before following any of it.
     let former_settings = mem::replace(&mut *shard.cx.clients.settings, settings);

@@ -4,6 +4,7 @@ use super::Config;
 use mast_core::tenant::limits::{Limit, Row, TenantLimits};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 pub const ROWS: [Row; 4] = [Row::OfflineMessages, Row::OfflineBytes, Row::ApplicationBytes, Row::LogBytes];
 
@@ -45,6 +46,8 @@ impl Section {
 pub struct QueueLimits {
     max_messages: u64,
     max_bytes: u64,
+    #[serde(default)]
+    max_age: Duration,
     application_max_bytes: u64,
     application_clients: Vec<String>,
     /// 0 means no limit.
@@ -59,6 +62,7 @@ impl QueueLimits {
         QueueLimits {
             max_messages: config.offline.max_messages,
             max_bytes: config.offline.max_bytes,
+            max_age: config.offline.max_age,
             application_max_bytes: config.offline.application_max_bytes,
             application_clients: config.offline.application_clients.clone(),
             max_offline_bytes_per_tenant: config.limits.max_offline_bytes_per_tenant,
@@ -73,6 +77,7 @@ impl QueueLimits {
         let offline = &mut config.offline;
         offline.max_messages = offline.max_messages.max(self.max_messages);
         offline.max_bytes = offline.max_bytes.max(self.max_bytes);
+        offline.max_age = offline.max_age.max(self.max_age);
         offline.application_max_bytes = offline.application_max_bytes.max(self.application_max_bytes);
         let is_unlisted = |pattern: &&String| !wanted.application_clients.contains(pattern);
         offline.application_clients.extend(self.application_clients.iter().filter(is_unlisted).cloned());

@@ -8,6 +8,7 @@ use super::shared_engine;
 use super::stats::StoreStats;
 use mast_base::clock::Clock;
 use mast_base::model::declared::{HistoryUse, StreamObject};
+use mast_base::sync::lock;
 use mast_core::ids::{OpId, ShardIx, TenantId};
 use mast_core::store::key::Key;
 use mast_core::store::needs::LogNeeds;
@@ -21,6 +22,7 @@ use mast_core::timeline::{Downtime, Timeline};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 /// Approximate memory of a request in bytes, excluding its messages, keys and values.
 const REQUEST_OVERHEAD: usize = 128;
@@ -289,6 +291,11 @@ impl StoreClient {
     /// Applies the tenants' log size limits, starting with the next trim.
     pub fn set_log_limits(&self, registry: &Registry, limits: &Limits) {
         self.shared.index().tenants.set_limits(registry, limits);
+    }
+
+    /// Sets the age at which queued messages are deleted, starting with the next trim.
+    pub fn set_max_age(&self, max_age: Duration) {
+        *lock(&self.shared.max_age) = max_age;
     }
 
     /// The last sequence that was announced to all shards.

@@ -101,6 +101,7 @@ pub(super) fn open_parts(
         erasing: Default::default(),
         engine: Default::default(),
         direct_writes: AtomicU64::new(0),
+        max_age: Mutex::new(options.trim.max_age),
         options,
         files: files.clone(),
         registry: ArcSwap::from_pointee(registry),

@@ -332,7 +332,8 @@ impl Maintenance {
 
     /// Advances the trim marks and removes the trimmed messages from the index.
     fn trim(&mut self, now: Wall) {
-        let rules: &TrimRules = &self.shared.options.trim;
+        let max_age = *mast_base::sync::lock(&self.shared.max_age);
+        let rules = &TrimRules { max_age, ..self.shared.options.trim };
         // Ignore the minimum retention (`hurry`) if the index no longer fits in memory or disk space is short.
         let sealed_bytes: u64 = self.shared.index().segments.values().map(|segment| segment.end).sum();
         let index_on_disk = self.shared.index().has_spilled();

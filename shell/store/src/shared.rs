@@ -363,6 +363,8 @@ pub struct Spare {
 /// The state shared by the store's threads and clients.
 pub struct Shared {
     pub(super) options: StoreOptions,
+    /// The active maximum age. `options` has the initial one.
+    pub(super) max_age: Mutex<Duration>,
     pub(super) files: Arc<dyn Files>,
     /// The tenants that are served now.
     pub(super) registry: ArcSwap<Registry>,

@@ -320,6 +320,34 @@ fn a_start_keeps_the_former_limit_of_a_queue_that_the_file_would_cut() {
 }
 
 #[test]
+fn a_start_keeps_the_former_maximum_age_until_a_reload_confirms_the_lower_one() {
+    for mut broker in node_and_cluster("") {
+        subscribe_and_leave(&broker, "sleeper", "t");
+        publish(&mut Connect::v5("device").open(&broker), "t", 5);
+        broker.configure("[offline]\nmax_age = '1s'\n");
+        broker.restart();
+        assert_contains(&broker.log(), &["offline.max_age falls from 7d to 1s", "mast reload --yes"]);
+        assert_contains(&sh_fails(&broker, "mast reload </dev/null"), &["5 messages"]);
+        let output = sh(&broker, "mast reload --yes");
+        assert!(!output.contains("require a restart"), "{output}");
+        sh(&broker, "mast reload </dev/null");
+    }
+}
+
+#[test]
+fn a_reload_applies_a_lower_maximum_age_that_meets_no_queued_message() {
+    let broker = Broker::with("");
+    broker.configure("[offline]\nmax_age = '1s'\n");
+    assert!(broker.reload());
+    subscribe_and_leave(&broker, "sleeper", "t");
+    publish(&mut Connect::v5("device").open(&broker), "t", 1);
+    let api = Api::bootstrap(&broker);
+    broker.until("the message to expire", || {
+        api.get("/api/v1/tenants/default/sessions/sleeper/queue").items("topic").is_empty()
+    });
+}
+
+#[test]
 fn an_application_with_a_long_queue_becomes_a_device_only_after_a_confirmation() {
     let file = |patterns: &str| format!("[offline]\nmax_messages = 2\napplication_clients = [{patterns}]\n");
     for mut broker in node_and_cluster(&file("'backend*', 'unused'")) {

@@ -210,6 +210,9 @@ impl Control {
         policies.update(served, &config, &self.auth.permissions());
         let tenancy = policies.active().clone();
         self.store.set_log_limits(&tenancy.registry, &tenancy.limits);
+        if let StoreHandle::Own(store) = &self.store {
+            store.set_max_age(config.offline.max_age);
+        }
         if let Some(log) = self.shared_store().map(NatsClient::log) {
             log.configure(mast_nats::LogSettings::of(&config, self.mailboxes.len()));
         }

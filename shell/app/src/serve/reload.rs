@@ -143,7 +143,6 @@ fn needs_restart(old: &Config, new: &Config) -> Vec<String> {
                 != (&new.admin.bind, &new.admin.token, new.admin.scheme()),
         ),
         ("store", old.store != store),
-        ("offline.max_age", old.offline.max_age != new.offline.max_age),
         ("the caches sized from limits.memory_budget", old.limits.memory_budget != new.limits.memory_budget),
         (
             "mqtt.max_packet_size (increases, with a memory budget)",

@@ -84,6 +84,8 @@ pub struct LogSettings {
     pub lease: Duration,
     /// The interval at which the log is trimmed, unless its size requires that earlier.
     pub trim_interval: Duration,
+    /// The age at which queued messages are deleted, in place of the one in the store's options.
+    pub max_age: Option<Duration>,
     /// Telemetry filters by tenant name. The empty name is the default.
     pub telemetry: BTreeMap<String, Vec<String>>,
     /// Client ID patterns of APPLICATION clients.
@@ -107,6 +109,7 @@ impl LogSettings {
             shards,
             lease: config.cluster.lease,
             trim_interval: config.cluster.trim_interval,
+            max_age: Some(config.offline.max_age),
             telemetry,
             applications,
             max_format_level: config.cluster.max_format_level,

@@ -97,6 +97,8 @@ pub(super) enum EdgeProbe {
     Queues { tenant: String, owners: Owners, limit: QueueLimit },
     /// The same in the backlogs of groups.
     Groups { tenant: String, names: GroupNames, limit: QueueLimit },
+    /// All messages in a tenant's queues and in the backlogs of its groups.
+    Waiting { tenant: String },
     /// The messages of a tenant's log that are beyond a size.
     Log { tenant: String, max_bytes: u64 },
 }
@@ -107,9 +109,10 @@ impl EdgeProbe {
         match self {
             // Each edge counts the whole log, but learns of the others' latest writes only with their next report.
             EdgeProbe::Log { .. } => one.max(other),
-            EdgeProbe::Sessions { .. } | EdgeProbe::Queues { .. } | EdgeProbe::Groups { .. } => {
-                one.plus(other)
-            }
+            EdgeProbe::Sessions { .. }
+            | EdgeProbe::Queues { .. }
+            | EdgeProbe::Groups { .. }
+            | EdgeProbe::Waiting { .. } => one.plus(other),
         }
     }
 }
@@ -118,6 +121,7 @@ impl EdgeProbe {
 #[derive(Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(super) enum Owners {
+    All,
     Devices,
     Applications,
     Demoted(Demotion),
@@ -127,6 +131,7 @@ impl Owners {
     fn contains(&self, session: &SessionInfo) -> bool {
         let is_application = session.client_type == ClientType::Application;
         match self {
+            Owners::All => true,
             Owners::Devices => !is_application,
             Owners::Applications => is_application,
             Owners::Demoted(demotion) => is_application && demotion.covers(session),
@@ -336,6 +341,15 @@ async fn count_here(admin: &Admin, probe: &Probe) -> Option<Count> {
         }
         Probe::Edges(EdgeProbe::Groups { tenant, names, limit }) => {
             count_groups(admin, id(tenant)?, names, *limit).await
+        }
+        Probe::Edges(EdgeProbe::Waiting { tenant }) => {
+            let tenant = id(tenant)?;
+            let limit = QueueLimit::Messages(0);
+            let queued = count_queues(admin, tenant, &Owners::All, limit).await?;
+            let every_group = GroupNames::StartingWith(String::new());
+            let waiting = queued.plus(count_groups(admin, tenant, &every_group, limit).await?);
+            // A stopped edge's sessions have queues too, which no edge can count until it has taken them over.
+            Some(if admin.is_shared() { waiting.plus(Count::UNKNOWN) } else { waiting })
         }
     }
 }

@@ -160,6 +160,7 @@ impl Admin {
         hazards.extend(client_ids::of_rules(before, after, &self.control.auth, &self.catalog(), &tenants));
         for tenant in &tenants {
             retention::of_queues(before, after, tenant, &mut hazards);
+            hazards.extend(retention::of_max_age(before, after, tenant));
         }
         let rule_change = RuleChange::of(before, after, &tenants);
         Box::pin(async move {

@@ -182,6 +182,18 @@ pub(super) fn of_queues(before: View<'_>, after: View<'_>, tenant: &str, hazards
     }
 }
 
+/// Every waiting message counts, because the next trim may come after it has reached the new age.
+pub(super) fn of_max_age(before: View<'_>, after: View<'_>, tenant: &str) -> Option<Hazard> {
+    let ages = [before, after].map(|view| view.config.offline.max_age);
+    if ages[1] >= ages[0] {
+        return None;
+    }
+    let [from, to] = ages.map(show_time);
+    let cause = format!("offline.max_age falls from {from} to {to}, so its queued messages expire early");
+    let probe = Probe::Edges(EdgeProbe::Waiting { tenant: tenant.to_owned() });
+    Some(deletion(tenant, "offline.max_age".to_owned(), cause, probe))
+}
+
 pub(super) fn hazards(before: View<'_>, after: View<'_>, tenants: &[String]) -> Vec<Hazard> {
     let mut hazards = Vec::new();
     for tenant in tenants {

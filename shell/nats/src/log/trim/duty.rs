@@ -50,7 +50,7 @@ impl Policy {
         Policy {
             run: log.state.life.clone(),
             trim_interval: settings.trim_interval,
-            max_age: options.max_age,
+            max_age: log.max_age(),
             applications: settings.applications.clone(),
             default_log_bytes: options.tenant_bytes,
             log_bytes: log.quotas.space.enforced_limits(),
@@ -144,7 +144,8 @@ impl Log {
 
     /// The age at which queued messages are deleted.
     pub(in crate::log) fn max_age(&self) -> Duration {
-        self.upkeep.duty.received().map_or(self.state.options.max_age, |policy| policy.max_age)
+        let own = self.settings.load().max_age.unwrap_or(self.state.options.max_age);
+        self.upkeep.duty.received().map_or(own, |policy| policy.max_age)
     }
 
     /// On a core: a tenant's limit on stored messages, in bytes.
