@@ -77,7 +77,11 @@ impl Oracle for Loss {
 }
 
 /// Whether a session's own limits can have dropped this message: it does not fit its queue together with those that may be newer.
-pub(super) fn may_exceed_queue(session: &SessionFacts, message: &Publication, tracker: &DeliveryTracker) -> bool {
+pub(super) fn may_exceed_queue(
+    session: &SessionFacts,
+    message: &Publication,
+    tracker: &DeliveryTracker,
+) -> bool {
     let limits = tracker.offline_limits;
     if limits.when_full == WhenFull::RefuseNew {
         return false;

@@ -104,8 +104,13 @@ impl World {
                 Output::Opened(open_in_memory(transports, options, settings, tenants, sinks).await),
             );
         });
-        joint.edges[node] =
-            Some(Edge { admin, mailboxes, running: None, pending: BTreeMap::new(), timeline: Arc::default() });
+        joint.edges[node] = Some(Edge {
+            admin,
+            mailboxes,
+            running: None,
+            pending: BTreeMap::new(),
+            timeline: Arc::default(),
+        });
     }
 
     pub(super) fn store_opened(

@@ -192,7 +192,9 @@ impl AuthorizationService {
             self.note(&outcome);
             let error = match outcome {
                 Ok(Outcome::Answered { is_allowed: true, .. }) => return Decision::Allowed,
-                Ok(Outcome::Answered { is_allowed: false, .. } | Outcome::Rejected(_) | Outcome::Unsendable) => {
+                Ok(
+                    Outcome::Answered { is_allowed: false, .. } | Outcome::Rejected(_) | Outcome::Unsendable,
+                ) => {
                     return Decision::Denied;
                 }
                 Err(error) => error,
