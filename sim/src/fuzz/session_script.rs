@@ -76,6 +76,7 @@ fn knobs(s: &mut Source<'_>) -> Knobs {
         durability: choose(rest, 2, [2, 2, 1, 0]) as u8,
         offline_messages: choose(rest, 4, [10_000, 10_000, 1, 4]),
         offline_bytes: None,
+        emqx_prefixes: false,
         share_absence_ms: 500,
         sys_interval_ms: 0,
         offline_refuse_new: rest >> 4 & 3 > 1 && windows & 1 == 1,

@@ -155,6 +155,7 @@ fn knobs(d: &mut Draw, swarm: Swarm) -> Knobs {
         durability: if d.chance(80) { 2 } else { d.below(2) as u8 },
         offline_messages: if d.chance(15) { d.range(1, 20) } else { 10_000 },
         offline_bytes: None,
+        emqx_prefixes: false,
         share_absence_ms: *d.pick(&[500, 2_000, 30_000]),
         offline_refuse_new: false,
         keep_qos0: false,

@@ -151,6 +151,9 @@ pub struct Knobs {
     pub offline_refuse_new: bool,
     #[serde(default)]
     pub keep_qos0: bool,
+    /// `mqtt.emqx_prefixes`, which [`Op::PublishDelayed`] needs.
+    #[serde(default)]
+    pub emqx_prefixes: bool,
     pub share_absence_ms: u64,
     pub sys_interval_ms: u64,
 }

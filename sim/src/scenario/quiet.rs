@@ -339,6 +339,7 @@ fn knobs(d: &mut Draw, swarm: Swarm) -> Knobs {
         durability: d.below(3) as u8,
         offline_messages: 10_000,
         offline_bytes: None,
+        emqx_prefixes: false,
         share_absence_ms: *d.pick(&[500, 2_000, 30_000]),
         offline_refuse_new: false,
         keep_qos0: false,

@@ -41,6 +41,7 @@ impl Scenario {
     }
 
     fn add_delayed_publishes(&mut self, draw: &mut Draw) {
+        self.knobs.emqx_prefixes = true;
         // They would become due long after the run.
         self.faults.retain(|timed| !matches!(timed.fault, Fault::SetClock { by_ms } if by_ms < 0));
         let clients = &mut self.topology.clients;

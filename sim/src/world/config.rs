@@ -28,6 +28,7 @@ fn node_config(knobs: &Knobs) -> Config {
     config.mqtt.topic_alias_max = knobs.topic_alias_max;
     config.mqtt.topic_alias_max_out = knobs.topic_alias_out_max;
     config.mqtt.sys_interval = Duration::from_millis(knobs.sys_interval_ms);
+    config.mqtt.emqx_prefixes = knobs.emqx_prefixes;
     config.limits.socket_buffer = knobs.out_high_water as u32;
     config.limits.max_queued_messages = knobs.queue_messages;
     config.limits.max_queued_bytes = knobs.queue_bytes as u64;

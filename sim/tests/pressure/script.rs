@@ -157,6 +157,7 @@ impl Script {
             durability: 2,
             offline_messages: settings.offline.max_messages,
             offline_bytes: None,
+            emqx_prefixes: false,
             offline_refuse_new: false,
             keep_qos0: false,
             share_absence_ms: settings.share_absence_ms,
