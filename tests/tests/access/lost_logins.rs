@@ -288,7 +288,7 @@ fn http_responses(fleet: &mut Fleet<'_>) {
     let url = server.url("/");
     fleet.run(&format!(
         "mast authenticator set http url={url} cache_ttl=1h; mast identity set -t acme http url={url} cache_ttl=1h
-         mast identity set -t acme authorization url={url}"
+         mast authenticator on http; mast identity set -t acme authorization url={url}"
     ));
     for name in ["denied", "unknown", "regrouped", "one-use", "hung-up"] {
         fleet.add_login(name, name, "pw");

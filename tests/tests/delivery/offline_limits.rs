@@ -8,10 +8,15 @@ fn texts(client: &mut Client, count: usize) -> Vec<String> {
     client.messages(count).iter().map(|message| message.text().to_string()).collect()
 }
 
-fn dropped(broker: &Broker, client: &str) -> u64 {
+/// Another edge reports its drops with a delay.
+fn until_dropped(broker: &Broker, client: &str, count: u64) {
     let path = format!("/api/v1/tenants/default/drops?reason=offline_limit&client={client}");
-    let drops = Api::bootstrap(broker).get(&path).ok();
-    drops["items"].as_array().expect("items").iter().filter_map(|item| item["count"].as_u64()).sum()
+    let api = Api::bootstrap(broker);
+    broker.until(&format!("{count} drops of {client}"), || {
+        let drops = api.get(&path).ok();
+        let items = drops["items"].as_array().expect("items");
+        items.iter().filter_map(|item| item["count"].as_u64()).sum::<u64>() == count
+    });
 }
 
 fn oversized_message_is_dropped_alone(broker: &Broker) {
@@ -24,7 +29,7 @@ fn oversized_message_is_dropped_alone(broker: &Broker) {
         assert_eq!(writer.publish("large", payload, 1), 0);
     }
     assert_eq!(texts(&mut connect.open(broker), 3), ["0", "1", "2"]);
-    assert_eq!(dropped(broker, "sleeper"), 1);
+    until_dropped(broker, "sleeper", 1);
 }
 
 fn own_messages_take_no_room(broker: &Broker) {
@@ -40,7 +45,7 @@ fn own_messages_take_no_room(broker: &Broker) {
     }
     chatty.disconnect();
     assert_eq!(texts(&mut connect().open(broker), 5), ["in flight", "2", "3", "4", "5"]);
-    assert_eq!(dropped(broker, "chatty"), 2);
+    until_dropped(broker, "chatty", 2);
 }
 
 #[test]
