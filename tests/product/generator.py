@@ -17,6 +17,7 @@ import fleet_steps  # noqa: F401 (registers its steps)
 import history_steps  # noqa: F401 (registers its steps)
 import lock_steps  # noqa: F401 (registers its steps)
 import machine_steps  # noqa: F401 (registers its steps)
+import permission_steps  # noqa: F401 (registers its steps)
 import plan_steps  # noqa: F401 (registers its steps)
 import receipt_steps  # noqa: F401 (registers its steps)
 import republish_steps  # noqa: F401 (registers its steps)
@@ -79,6 +80,7 @@ INSERTED_FEATURES = {
     "database": 0.1,
     "reconnects": 0.3,
     "edits": 0.3,
+    "permissions": 0.3,
 }
 INSERTED_STEPS = 2
 # The feature `edits` has many kinds of step, which matter in sequence.

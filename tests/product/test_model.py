@@ -6,6 +6,7 @@ from collections import Counter
 
 from markers import marker, numbers_in
 from model import WINDOW, Message, Session, Tenant
+from permissions import Permissions, Rule
 from readers import Definition, Layout, Ledger, Reading
 from retention import EXPIRY_MS, MAX_AGE_MS
 from waiting import Violation
@@ -310,6 +311,34 @@ class Edits(unittest.TestCase):
         self.ledger.restore(backup, reopened=after.number)
         self.assertEqual(self.owed(), {before, other, after})
         self.assert_forbidden(undone)
+
+
+class Joining(unittest.TestCase):
+    """The examples of docs/rights.md."""
+
+    def test_a_part_of_the_filter_is_enough_to_subscribe_but_not_to_join(self):
+        ann = Permissions([Rule("allow", topics=("t/%u/#",))], "ann")
+        self.assertTrue(ann.may_subscribe("t/#"))
+        self.assertTrue(ann.may_join("g", "t/ann/#"))
+        self.assertFalse(ann.may_join("g", "t/#"))
+
+    def test_only_a_rule_for_everyone_may_hide_a_part_and_not_after_a_grant(self):
+        hide = Rule("deny", "receive", ("t/v/#",))
+        self.assertTrue(Permissions([hide, Rule("allow")], "ann").may_join("g", "t/#"))
+        for rules in (
+            [Rule("deny", "receive", ("t/v/#",), users=("ann",))],
+            [Rule("deny", "receive", ("t/%u/#",))],
+            [Rule("allow", topics=("t/v/ann",)), hide],
+        ):
+            self.assertFalse(Permissions([*rules, Rule("allow")], "ann").may_join("g", "t/#"), rules)
+
+    def test_a_rule_can_reserve_a_group_but_grants_no_topics(self):
+        rules = [Rule("allow", topics=("$share/g/#",), users=("ann",)), Rule("deny", topics=("$share/g/#",))]
+        self.assertFalse(Permissions(rules, "ann").may_join("g", "t/#"))
+        rules.append(Rule("allow", topics=("t/#",)))
+        self.assertTrue(Permissions(rules, "ann").may_join("g", "t/#"))
+        self.assertFalse(Permissions(rules, "bob").may_join("g", "t/#"))
+        self.assertTrue(Permissions(rules, "bob").may_join("spare", "t/#"))
 
 
 if __name__ == "__main__":
