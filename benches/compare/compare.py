@@ -94,7 +94,7 @@ def run_passes(options: argparse.Namespace, runs_path: Path) -> None:
                     print(json.dumps(run), file=runs, flush=True)
                     problem = report.invalid_because(run)
                     outcome = f"INVALID: {problem}" if problem else f"{report.figure(report.cpu_us(run))} µs of CPU each"
-                    progress = f"pass {number + 1}/{options.passes} {scenario.name:<19} {label:<15}"
+                    progress = f"pass {number + 1}/{options.passes} {scenario.name:<20} {label:<15}"
                     print(f"{progress} {time.time() - start:4.1f} s  {outcome}", file=sys.stderr)
 
 

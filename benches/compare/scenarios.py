@@ -23,6 +23,7 @@ class Scenario:
 
 
 PAIRS = "p2p --pairs 50 --window 40"
+PERSISTENT_GROUP = "shared --pubs 10 --subs 10 --window 100 --sub-expiry 600"
 STORM = "conn --sources 4 --hold 0 --after 0 --limit 40"
 
 SCENARIOS = [
@@ -42,6 +43,8 @@ SCENARIOS = [
     Scenario("p2p.q1.1k", "Point to point, QoS 1, 1 KiB", f"{PAIRS} --qos 1 --size 1024", "pair"),
     Scenario("fanout100.q0", "Fan-out to 100, QoS 0", "fanout --subs 100 --qos 0 --window 50", "all"),
     Scenario("shared.q1", "Shared group, QoS 1", "shared --pubs 10 --subs 10 --qos 1 --window 100"),
+    Scenario("shared.q1.persistent", "Shared group, QoS 1, persistent members", f"{PERSISTENT_GROUP} --qos 1"),
+    Scenario("shared.q2.persistent", "Shared group, QoS 2, persistent members", f"{PERSISTENT_GROUP} --qos 2"),
     Scenario("conn10k", "Connect, 10,000 clients", f"{STORM} --conns 10000", "pair"),
     Scenario("tls.conn2k", "TLS handshake, 2,000 clients", f"{STORM} --conns 2000", listener="tls"),
     Scenario(
