@@ -2,6 +2,7 @@
 
 import asyncio
 import base64
+import contextlib
 import hmac
 import json
 import secrets
@@ -29,9 +30,12 @@ class Device:
     _reader: asyncio.StreamReader
     _writer: asyncio.StreamWriter
 
-    def __init__(self, name: str, tenant: str | None = None) -> None:
+    def __init__(self, name: str, tenant: str | None = None, *, password: str | None = None) -> None:
+        """Logs in with a token of `tenant`, as the user `name` with `password`, or anonymously."""
         self.name = name
         self._login = string("device") + string(token(tenant)) if tenant else b""
+        if password:
+            self._login = string(name) + string(password)
         self.refusals = 0
 
     def _send(self, kind: int, body: bytes) -> None:
@@ -77,6 +81,14 @@ class Device:
     async def receive(self) -> None:
         body = await self._expect(PUBLISH)
         self._send(0x40, body.removesuffix(PAYLOAD)[-2:])
+
+    async def closed(self) -> None:
+        """Returns once the broker has ended the connection."""
+        try:
+            with contextlib.suppress(ConnectionError):
+                await self._reader.read()
+        finally:
+            self._writer.close()
 
     async def disconnect(self) -> None:
         self._send(0xE0, b"")
