@@ -73,6 +73,12 @@ impl Order {
             let earlier = &tracker.publications[last.1 as usize];
             // The message is out of order. Each case below is a legitimate reason for that.
             //
+            // Each edge has its own queue of delayed publishes, and that of a dead edge waits for a takeover.
+            let is_same_connection =
+                publication.link == earlier.link && publication.sends == 1 && earlier.sends == 1;
+            if tracker.clustered && publication.publish_delay_secs > 0 && !is_same_connection {
+                return Ok(());
+            }
             // It was first sent before the receiver subscribed, so the receiver saw only the end of the first attempt, then
             // the resends.
             let sent = publication.sent_at.unwrap_or(0);
