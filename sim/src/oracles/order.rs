@@ -73,10 +73,15 @@ impl Order {
             let earlier = &tracker.publications[last.1 as usize];
             // The message is out of order. Each case below is a legitimate reason for that.
             //
-            // Each edge has its own queue of delayed publishes, and that of a dead edge waits for a takeover.
+            // Each edge has its own queue of delayed publishes, and starts another after a store timeout. Once that edge has
+            // stopped, others take its queues over separately.
             let is_same_connection =
                 publication.link == earlier.link && publication.sends == 1 && earlier.sends == 1;
-            if tracker.clustered && publication.publish_delay_secs > 0 && !is_same_connection {
+            let may_be_divided = tracker.store_failed && tracker.crashes > 0;
+            if tracker.clustered
+                && publication.publish_delay_secs > 0
+                && (!is_same_connection || may_be_divided)
+            {
                 return Ok(());
             }
             // It was first sent before the receiver subscribed, so the receiver saw only the end of the first attempt, then
