@@ -185,7 +185,9 @@ fn a_tenant_recreated_while_an_edge_is_partitioned_shares_no_data_with_the_old_o
     // The old tenant's last messages may arrive until the connection closes.
     let mut seen = former.expect_closed();
     let reason = seen.pop().expect("a DISCONNECT").reason();
-    assert!([Reason::ADMINISTRATIVE_ACTION.0, Reason::SESSION_TAKEN_OVER.0].contains(&reason), "{reason}");
+    // The edge learns at once that the tenant, its users and its sessions are gone. Any of these can end the connection.
+    let causes = [Reason::ADMINISTRATIVE_ACTION, Reason::NOT_AUTHORIZED, Reason::SESSION_TAKEN_OVER];
+    assert!(causes.iter().any(|cause| cause.0 == reason), "{reason}");
     assert!(seen.iter().all(|packet| packet.publish().text() == "old"), "{seen:?}");
     edges[0].until("the new user at the other edge", || {
         Connect::v5("early").login("eve", "pw").attempt(&edges[0]).1.reason() == 0
