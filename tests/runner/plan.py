@@ -186,7 +186,7 @@ def product_tests() -> list[Job]:
     command = [sys.executable, "-B", "tests/product/main.py"]
     jobs = [Job("product::every_operation_is_generated_or_listed", [*command, "--routes"], ROOT)]
     for script in sorted((ROOT / "tests/product/regressions").iterdir()):
-        is_about_clusters = re.search("edge|trim|partition|leader|cluster", script.stem + script.read_text())
+        is_about_clusters = re.search("edge|trim|partition|leader|cluster", script.stem)
         cluster_suffix = "in_a_cluster" if is_about_clusters else "also_in_a_cluster"
         for topology, suffix in (("node", "on_a_node"), ("p4", cluster_suffix)):
             jobs.append(
