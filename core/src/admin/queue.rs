@@ -10,8 +10,7 @@ use crate::ids::{OpId, SessionId};
 use crate::pending::ops::{AdminRead, Op, PeekProgress};
 use crate::persistence::Persistence;
 use crate::quota::Quotas;
-use crate::session::feed::Source;
-use crate::shard::Delays;
+use crate::session::feed::{Queued, Source};
 use crate::store::position::Position;
 use crate::store::read::{LogEntry, ReadResult};
 use crate::sys::Drop;
@@ -157,13 +156,13 @@ fn purge_log(
     Some(AdminResponse::Inspected(Inspected::Count(count)))
 }
 
-/// Continues an admin request after its read. Returns `None` if another read follows.
+/// Continues an admin request after its read. Returns `None` if another read follows. A purge counts a message if `was_waiting`.
 pub(crate) fn finish(
     purpose: AdminRead,
     cx: &mut Context,
     quotas: &Quotas,
     persistence: &mut Persistence,
-    delays: &mut Delays,
+    was_waiting: &mut dyn FnMut(SessionId, &Queued) -> bool,
     (op, token): (OpId, u64),
     result: ReadResult,
 ) -> Option<AdminResponse> {
@@ -187,7 +186,7 @@ pub(crate) fn finish(
                 let mut dropped = 0;
                 if !pages::subscribed_since(&mut cx.clients, id) {
                     pages::take_page(cx, id, page, |_, purged| {
-                        dropped += u64::from(delays.remove_purged(id, &purged))
+                        dropped += u64::from(was_waiting(id, &purged))
                     });
                 }
                 cx.clients.dropped_of(id, Role::Receiver, Drop::Purged, &Lost::unseen(dropped, None));

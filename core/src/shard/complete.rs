@@ -252,7 +252,7 @@ impl Shard {
                     &mut self.cx,
                     &self.quotas,
                     &mut self.persistence,
-                    &mut self.delays,
+                    &mut |session, purged| self.delays.remove_purged(session, purged),
                     (id, token),
                     result,
                 );

@@ -44,7 +44,6 @@ mod unstored;
 mod will;
 
 pub use crate::report::memory::MemorySweep;
-pub(crate) use delayed::Delays;
 pub use delayed::{cancels_delayed_publishes, moves_delayed_publishes};
 pub use schedule::FanoutBacklog;
 pub use stats::Census;
@@ -103,7 +102,7 @@ pub struct Shard {
     pub(crate) deadlines: Deadlines,
     pub(crate) redirects: Redirects,
     successors: successors::Successors,
-    delays: Delays,
+    delays: delayed::Delays,
     receipts: Receipts,
     discards: Discards,
     ended_replays: EndedReplays,

@@ -48,7 +48,7 @@ const REPORTS_PER_LIMIT: u64 = 64;
 
 /// The delayed publishes of one shard.
 #[derive(Debug, Default)]
-pub(crate) struct Delays {
+pub(super) struct Delays {
     tenants: BTreeMap<TenantId, Box<TenantDelays>>,
 }
 
@@ -89,7 +89,7 @@ crate::field::fields! {
 impl Delays {
     /// Forgets a message that a purge has taken from a session's backlog. Returns false if it was no longer waiting: the backlog
     /// of a queue also has published messages, copies and cancellations.
-    pub(crate) fn remove_purged(&mut self, session: SessionId, purged: &Queued) -> bool {
+    pub(super) fn remove_purged(&mut self, session: SessionId, purged: &Queued) -> bool {
         let own = self.tenants.get_mut(&purged.message.tenant);
         let Some(queue) = own.and_then(|own| own.queue_mut(session)) else { return true };
         let Some(envelope) = Envelope::of(&purged.message) else { return false };

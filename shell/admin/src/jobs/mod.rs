@@ -10,7 +10,6 @@ pub mod erasures;
 pub mod handover;
 pub(crate) mod memberships;
 pub(crate) mod plans;
-pub mod removed_tenants;
 pub mod restore;
 pub mod s3;
 pub mod tenant_changes;

@@ -4,8 +4,8 @@
 //! registered as closed, which reserves its name and lets a backup or a deletion reach its data. A cluster reads its store on
 //! demand, and has no unloaded tenants.
 
-use super::removed_tenants;
 use crate::Admin;
+use crate::node::removed_tenants;
 use mast_base::model::problem::Problem;
 use mast_base::task;
 use mast_core::ids::{SessionUid, TenantId};

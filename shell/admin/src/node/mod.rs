@@ -12,6 +12,7 @@ pub(crate) mod limits;
 pub mod lockout;
 mod plan_policies;
 pub(crate) mod policies;
+pub mod removed_tenants;
 pub mod request_pools;
 pub mod session_owners;
 pub mod shard_config;

@@ -85,9 +85,9 @@ struct ExportQuery {
     responses((status = 200, body = Page<Resource>), (status = "4XX", body = Problem)))]
 async fn export(caller: Caller, Params(query): Params<ExportQuery>) -> Result<Response, Problem> {
     if let Some(name) = query.tenant.as_deref().filter(|name| caller.sees(name))
-        && mast_admin::jobs::removed_tenants::is_removed(&caller.admin, name)
+        && mast_admin::node::removed_tenants::is_removed(&caller.admin, name)
     {
-        return Err(mast_admin::jobs::removed_tenants::problem(name));
+        return Err(mast_admin::node::removed_tenants::problem(name));
     }
     let tenant = caller.selected_tenant(query.tenant)?;
     let after: Option<Vec<String>> =

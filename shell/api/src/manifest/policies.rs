@@ -6,7 +6,7 @@ use crate::receipts::ReceiptsChange;
 use crate::sparkplug::Sparkplug;
 use crate::wire::{Body, Caller, Names, check_description, check_label};
 use crate::{bans, limits, presence, tenants};
-use mast_admin::jobs::removed_tenants;
+use mast_admin::node::removed_tenants;
 use mast_admin::objects::bans::BanObject;
 use mast_admin::objects::plans::AssignmentObject;
 use mast_admin::objects::rules::{self, NODE, RuleSpec, RulesObject};

@@ -6,7 +6,7 @@ use super::access::users_of;
 use super::counting::Probe;
 use super::view::View;
 use crate::Admin;
-use crate::jobs::removed_tenants::is_removed;
+use crate::node::removed_tenants::is_removed;
 use crate::objects::kinds::{
     EnrollmentObject, IdentityObject, OperatorObject, TenantObject, TokenObject, UserObject,
 };

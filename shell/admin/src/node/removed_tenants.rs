@@ -1,7 +1,7 @@
 //! Tenants that have left the configuration file without being deleted.
 //!
 //! Such a tenant has no record, but its users, tokens and settings are stored under its name, and a running node still serves it.
-//! A new tenant would inherit all that, so the name stays taken. See also [`super::unloaded_tenants`].
+//! A new tenant would inherit all that, so the name stays taken.
 
 use crate::Admin;
 use crate::objects::kinds::{MemberObject, ServiceGroupObject, SetupObject};
