@@ -6,7 +6,7 @@ use axum::Extension;
 use axum::middleware::from_fn_with_state;
 use axum::response::Response;
 use mast_admin::changes::reconcile::Cause;
-use mast_admin::resources::membership::{self, Scope};
+use mast_admin::resources::membership;
 use mast_base::model::problem::Problem;
 use serde::{Deserialize, Serialize};
 use utoipa_axum::router::UtoipaMethodRouterExt;
@@ -37,9 +37,7 @@ async fn reload(caller: Caller, forwarded: Option<Extension<nodes::Forwarded>>) 
         // The reload itself applies bans and connectors in the background.
         caller.admin.reconcile(Cause::Reload).await?;
         warnings.extend(mast_admin::resources::declared::apply_configured(&caller.admin).await);
-        warnings
-            .extend(membership::settle(&caller.admin, Scope::All).await.err().map(|problem| problem.message));
-        caller.admin.connectors.ready(|_| true).await;
+        warnings.extend(membership::activate_configured(&caller.admin).await);
     }
     Ok(json_response(
         200,

@@ -92,3 +92,36 @@ fn edges_with_different_files_follow_the_one_that_has_changed() {
     let warnings = deployment.api().post("/api/v1/reload", &json!({})).text;
     assert!(warnings.contains("follows another edge's file"), "{reloaded} {warnings}");
 }
+
+#[test]
+fn a_new_route_applies_at_once_although_the_edge_of_the_connector_has_just_stopped() {
+    for is_of_file in [false, true] {
+        let hook = Hook::start();
+        let file = |topic: &str| {
+            let table =
+                format!("[connector.db]\nurl = '{}'\ntenants = ['acme']\ntopics = ['{topic}']", hook.url());
+            format!("[tenant.acme]\n{}", if is_of_file { table.as_str() } else { "" })
+        };
+        let mut deployment = Deployment::stopped(true, &file("t/+"));
+        deployment.launch();
+        if !is_of_file {
+            deployment.share(json!({ "url": [hook.url()], "topics": ["t/+"] }));
+        }
+        deployment.send("acme", "before");
+        hook.expect(&deployment, "acme", &["before"]);
+        deployment.until_counts("acme", 1, 0);
+        let api = deployment.api_of(deployment.last());
+        assert!(deployment.nodes[0].terminate().success());
+
+        if is_of_file {
+            deployment.configure_node(1, &file("t/#"));
+            api.post("/api/v1/reload", &json!({})).ok();
+        } else {
+            api.patch("/api/v1/connectors/db", &json!({ "settings": { "topics": ["t/#"] } })).ok();
+        }
+        assert!(deployment.client("acme").publish("t/1/deep", "after", 1) < 0x80);
+        deployment
+            .last()
+            .until("the new route's message", || hook.payloads("acme").contains(&"after".to_owned()));
+    }
+}

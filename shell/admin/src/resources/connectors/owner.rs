@@ -16,7 +16,7 @@ use mast_core::ids::TenantId;
 use mast_jobs::membership::Work;
 use mast_jobs::ownership::{ANNOUNCE_INTERVAL, Action, Event, Ownership, Progress};
 use mast_obs::budget::Budget;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, OnceLock, Weak};
 use std::time::Duration;
 use tokio::sync::watch;
@@ -304,6 +304,24 @@ impl Connectors {
         self.ready(|name| name.tenant == tenant).await;
     }
 
+    /// Starts those of the chosen connectors that no edge runs, as after their edge has stopped. Returns whether there were any.
+    pub async fn claim_unowned(&self, admin: &Arc<Admin>, chosen: impl Fn(&ConnectorName) -> bool) -> bool {
+        let idle = |table: &Table| {
+            let entries =
+                table.entries.iter().filter(|(name, entry)| chosen(name) && entry.start() == Start::Standby);
+            Vec::from_iter(entries.map(|(name, _)| name.clone()))
+        };
+        if idle(&lock(&self.table)).is_empty() {
+            return false;
+        }
+        let elsewhere = BTreeSet::from_iter(self.announce(admin, Vec::new()).await);
+        let mut unowned = idle(&lock(&self.table));
+        unowned.retain(|name| !elsewhere.contains(name) && admin.control.tenant(&name.tenant).is_some());
+        let has_claims = !unowned.is_empty();
+        lock(&self.table).update(admin, unowned.into_iter().map(Event::Claimed));
+        has_claims
+    }
+
     /// Makes a tenant's connectors forget the messages that `erasure` covers, and their last error, which can quote one.
     pub(crate) fn erase(&self, tenant: &str, erasure: &Erasure) {
         if let Some(resources) = self.resources.get() {
@@ -324,12 +342,15 @@ impl Connectors {
         table.ownership.owned(admin.clock.mono())
     }
 
-    async fn announce(&self, admin: &Arc<Admin>, owned: Vec<ConnectorName>) {
-        let Some(edge) = admin.edge.get() else { return };
+    /// Returns the connectors that the other edges run.
+    async fn announce(&self, admin: &Arc<Admin>, owned: Vec<ConnectorName>) -> Vec<ConnectorName> {
+        let Some(edge) = admin.edge.get() else { return Vec::new() };
         let request = Question::Connectors(owned.into_iter().map(Into::into).collect());
         let responses = edge.members.ask(Recipients::Edges, &request, ANNOUNCE_INTERVAL).await;
         let lists = responses.replies.into_values().map(|reply| serde_json::from_value::<Vec<_>>(reply.body));
-        self.note_announcement(admin, lists.flatten().flatten().collect());
+        let elsewhere: Vec<ConnectorName> = lists.flatten().flatten().collect();
+        self.note_announcement(admin, elsewhere.clone());
+        elsewhere
     }
 
     /// Each connector that `chosen` selects, with its status on this node.

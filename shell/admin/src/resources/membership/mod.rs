@@ -12,11 +12,12 @@ use crate::Admin;
 use crate::changes::propagation::{self, Start};
 use crate::objects::connector_name::ConnectorName;
 use crate::objects::services::ServiceGroupObject;
-use crate::objects::shared_connectors::MemberObject;
+use crate::objects::shared_connectors::{MemberObject, SharedConnectorObject};
 use crate::state::{Kind, State};
+use mast_base::masking::mask_text;
 use mast_base::model::problem::Problem;
 use mast_base::sync::lock;
-use mast_config::connector::shared::marked_name;
+use mast_config::connector::shared::{marked_name, unmarked_name};
 use mast_jobs::membership::Membership;
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -272,21 +273,51 @@ fn stalled(admin: &Admin, member: Option<&Member>) -> Problem {
 pub async fn activate(admin: &Arc<Admin>, connector: &str, revision: u64) -> Result<Option<String>, Problem> {
     settle(admin, Scope::Connector(connector)).await?;
     let name = ConnectorName::new("", &marked_name(connector));
-    admin.connectors.ready(|other| other.name == name.name).await;
+    let is_member = |other: &ConnectorName| other.name == name.name;
+    admin.connectors.claim_unowned(admin, is_member).await;
+    admin.connectors.ready(is_member).await;
     let deadline = Instant::now() + STALL_TIMEOUT;
     loop {
         let mut others = propagation::confirm(admin, revision..=revision, Some(&name)).await;
         others.starts.push(admin.connectors.start_of(&name));
         if others.lagging.is_empty() && !others.starts.contains(&Start::Pending) {
-            return Ok(others.starts.into_iter().find_map(|start| match start {
+            let failure = others.starts.into_iter().find_map(|start| match start {
                 Start::Failed { error, .. } => Some(error),
                 Start::Standby | Start::Pending | Start::Subscribed => None,
-            }));
+            });
+            // No edge reports a tenant that has lost its owner during the change.
+            if failure.is_some() || !admin.connectors.claim_unowned(admin, is_member).await {
+                return Ok(failure);
+            }
         }
         if Instant::now() >= deadline {
-            let message = "the connector is stored, but has not subscribed in all its tenants yet";
+            let message =
+                format!("the connector {connector} is stored, but has not subscribed in all its tenants yet");
             return Err(Problem::new(503, "slow", message, "check its state before you rely on it"));
         }
         tokio::time::sleep(POLL_INTERVAL).await;
     }
+}
+
+/// Waits until the connectors of the configuration file follow it, on whichever edge they run. Returns warnings.
+pub async fn activate_configured(admin: &Arc<Admin>) -> Vec<String> {
+    let mut warnings = Vec::from_iter(settle(admin, Scope::All).await.err().map(|problem| problem.message));
+    let config = admin.control.config();
+    if warnings.is_empty() {
+        for name in config.shared_connectors.keys() {
+            let stored = admin.state().get::<SharedConnectorObject>(&[name]).map(|stored| stored.revision);
+            // Only a cluster stores it.
+            let Some(revision) = stored else { continue };
+            match activate(admin, name, revision).await {
+                Ok(None) => {}
+                Ok(Some(error)) => {
+                    warnings.push(format!("the connector {name} cannot start: {}", mask_text(&error)))
+                }
+                Err(problem) => warnings.push(problem.message),
+            }
+        }
+    }
+    admin.connectors.claim_unowned(admin, |name| unmarked_name(&name.name).is_none()).await;
+    admin.connectors.ready(|_| true).await;
+    warnings
 }
