@@ -44,6 +44,7 @@ mod store_damage;
 mod store_refusal;
 mod stored_purges;
 mod subscribe_fence;
+mod subscription_checks;
 mod tenant_limits;
 mod timer_wheel;
 mod topic_matching;

@@ -24,7 +24,9 @@ pub(super) fn list(cx: &Context, tenant: TenantId, since: Wall, from: u32) -> In
         let session = held.session();
         visited += 1 + session.subscriptions().len();
         let is_recent = session.away().is_none_or(|away| cx.clients.system_time(away.since) >= since);
-        if !is_recent || session.client_id().starts_with(CONNECTOR_PREFIX) {
+        // A record need not have the address. A service that decides by it would deny the session, and so delete its queue.
+        let may_lack_facts = session.away().is_some() && session.claims().source.is_none();
+        if !is_recent || may_lack_facts || session.client_id().starts_with(CONNECTOR_PREFIX) {
             continue;
         }
         let requests = requests_of(cx, &session);
