@@ -14,10 +14,21 @@ use mast_base::clock::Clock;
 use mast_core::time::Wall;
 use std::collections::VecDeque;
 use std::sync::{Arc, Weak};
+use std::time::Duration;
 
 /// The clients of one user are checked in a row, and have only a few different passwords.
 const REMEMBERED_RESULTS: usize = 8;
 const HTTP_REFUSED: Withdrawal = "the HTTP authenticator no longer accepts the client";
+const PAUSE_AFTER_FAILED_QUERY: Duration = Duration::from_secs(1);
+
+/// Limits the queries to a database that fails. No login is left out, so those whose query always fails cannot hide the others.
+async fn pause_on_failure<T, E>(query: impl Future<Output = Result<T, E>>) -> Option<T> {
+    let result = query.await.ok();
+    if result.is_none() {
+        tokio::time::sleep(PAUSE_AFTER_FAILED_QUERY).await;
+    }
+    result
+}
 
 /// One run over some of a tenant's logins.
 pub(super) struct Recheck {
@@ -116,10 +127,8 @@ impl Recheck {
         now: Wall,
     ) -> Result<Option<RowProof>, Withdrawal> {
         let database = self.auth.database_of(basis, proof)?;
-        let Ok(row) = database.read_again(self.auth.shares(), proof, &basis.place.client_id, now).await
-        else {
-            return Ok(None);
-        };
+        let query = database.read_again(self.auth.shares(), proof, &basis.place.client_id, now);
+        let Some(row) = pause_on_failure(query).await else { return Ok(None) };
         let (hash, current) = row.ok_or("the user's row is gone, has expired or is invalid")?;
         basis.check_access(user, &current)?;
         let hashes = Hashes { current: Arc::new(hash), previous: None };
@@ -199,5 +208,21 @@ impl Recheck {
         self.results.truncate(REMEMBERED_RESULTS - 1);
         self.results.push_front((text, password.clone(), is_match));
         Some(is_match)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::future::ready;
+    use tokio::time::Instant;
+
+    #[tokio::test(start_paused = true)]
+    async fn only_a_failed_query_delays_the_next_one() {
+        let start = Instant::now();
+        assert_eq!(pause_on_failure(ready(Ok::<u8, ()>(7))).await, Some(7));
+        assert_eq!(start.elapsed(), Duration::ZERO);
+        assert_eq!(pause_on_failure(ready(Err::<u8, ()>(()))).await, None);
+        assert!(start.elapsed() >= PAUSE_AFTER_FAILED_QUERY);
     }
 }

@@ -74,6 +74,8 @@ struct Watcher {
     schedule: Schedule<LoginBasis>,
     /// These are apart, so that a slow database delays no other check.
     rows: Queues,
+    /// Likewise for the tenants' own databases.
+    tenant_rows: Queues,
     /// Likewise for HTTP authenticators.
     requests: Queues,
     /// Once per interval, all logins are looked up, and those of closed connections are forgotten.
@@ -119,6 +121,7 @@ impl Watcher {
         self.issuers.fetch_due_keys(&self.auth);
         self.requests.start_waiting(&self.auth, self.clock);
         self.rows.start_waiting(&self.auth, self.clock);
+        self.tenant_rows.start_waiting(&self.auth, self.clock);
         self.credentials.start_waiting(&self.auth, self.clock);
     }
 
@@ -148,8 +151,11 @@ impl Watcher {
     fn queue_scheduled(&mut self) {
         for basis in self.schedule.take_due(Instant::now()) {
             let evidence = basis.evidence();
-            let is_row = matches!(evidence.proof, Proof::Row(_));
-            let queues = if is_row { &mut self.rows } else { &mut self.requests };
+            let queues = match &evidence.proof {
+                Proof::Row(proof) if proof.is_tenants => &mut self.tenant_rows,
+                Proof::Row(_) => &mut self.rows,
+                _ => &mut self.requests,
+            };
             queues.push(tenant_of(&basis, &evidence, &self.default_tenant), &basis);
         }
     }
@@ -193,6 +199,7 @@ pub async fn watch(auth: Arc<AuthState>, clock: Clock, close_withdrawn: impl Fn(
         credentials: Queues::default(),
         schedule,
         rows: Queues::default(),
+        tenant_rows: Queues::default(),
         requests: Queues::default(),
         last_sweep: Instant::now(),
     };
