@@ -25,7 +25,7 @@ use mast_core::shard::input::{Input, Outbox, Step};
 use mast_core::shard::{Census, Shard};
 use mast_core::store::key::{Key, Space};
 use mast_core::store::notice::StoreNotice;
-use mast_core::store::port::{Committed, CommittedEntry, Restored};
+use mast_core::store::port::{CommitResult, Committed, CommittedEntry, Restored};
 use mast_core::store::position::{Partition, Position, Seq};
 use mast_core::store::read::Read;
 use mast_core::sys::{Counters, TenantUsage};
@@ -70,6 +70,8 @@ pub struct Node {
     pub user: Option<Box<str>>,
     /// The claims of clients that connect from now on.
     pub claims: Claims,
+    /// Whether clients that connect from now on set Clean Start even with an expiry.
+    pub starts_clean: bool,
     /// Will of clients that connect from now on.
     pub will: Option<WillSpec>,
     /// Whether that will is retained.
@@ -116,6 +118,8 @@ pub struct Node {
     pub loses_next_result: bool,
     /// If `Some`, reads are queued here until [`Node::resume_reads`].
     pub delayed_reads: Option<Vec<(u16, OpId, Read)>>,
+    /// If `Some`, commits are applied, but their results are queued here until [`Node::resume_results`].
+    pub delayed_results: Option<Vec<(u16, OpId, CommitResult)>>,
     /// Another node deletes the keys that contain this text between the next commit and its result.
     pub deleted_after_commit: Option<&'static str>,
     /// The store ignores all commits and reads.
@@ -192,6 +196,7 @@ impl Node {
             tenant: TenantId(0),
             user: None,
             claims: Claims::default(),
+            starts_clean: false,
             will: None,
             retains_will: false,
             log: Vec::new(),
@@ -217,6 +222,7 @@ impl Node {
             max_deleted_bytes: usize::MAX,
             loses_next_result: false,
             delayed_reads: None,
+            delayed_results: None,
             deleted_after_commit: None,
             store_unresponsive: false,
             connect_props: Vec::new(),
@@ -459,6 +465,13 @@ impl Node {
         self.feed(shard, Input::Tick);
     }
 
+    /// Delivers the queued results of commits, and stops delaying new ones.
+    pub fn resume_results(&mut self) {
+        for (shard, op, result) in self.delayed_results.take().unwrap_or_default() {
+            self.feed(shard, Input::CommitDone { op, result });
+        }
+    }
+
     /// Serves the queued reads, and stops delaying new ones.
     pub fn resume_reads(&mut self) {
         for (shard, op, read) in self.delayed_reads.take().unwrap_or_default() {
@@ -535,7 +548,10 @@ impl Node {
                 if let Some(part) = self.deleted_after_commit.take() {
                     self.delete_elsewhere(part);
                 }
-                self.feed(shard, Input::CommitDone { op, result });
+                match &mut self.delayed_results {
+                    Some(delayed_results) => delayed_results.push((shard, op, result)),
+                    None => self.feed(shard, Input::CommitDone { op, result }),
+                }
             }
             Effect::Read { op, read } => match &mut self.delayed_reads {
                 Some(delayed_reads) => delayed_reads.push((shard, op, read)),
@@ -586,7 +602,7 @@ impl Node {
         let v5 = version == Version::V5;
         let props = [&[0x11][..], &expiry.to_be_bytes(), &self.connect_props].concat();
         let props = if v5 { [&[props.len() as u8][..], &props].concat() } else { Vec::new() };
-        let mut flags = if expiry == 0 { 2 } else { 0 };
+        let mut flags = if expiry == 0 || self.starts_clean { 2 } else { 0 };
         let mut will = Vec::new();
         if let Some(WillSpec { topic, qos, delay }) = &self.will {
             flags |= 4 | qos << 3 | u8::from(self.retains_will) << 5;
