@@ -198,6 +198,20 @@ fn a_message_is_appended_again_before_it_reaches_the_maximum_age() {
     assert_eq!(node.messages(lamp), ["late"]);
 }
 
+#[test]
+fn a_message_is_appended_again_as_soon_as_the_maximum_age_falls() {
+    let mut node = Node::new(1, settings());
+    let (app, lamp) = clients(&mut node);
+    assert_eq!(publish(&mut node, app, 50, "late").0, 0);
+    node.advance_ms(30_000);
+    let appends = node.appends;
+    node.reconfigure(Settings { max_age_ms: 20_000, ..node.settings.clone() });
+    node.advance_ms(500);
+    assert!(node.appends > appends);
+    node.advance_ms(21_000);
+    assert_eq!(node.messages(lamp), ["late"]);
+}
+
 /// A node with a message of each of two clients, and the request that locks one of them out.
 fn before_lockout() -> (Node, AdminRequest) {
     let mut node = Node::new(1, settings());

@@ -5,7 +5,7 @@ use crate::delivery::{offline, permissions};
 use crate::ids::NodeId;
 use crate::policy::TenantPolicies;
 use crate::settings::Settings;
-use crate::shard::{Shard, erasures, service_checks};
+use crate::shard::{Shard, delayed, erasures, service_checks};
 use crate::tenant::Tenancy;
 use alloc::collections::BTreeSet;
 use core::mem;
@@ -25,6 +25,9 @@ pub(super) fn apply(shard: &mut Shard, config: ShardConfig) {
     follow_loaders(shard, &former_loaders);
     permissions::refresh(&mut shard.cx, &former_tenancy.rules);
     follow_limits(shard, &former_settings, &former_tenancy, known_tenants);
+    if shard.cx.clients.settings.max_age_ms < former_settings.max_age_ms {
+        delayed::max_age_lowered(shard);
+    }
 }
 
 fn follow_policies(shard: &mut Shard, former: &TenantPolicies) {

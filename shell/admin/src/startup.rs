@@ -4,7 +4,7 @@ use crate::access::{ended_logins, tokens};
 use crate::changes::reconcile::Cause;
 use crate::changes::remote_changes;
 use crate::jobs::{erasures, memberships, plans, tenant_changes, tenant_deletion, unloaded_tenants};
-use crate::node::{client_binding, subscription_checks};
+use crate::node::{client_binding, max_age, subscription_checks};
 use crate::resources::{bans, enrollments, rotations, weak_hashes};
 use crate::{Admin, CHANGE_TIMEOUT, SELF};
 use mast_base::model::problem::Problem;
@@ -36,6 +36,7 @@ impl Admin {
         task::spawn(rotations::remove_ended(Arc::clone(self)));
         task::spawn(ended_logins::keep_deleting(Arc::clone(self)));
         task::spawn(subscription_checks::run(Arc::clone(self)));
+        task::spawn(max_age::run(Arc::clone(self)));
         task::spawn(erasures::run(Arc::clone(self)));
         task::spawn(plans::run(Arc::clone(self)));
         task::spawn(memberships::run(Arc::clone(self)));

@@ -20,6 +20,7 @@ mod sweep;
 pub(super) use accept::{accept, appended, may_proceed};
 pub(super) use review::{discard_erased, discard_of};
 pub(super) use schedule::{commit_done, read_done, timer_due};
+pub(super) use sweep::max_age_lowered;
 
 use self::envelope::Envelope;
 use self::holders::Holders;

@@ -5,8 +5,8 @@
 
 use super::envelope::Envelope;
 use super::queue::Queue;
-use super::schedule::{Progress, Step};
-use super::{cursor_of, read_page, record, review};
+use super::schedule::{self, Progress, Step};
+use super::{cursor_of, read_page, record, review, with_tenant};
 use crate::ids::TenantId;
 use crate::pending::ops::Op;
 use crate::shard::Shard;
@@ -28,6 +28,20 @@ pub(super) fn interval_ms(shard: &Shard) -> u64 {
 
 pub(super) fn request(shard: &Shard, queue: &mut Queue) {
     queue.sweep_at = queue.sweep_at.min(shard.cx.clients.now.mono.after_millis(AFTER_RELEASE_MS));
+}
+
+/// Sweeps all queues now, because their next sweeps were planned for the former age.
+pub(in crate::shard) fn max_age_lowered(shard: &mut Shard) {
+    let now = shard.cx.clients.now.mono;
+    let tenants = Vec::from_iter(shard.delays.tenants.keys().copied());
+    for tenant in tenants {
+        with_tenant(shard, tenant, |shard, own| {
+            for queue in &mut own.queues {
+                queue.sweep_at = now;
+            }
+            schedule::wake_soon(shard, tenant, own);
+        });
+    }
 }
 
 pub(super) fn begin(shard: &mut Shard, tenant: TenantId, queue: &mut Queue) -> Progress {

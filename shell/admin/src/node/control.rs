@@ -1,6 +1,7 @@
 //! Applies admin objects to the running node, by passing them to the store, the shards, the acceptors and
 //! authentication.
 
+use super::max_age::MaxAge;
 use super::policies::{Policies, limits_from};
 use crate::objects::restores::RestoreObject;
 use crate::objects::rules::{NODE, RulesObject, compile};
@@ -35,6 +36,7 @@ use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard};
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
+use tokio::time::Instant;
 
 /// The tenants of the node.
 #[derive(Debug, Default)]
@@ -84,6 +86,7 @@ pub struct Control {
     /// What the shards were last sent. It changes only under the lock of `policies`.
     shard_config: ArcSwap<ShardConfig>,
     store: StoreHandle,
+    max_age: Mutex<MaxAge>,
     /// A copy of `Tenants::all`, for inter-node messages.
     served: Arc<ArcSwap<Registry>>,
     acceptor: Arc<Acceptor>,
@@ -133,6 +136,7 @@ impl Control {
             of_file,
             shard_config: ArcSwap::from_pointee(shard_config),
             store,
+            max_age: Mutex::new(MaxAge::new(config.offline.max_age)),
             served,
             acceptor,
             mailboxes,
@@ -210,11 +214,13 @@ impl Control {
         policies.update(served, &config, &self.auth.permissions());
         let tenancy = policies.active().clone();
         self.store.set_log_limits(&tenancy.registry, &tenancy.limits);
+        let max_age = lock(&self.max_age).follow(config.offline.max_age, Instant::now());
         if let StoreHandle::Own(store) = &self.store {
-            store.set_max_age(config.offline.max_age);
+            store.set_max_age(max_age);
         }
         if let Some(log) = self.shared_store().map(NatsClient::log) {
-            log.configure(mast_nats::LogSettings::of(&config, self.mailboxes.len()));
+            let configured = mast_nats::LogSettings::of(&config, self.mailboxes.len());
+            log.configure(mast_nats::LogSettings { max_age: Some(max_age), ..configured });
         }
         let settings = mast_obs::budget::settings(&config);
         let shard_config = ShardConfig { settings, tenancy, ..ShardConfig::clone(&self.shard_config.load()) };
@@ -223,6 +229,11 @@ impl Control {
         }
         self.shard_config.store(Arc::new(shard_config));
         self.note_change();
+    }
+
+    /// When [`Control::update_shards`] has to pass a lower `offline.max_age` to the store.
+    pub(super) fn lower_max_age_due(&self) -> Option<Instant> {
+        lock(&self.max_age).due()
     }
 
     /// Changes whenever the shards get new settings, and after [`Control::note_change`].

@@ -10,6 +10,7 @@ pub mod internal_client;
 pub mod limit_layers;
 pub(crate) mod limits;
 pub mod lockout;
+pub(crate) mod max_age;
 mod plan_policies;
 pub(crate) mod policies;
 pub mod removed_tenants;
