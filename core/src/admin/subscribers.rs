@@ -40,12 +40,15 @@ pub(super) fn list(cx: &Context, tenant: TenantId, since: Wall, from: u32) -> In
 /// The requests that the session's SUBSCRIBE packets would cause now.
 fn requests_of(cx: &Context, session: &Session) -> Vec<(Box<str>, ServiceRequest)> {
     let claims = session.claims();
-    let resolved = if session.is_at_rest() {
-        permissions::resolve(cx, session.tenant(), session.principal(), session.client_id(), claims)
+    let resolved;
+    // A session at rest has given up its permissions.
+    let principal = if session.is_at_rest() {
+        resolved =
+            permissions::resolve(cx, session.tenant(), session.principal(), session.client_id(), claims);
+        resolved.as_deref()
     } else {
-        None
+        session.permissions()
     };
-    let principal = resolved.as_deref().or(session.permissions());
     let mut requests = Vec::new();
     for (filter, subscription) in session.subscriptions() {
         let inner = topic::split_share(filter).ok().flatten().map_or(&**filter, |shared| shared.filter);
