@@ -75,7 +75,7 @@ def main() -> int:
 
     cpus = len(os.sched_getaffinity(0))
     # Most tests wait for a broker rather than for a processor.
-    limits = pool.Limits(cpus, setting("MAST_TEST_SLOTS", 3 * cpus), setting("MAST_TEST_HANG_SECONDS", 3600))
+    limits = pool.Limits(cpus, setting("MAST_TEST_SLOTS", 4 * cpus), setting("MAST_TEST_HANG_SECONDS", 3600))
 
     tests = plan.discover(sys.stdin)
     if not (tests or arguments.filters):
@@ -85,14 +85,14 @@ def main() -> int:
     if arguments.ci:
         candidates += plan.repeated_passes(tests)
         candidates += checks.jobs(arguments.target_dir, setting("MAST_SEEDS", 20), arguments.long)
-    total = len(candidates)
+    all_names = [job.name for job in candidates]
     if not (arguments.long or arguments.filters):
         candidates = [job for job in candidates if not long.is_long(job.name)]
     names = [job.name for job in candidates]
     only_quick = not (arguments.all or arguments.repeats or arguments.ci or arguments.filters)
-    if (only_quick or arguments.ci) and (unused := quick.unused_prefixes(names)):
+    if (only_quick or arguments.ci) and (unused := quick.unused_prefixes(all_names)):
         sys.exit(f"tests/runner/quick.py: no test name starts with {', '.join(unused)}")
-    if arguments.ci and (unused := changes.unused_prefixes(names)):
+    if arguments.ci and (unused := changes.unused_prefixes(all_names)):
         sys.exit(f"tests/runner/changes.py: no test name starts with {', '.join(unused)}")
     if arguments.only:
         candidates = [job for job in candidates if changes.checks_of_job(job.name) & arguments.only]
@@ -118,8 +118,8 @@ def main() -> int:
             print("Skipped, because they need root or user namespaces:", *skipped, sep="\n  ")
         if only_quick:
             print(quick.describe_others(names))
-        elif len(names) < total:
-            print(f"--long adds {total - len(names)} tests; see tests/runner/long.py")
+        elif len(names) < len(all_names):
+            print(f"--long adds {len(all_names) - len(names)} tests; see tests/runner/long.py")
         if missed:
             print("FAILED: tests/runner/sources.py cannot find these tests for a filter:", *missed, sep="\n  ")
         report.finish()

@@ -96,13 +96,13 @@ class Test:
     def slots(self) -> int:
         if "::thirty_accounts_created_at_once" in self.name:
             # Its broker computes many password hashes in parallel, within the timeout of one request.
-            return 4
+            return 6
         if "::a_large_user_csv_is_imported" in self.name or "::as_root_no_way_of_storing" in self.name:
             # These load a broker fully, and requests must still finish within their timeouts.
-            return 4
+            return 6
         if "::lost_logins::" in self.name:
             # These measure how long a connection outlives its login.
-            return 4
+            return 6
         return 2 if self.name.startswith(CLUSTER_MODULES) or "::cluster_" in self.name else 1
 
 
