@@ -60,7 +60,7 @@ impl Gaps {
     /// Moves the start of a gap without an end to `mark`, because a restore has renumbered the log. Returns false if there is none.
     pub fn restart_at(&mut self, mark: &Mark) -> bool {
         let Some(gap) = self.0.last_mut().filter(|gap| gap.end.is_none()) else { return false };
-        // A slow clock would otherwise put the restored backlog into the gap.
+        // After a slow clock, another restore could otherwise renumber the backlog into the gap.
         gap.start = StoredMark { time: gap.start.time.max(mark.time.0), ..StoredMark::new(mark) };
         true
     }

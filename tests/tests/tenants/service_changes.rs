@@ -1,7 +1,9 @@
 //! A service delivers what it has accepted, whatever becomes of its selector and its filters.
 
 use crate::admin::apply::put;
-use crate::support::{assert_contains, node_and_cluster, publish, publish_many, sh};
+use crate::support::{
+    assert_contains, node_and_cluster, publish, publish_many, set_clock, sh, use_fake_clock,
+};
 use crate::tenants::services::{LISTENER, SECRET, USER, add_tenant, assert_next, device, set_up};
 use mast_tests::{Api, Broker, Client, Connect};
 use serde_json::json;
@@ -45,6 +47,38 @@ fn a_tenant_that_leaves_a_service_delivers_its_backlog_and_nothing_later() {
         device(&broker, "other").publish("tele/1", "marker", 1);
         assert_next(&mut backend, "other/tele/1", "marker");
         assert!(!api.get("/api/v1/tenants/acme/sessions").text.contains("$group/"));
+    }
+}
+
+#[test]
+fn a_restored_tenant_that_leaves_a_service_delivers_a_backlog_from_the_future_and_nothing_later() {
+    for is_online in [true, false] {
+        let mut broker = Broker::prepared();
+        use_fake_clock(&mut broker);
+        broker.configure(LISTENER);
+        set_clock(&broker, 3600);
+        broker.launch();
+        let api = Api::bootstrap(&broker);
+        let secret = set_up(&api);
+        send(&broker, "tele/1", "accepted");
+        set_clock(&broker, 0);
+        broker.restart();
+        api.patch(SERVICE, &json!({ "plans": [], "tenants": ["other"] })).ok();
+        sh(&broker, "mast backup acme.backup --tenant acme");
+        if is_online {
+            sh(&broker, "mast restore acme.backup --online --force");
+        } else {
+            assert!(broker.terminate().success());
+            sh(&broker, "mast restore acme.backup --force -c mast.toml --data-dir data");
+            broker.launch();
+        }
+        send(&broker, "tele/1", "later");
+
+        let mut backend = replica(&broker, &secret, "+/tele/#");
+        assert_next(&mut backend, "acme/tele/1", "accepted");
+        until_drained(&broker, &api);
+        device(&broker, "other").publish("tele/1", "marker", 1);
+        assert_next(&mut backend, "other/tele/1", "marker");
     }
 }
 

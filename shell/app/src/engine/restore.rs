@@ -184,6 +184,9 @@ impl Backup {
             self.write_objects(&plan, target, &existing)?;
             self.load(&plan, &target.registry, &mut target.loader, progress)?;
             target.loader.finish()?;
+            for object in plan.leaving_readers(target.loader.position()?)? {
+                target.loader.write(put(object))?;
+            }
             target.inherit_naming(&self.manifest)?;
             Ok(target.loader.write_durably(delete(marker.clone()))?)
         };

@@ -20,7 +20,6 @@ use mast_core::policy::gap::Mark;
 use mast_core::store::key::{Key, Space};
 use mast_core::store::position::{Position, Seq};
 use mast_core::tenant::registry::{Registry, check_name};
-use mast_core::time::Wall;
 use mast_core::transfer::{Records, Transfer};
 use mast_jobs::membership::Phase;
 use mast_runtime::backup::file::{FileError, Frame, Manifest, Reader, Totals};
@@ -51,8 +50,6 @@ pub struct CheckedBackup {
     has_connectors: bool,
     objects: Vec<AdminRecord>,
     gaps: HistoryGaps,
-    /// The highest receive time of its logged messages. A fast clock can have put it into the future.
-    last_received: Wall,
 }
 
 /// Whether the source of a backup may still be running.
@@ -86,6 +83,24 @@ impl Plan {
         let digest = crate::access::tokens::digest_of(token);
         let tokens = self.objects.iter().filter(|object| object.kind == TokenObject::KIND);
         tokens.filter_map(|object| decode::<TokenObject>(&object.value).ok()).any(|own| own.digest == digest)
+    }
+
+    /// The memberships that take no new messages, with their gaps moved to `end`, the end of the log after the load. Store
+    /// them before the restored sessions read the log.
+    pub fn leaving_readers(&self, end: Position) -> io::Result<BTreeMap<Key, Bytes>> {
+        let mark = Mark { position: end, time: mast_base::clock::Clock::wall() };
+        let mut objects = BTreeMap::new();
+        for mut group in self.service_groups.iter().cloned() {
+            if group.gaps.restart_at(&mark) {
+                objects.insert(key(&group), encode(&group)?);
+            }
+        }
+        for mut member in self.members.iter().cloned() {
+            if member.gaps.restart_at(&mark) {
+                objects.insert(key(&member), encode(&member)?);
+            }
+        }
+        Ok(objects)
     }
 }
 
@@ -135,18 +150,12 @@ impl CheckedBackup {
         let mut demand = Demand::default();
         let mut has_connectors = false;
         let mut gaps = HistoryGaps::default();
-        let mut last_received = Wall(0);
         loop {
             let frame = reader.next(TenantId(0))?;
             if let Some(frame) = &frame {
                 gaps.follow(frame);
                 demand.follow(frame);
                 has_connectors |= is_of_connector(frame);
-                if let Frame::History(message) | Frame::Logged(Logged::Message(_, message, _)) = frame
-                    && let Some(origin) = message.origin()
-                {
-                    last_received = last_received.max(origin.time);
-                }
             }
             if let (Some(Frame::Record(key, value)), Some(tenant)) = (&frame, tenants.last())
                 && let Err(error) = Records::check(tenant, key, value)
@@ -195,7 +204,6 @@ impl CheckedBackup {
             has_connectors,
             objects,
             gaps,
-            last_received,
         })
     }
 
@@ -334,19 +342,6 @@ impl CheckedBackup {
                 );
             }
             objects.insert(key(stream), encode(&restored)?);
-        }
-        // The restored messages follow `head` too, but were received earlier.
-        let time = mast_base::clock::Clock::wall().max(Wall(self.last_received.0.saturating_add(1)));
-        let mark = Mark { position: head.clone(), time };
-        for mut group in plan.service_groups.iter().cloned() {
-            if group.gaps.restart_at(&mark) {
-                objects.insert(key(&group), encode(&group)?);
-            }
-        }
-        for mut member in plan.members.iter().cloned() {
-            if member.gaps.restart_at(&mark) {
-                objects.insert(key(&member), encode(&member)?);
-            }
         }
         Ok(objects)
     }

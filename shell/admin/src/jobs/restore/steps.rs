@@ -20,7 +20,7 @@ use mast_core::cluster::node_key;
 use mast_core::ids::{NodeId, TenantId};
 use mast_core::store::key::Key;
 use mast_core::store::port::{Expect, Write};
-use mast_core::store::position::Seq;
+use mast_core::store::position::{Position, Seq};
 use mast_jobs::tenant_restore::{Action, Conclusion, Next, Outcome, Refusal, Restore, Target};
 use mast_obs::reclaim::release_free_memory;
 use mast_runtime::backup::file::FileError;
@@ -29,7 +29,9 @@ use mast_runtime::backup::loaded_records::LoadedRecords;
 use mast_runtime::backup::pace::Pace;
 use mast_runtime::backup::room::mebibytes;
 use mast_runtime::store_handle::StoreHandle;
+use std::collections::BTreeMap;
 use std::fs::File;
+use std::io;
 use std::sync::{Arc, Mutex};
 
 /// The size of a commit of admin objects. Other changes get their turn in between.
@@ -58,6 +60,13 @@ struct Job {
     plan: Mutex<Option<Arc<Plan>>>,
     /// The tenant had sessions or retained messages at the time of the check.
     has_stored_data: bool,
+}
+
+/// The result of a load.
+struct Loaded {
+    records: LoadedRecords,
+    /// It covers every restored message.
+    end: Position,
 }
 
 /// Runs work that blocks for long. A thread of the runtime's pool would delay a shutdown.
@@ -284,7 +293,8 @@ impl Job {
             Action::Create => {
                 self.enter(RestorePhase::Loading);
                 self.change(|job| async move { job.create().await }).await?;
-                self.write_objects().await?;
+                let objects = self.backup.objects_after(&*self.plan()?, &admin.control.store().log_end());
+                self.write_objects(objects).await?;
             }
             Action::AwaitEdges => {
                 self.marker()?;
@@ -303,7 +313,10 @@ impl Job {
                     on_own_thread(move || job.load(&plan, id, guard).map_err(|error| error.to_string()))
                         .await;
                 self.marker()?;
-                *records = loaded.map_err(|message| Problem { message, ..Problem::slow() })?;
+                let loaded = loaded.map_err(|message| Problem { message, ..Problem::slow() })?;
+                *records = loaded.records;
+                let readers = self.plan()?.leaving_readers(loaded.end);
+                self.write_objects(readers).await?;
                 self.enter(RestorePhase::Opening);
             }
             Action::HandOver => {
@@ -466,8 +479,10 @@ impl Job {
         Ok(())
     }
 
-    async fn write_objects(self: &Arc<Job>) -> Result<(), Problem> {
-        let objects = self.backup.objects_after(&*self.plan()?, &self.admin.control.store().log_end());
+    async fn write_objects(
+        self: &Arc<Job>,
+        objects: io::Result<BTreeMap<Key, Bytes>>,
+    ) -> Result<(), Problem> {
         let objects = objects.map_err(|error| Problem { message: error.to_string(), ..Problem::slow() })?;
         let mut objects =
             objects.into_iter().filter(|(key, _)| kind_of(key) != Some(TenantObject::KIND)).peekable();
@@ -508,7 +523,7 @@ impl Job {
     }
 
     /// Blocks until the data is stored and verified.
-    fn load(&self, plan: &Plan, tenant: TenantId, guard: Option<Seq>) -> Result<LoadedRecords, FileError> {
+    fn load(&self, plan: &Plan, tenant: TenantId, guard: Option<Seq>) -> Result<Loaded, FileError> {
         let Job { admin, request, .. } = self;
         let store = admin.control.store();
         self.backup.demand.await_room(store);
@@ -526,7 +541,7 @@ impl Job {
         })?;
         self.enter(RestorePhase::Verifying);
         loader.finish()?;
-        Ok(loader.take_records())
+        Ok(Loaded { records: loader.take_records(), end: loader.position()? })
     }
 
     async fn open(&self) -> Result<(), Problem> {
