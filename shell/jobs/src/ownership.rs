@@ -3,6 +3,9 @@
 //! In a cluster, the edge that holds a connector's session owns it, and a session takeover settles competing claims. The owner
 //! announces its connectors every second. Another edge claims one after it has not heard of it for a while, and announces that
 //! at once, because each takeover can repeat messages. Nothing is stored, so an edge that starts first asks the others what they run.
+//!
+//! An edge that cannot wait, as during a reload, *proposes* its claim and then asks each other edge once more. It announces the
+//! claim to the edges with higher names, which makes them withdraw theirs. It withdraws its own if a response lists the connector.
 
 use crate::bug::Bug;
 use mast_core::time::Mono;
@@ -49,6 +52,10 @@ pub enum Event<N> {
     Removed(N),
     /// This node is to start it now, even if another edge has its session.
     Claimed(N),
+    /// No edge has said that it runs it, so this node intends to start it. An announcement withdraws that.
+    Proposed(N),
+    /// The other edges have responded since the proposal. This node starts it, unless it has withdrawn.
+    Polled(N),
     Progressed(N, Progress),
     /// Its task has ended.
     Ended(N),
@@ -71,6 +78,10 @@ pub enum Action<N> {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum State {
     Standby {
+        claim_at: Mono,
+    },
+    /// Like `Standby`, but it is among [`Ownership::claims`].
+    Proposed {
         claim_at: Mono,
     },
     /// It starts again at the next tick. That is not a claim, so an edge on which it keeps failing does not hold the others off.
@@ -122,7 +133,7 @@ impl Connector {
             State::Running(Progress::Starting) if !Bug::RestartNotAnnounced.is_injected() => {
                 self.start_deadline.is_some_and(|deadline| now < deadline)
             }
-            State::Running(_) | State::Standby { .. } | State::Stopped => false,
+            State::Running(_) | State::Standby { .. } | State::Proposed { .. } | State::Stopped => false,
         }
     }
 }
@@ -153,6 +164,14 @@ impl<N: Clone + Ord> Ownership<N> {
     pub fn owned(&self, now: Mono) -> Vec<N> {
         let owned = self.connectors.iter().filter(|(_, connector)| connector.is_owned(now));
         owned.map(|(name, _)| name.clone()).collect()
+    }
+
+    /// The response to another edge's announcement: the connectors that this node owns or has proposed to start.
+    pub fn claims(&self, now: Mono) -> Vec<N> {
+        let claimed = self.connectors.iter().filter(|(_, connector)| {
+            connector.is_owned(now) || matches!(connector.state, State::Proposed { .. })
+        });
+        claimed.map(|(name, _)| name.clone()).collect()
     }
 
     /// Whether the next announcement must not wait for [`ANNOUNCE_INTERVAL`].
@@ -186,6 +205,19 @@ impl<N: Clone + Ord> Ownership<N> {
                     connector.state = State::Standby { claim_at: now };
                 }
             }
+            Event::Proposed(name) => {
+                actions.extend(self.stop(now, &name));
+                if let Some(connector) = self.connectors.get_mut(&name) {
+                    connector.state = State::Proposed { claim_at: now.after(connector.timeout) };
+                }
+            }
+            Event::Polled(name) => {
+                if let Some(connector) = self.connectors.get_mut(&name)
+                    && matches!(connector.state, State::Proposed { .. })
+                {
+                    connector.state = State::Standby { claim_at: now };
+                }
+            }
             Event::Progressed(name, progress) => {
                 if let Some(connector) = self.connectors.get_mut(&name)
                     && matches!(connector.state, State::Running(_))
@@ -215,12 +247,12 @@ impl<N: Clone + Ord> Ownership<N> {
             Event::Tick { .. } => {
                 for (name, connector) in &mut self.connectors {
                     match connector.state {
-                        State::Standby { claim_at } if claim_at <= now => {
+                        State::Standby { claim_at } | State::Proposed { claim_at } if claim_at <= now => {
                             connector.start_deadline = Some(now.after(START_TIMEOUT));
                             self.has_news = true;
                         }
                         State::Stopped => {}
-                        State::Standby { .. } | State::Running(_) => continue,
+                        State::Standby { .. } | State::Proposed { .. } | State::Running(_) => continue,
                     }
                     connector.has_other_owner = false;
                     connector.state = State::Running(Progress::Starting);
@@ -252,6 +284,46 @@ mod tests {
             ownership.handle(START, event);
         }
         ownership
+    }
+
+    /// Delivers an announcement of `names`, and its response.
+    fn announce(from: &mut Ownership<u8>, to: &mut Ownership<u8>, names: &[u8]) {
+        for name in names {
+            to.handle(START, Event::Announced(*name));
+        }
+        for name in to.claims(START) {
+            from.handle(START, Event::Announced(name));
+        }
+    }
+
+    #[test]
+    fn one_of_two_edges_that_propose_a_claim_starts_the_connector_in_any_order_of_their_steps() {
+        // Each edge takes three steps. A set bit gives the turn to the edge with the lower name.
+        for order in (0..64u8).filter(|order| order.count_ones() == 3) {
+            let mut edges = [(); 2].map(|()| {
+                let mut ownership = Ownership::new(true);
+                ownership.handle(START, Event::Added { name: 1, spread: 0, claim: false });
+                ownership.handle(START, Event::Ready);
+                ownership
+            });
+            let mut steps = [0; 2];
+            let mut actions = Vec::new();
+            for turn in 0..6 {
+                let is_lower = order & (1 << turn) != 0;
+                let [lower, higher] = &mut edges;
+                let (own, other) = if is_lower { (lower, higher) } else { (higher, lower) };
+                let step = &mut steps[usize::from(is_lower)];
+                match *step {
+                    0 => actions.extend(own.handle(START, Event::Proposed(1))),
+                    1 if is_lower => announce(own, other, &[1]),
+                    1 => announce(own, other, &[]),
+                    _ => actions.extend(own.handle(START, Event::Polled(1))),
+                }
+                *step += 1;
+                actions.extend(own.handle(START, TICK));
+            }
+            assert_eq!(actions, [Action::Start(1)], "{order:06b}");
+        }
     }
 
     #[test]

@@ -6,6 +6,7 @@ use super::online::{RestorePhase, attempt_of};
 use crate::changes::propagation;
 use crate::changes::reconcile::Cause;
 use crate::jobs::tenant_deletion;
+use crate::objects::connector_name::ConnectorName;
 use crate::objects::listeners::ListenerObject;
 use crate::objects::restores::{RestoreObject, Runner};
 use crate::resources::{declared, membership, plans};
@@ -567,7 +568,9 @@ impl Job {
     async fn finish(&self) -> Vec<String> {
         let admin = &self.admin;
         let tenant = &self.request.tenant;
-        admin.connectors.claim_restored(admin, tenant).await;
+        let is_own = |name: &ConnectorName| name.tenant == *tenant;
+        admin.connectors.claim_unowned(admin, is_own).await;
+        admin.connectors.ready(is_own).await;
         let results = [
             plans::copies::roll_out(admin, std::slice::from_ref(tenant)).await,
             membership::settle(admin, membership::Scope::Tenant(tenant)).await,

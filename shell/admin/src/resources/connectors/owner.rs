@@ -7,6 +7,7 @@ use crate::changes::propagation::Start;
 use crate::objects::connector_name::ConnectorName;
 use crate::objects::shared_connectors::MemberObject;
 use crate::resources::membership;
+use futures_util::future::join_all;
 use mast_base::sync::lock;
 use mast_cluster::members::{Question, Recipients};
 use mast_config::connector::Connector;
@@ -211,7 +212,7 @@ impl Connectors {
     /// Starts the connectors that have no owner. It returns once they have subscribed, so that they miss no message.
     pub async fn start(&self, admin: &Arc<Admin>) {
         if !lock(&self.table).entries.is_empty() {
-            self.announce(admin, Vec::new()).await;
+            self.announce(admin, Recipients::Edges, Vec::new()).await;
         }
         lock(&self.table).update(admin, [Event::Ready]);
         // A tenant that has not joined its shared connectors stays closed, and the background job continues.
@@ -288,22 +289,6 @@ impl Connectors {
         lock(&self.table).update(admin, [Event::Claimed(name.clone())]);
     }
 
-    /// Starts the connectors of a tenant that has just been restored, which no edge runs, and waits until they have subscribed.
-    pub(crate) async fn claim_restored(&self, admin: &Arc<Admin>, tenant: &str) {
-        let owned = {
-            let mut table = lock(&self.table);
-            let idle =
-                table.entries.iter().filter(|(name, entry)| name.tenant == tenant && entry.running.is_none());
-            let claims = Vec::from_iter(idle.map(|(name, _)| Event::Claimed(name.clone())));
-            table.update(admin, claims);
-            table.take_announcement(admin, false)
-        };
-        if let Some(owned) = owned {
-            self.announce(admin, owned).await;
-        }
-        self.ready(|name| name.tenant == tenant).await;
-    }
-
     /// Starts those of the chosen connectors that no edge runs, as after their edge has stopped. Returns whether there were any.
     pub async fn claim_unowned(&self, admin: &Arc<Admin>, chosen: impl Fn(&ConnectorName) -> bool) -> bool {
         let idle = |table: &Table| {
@@ -314,12 +299,28 @@ impl Connectors {
         if idle(&lock(&self.table)).is_empty() {
             return false;
         }
-        let elsewhere = BTreeSet::from_iter(self.announce(admin, Vec::new()).await);
-        let mut unowned = idle(&lock(&self.table));
-        unowned.retain(|name| !elsewhere.contains(name) && admin.control.tenant(&name.tenant).is_some());
-        let has_claims = !unowned.is_empty();
-        lock(&self.table).update(admin, unowned.into_iter().map(Event::Claimed));
-        has_claims
+        let others = self.announce(admin, Recipients::Edges, Vec::new()).await;
+        let unowned = {
+            let elsewhere = BTreeSet::from_iter(others.values().flatten());
+            let mut table = lock(&self.table);
+            let mut unowned = idle(&table);
+            unowned.retain(|name| !elsewhere.contains(name) && admin.control.tenant(&name.tenant).is_some());
+            table.report(admin, unowned.iter().cloned().map(Event::Proposed));
+            unowned
+        };
+        if unowned.is_empty() {
+            return false;
+        }
+        let own_name = admin.control.node().unwrap_or_default();
+        let mut polls = Vec::new();
+        for edge in others.keys() {
+            let announced = if own_name < *edge { unowned.clone() } else { Vec::new() };
+            polls.push(self.announce(admin, Recipients::Edge(edge), announced));
+        }
+        join_all(polls).await;
+        lock(&self.table).update(admin, unowned.into_iter().map(Event::Polled));
+        self.announce_if_due(admin, false).await;
+        true
     }
 
     /// Makes a tenant's connectors forget the messages that `erasure` covers, and their last error, which can quote one.
@@ -335,22 +336,36 @@ impl Connectors {
         }
     }
 
-    /// Notes the connectors that another edge runs, and returns those that run here.
+    /// Notes the connectors that another edge runs, and returns those that this node runs or is about to start.
     pub fn note_announcement(&self, admin: &Arc<Admin>, names: Vec<ConnectorName>) -> Vec<ConnectorName> {
         let mut table = lock(&self.table);
         table.report(admin, names.into_iter().map(Event::Announced));
-        table.ownership.owned(admin.clock.mono())
+        table.ownership.claims(admin.clock.mono())
     }
 
-    /// Returns the connectors that the other edges run.
-    async fn announce(&self, admin: &Arc<Admin>, owned: Vec<ConnectorName>) -> Vec<ConnectorName> {
-        let Some(edge) = admin.edge.get() else { return Vec::new() };
+    async fn announce_if_due(&self, admin: &Arc<Admin>, is_interval_over: bool) {
+        let owned = lock(&self.table).take_announcement(admin, is_interval_over);
+        if let Some(owned) = owned {
+            self.announce(admin, Recipients::Edges, owned).await;
+        }
+    }
+
+    /// Returns the connectors that each responding edge claims, by its name.
+    async fn announce(
+        &self,
+        admin: &Arc<Admin>,
+        recipients: Recipients<'_>,
+        owned: Vec<ConnectorName>,
+    ) -> BTreeMap<String, Vec<ConnectorName>> {
+        let Some(edge) = admin.edge.get() else { return BTreeMap::new() };
         let request = Question::Connectors(owned.into_iter().map(Into::into).collect());
-        let responses = edge.members.ask(Recipients::Edges, &request, ANNOUNCE_INTERVAL).await;
-        let lists = responses.replies.into_values().map(|reply| serde_json::from_value::<Vec<_>>(reply.body));
-        let elsewhere: Vec<ConnectorName> = lists.flatten().flatten().collect();
-        self.note_announcement(admin, elsewhere.clone());
-        elsewhere
+        let responses = edge.members.ask(recipients, &request, ANNOUNCE_INTERVAL).await;
+        let mut claims: BTreeMap<String, Vec<ConnectorName>> = BTreeMap::new();
+        for (member, reply) in responses.replies {
+            claims.insert(member.name, serde_json::from_value(reply.body).unwrap_or_default());
+        }
+        self.note_announcement(admin, claims.values().flatten().cloned().collect());
+        claims
     }
 
     /// Each connector that `chosen` selects, with its status on this node.
@@ -367,13 +382,7 @@ pub async fn supervise(admin: Arc<Admin>) {
     let interval = ANNOUNCE_INTERVAL / if admin.is_shared() { 4 } else { 2 };
     for round in (0..4).cycle() {
         tokio::time::sleep(mast_base::ticks::until_tick(interval)).await;
-        let owned = {
-            let mut table = lock(&admin.connectors.table);
-            table.update(&admin, []);
-            table.take_announcement(&admin, round == 0)
-        };
-        if let Some(owned) = owned {
-            admin.connectors.announce(&admin, owned).await;
-        }
+        lock(&admin.connectors.table).update(&admin, []);
+        admin.connectors.announce_if_due(&admin, round == 0).await;
     }
 }
