@@ -125,3 +125,34 @@ fn a_new_route_applies_at_once_although_the_edge_of_the_connector_has_just_stopp
             .until("the new route's message", || hook.payloads("acme").contains(&"after".to_owned()));
     }
 }
+
+#[test]
+fn a_reload_applies_a_new_route_at_once_although_a_service_cannot_subscribe() {
+    let hook = Hook::start();
+    let file = |topic: &str| {
+        format!(
+            "[auth]\ndefault_access = 'allow'\n[tenant.acme]\n[tenant.bolt]\n\
+             [listener.main]\nbind = ['{{ip}}']\nport = 1883\nservices = true\n\
+             [connector.db]\nurl = '{}'\ntenants = ['acme']\ntopics = ['{topic}']\n",
+            hook.url()
+        )
+    };
+    let mut deployment = Deployment::stopped(true, &file("t/+"));
+    deployment.launch();
+    let api = deployment.api_of(deployment.last());
+    let deny = json!({ "name": "closed", "effect": "deny", "action": "subscribe", "topics": ["closed/#"] });
+    api.put("/api/v1/rules", &json!({ "rules": [deny] })).ok();
+    deployment.send("acme", "before");
+    deployment.until_counts("acme", 1, 0);
+    assert!(deployment.nodes[0].terminate().success());
+
+    let service =
+        format!("[service.backend]\nsecret = '{SECRET}'\ntenants = ['bolt']\ntopics = ['closed/#']");
+    deployment.configure_node(1, &[file("t/#"), service].concat());
+    let reloaded = api.post("/api/v1/reload", &json!({})).text;
+    assert!(deployment.client("acme").publish("t/1/deep", "after", 1) < 0x80);
+    assert!(reloaded.contains("cannot update its subscription"), "{reloaded}");
+    deployment
+        .last()
+        .until("the new route's message", || hook.payloads("acme").contains(&"after".to_owned()));
+}

@@ -268,10 +268,15 @@ fn stalled(admin: &Admin, member: Option<&Member>) -> Problem {
     Problem::new(503, "slow", message, "check its state before you rely on it")
 }
 
-/// Like [`settle`], after the connector was stored with `revision`. It also waits until the tenants that were members already
-/// have subscribed to its new routes, on whichever edge. Returns the error of a tenant that could not, if there is one.
+/// Like [`settle`], after the connector was stored with `revision`. It also waits for the connector's new routes. Returns the
+/// error of a tenant that could not subscribe to those, if there is one.
 pub async fn activate(admin: &Arc<Admin>, connector: &str, revision: u64) -> Result<Option<String>, Problem> {
     settle(admin, Scope::Connector(connector)).await?;
+    await_routes(admin, connector, revision).await
+}
+
+/// Waits until each tenant of the connector has subscribed to the routes of `revision` or has failed to, on whichever edge.
+async fn await_routes(admin: &Arc<Admin>, connector: &str, revision: u64) -> Result<Option<String>, Problem> {
     let name = ConnectorName::new("", &marked_name(connector));
     let is_member = |other: &ConnectorName| other.name == name.name;
     admin.connectors.claim_unowned(admin, is_member).await;
@@ -286,7 +291,7 @@ pub async fn activate(admin: &Arc<Admin>, connector: &str, revision: u64) -> Res
                 Start::Standby | Start::Pending | Start::Subscribed => None,
             });
             // No edge reports a tenant that has lost its owner during the change.
-            if failure.is_some() || !admin.connectors.claim_unowned(admin, is_member).await {
+            if !admin.connectors.claim_unowned(admin, is_member).await {
                 return Ok(failure);
             }
         }
@@ -303,18 +308,16 @@ pub async fn activate(admin: &Arc<Admin>, connector: &str, revision: u64) -> Res
 pub async fn activate_configured(admin: &Arc<Admin>) -> Vec<String> {
     let mut warnings = Vec::from_iter(settle(admin, Scope::All).await.err().map(|problem| problem.message));
     let config = admin.control.config();
-    if warnings.is_empty() {
-        for name in config.shared_connectors.keys() {
-            let stored = admin.state().get::<SharedConnectorObject>(&[name]).map(|stored| stored.revision);
-            // Only a cluster stores it.
-            let Some(revision) = stored else { continue };
-            match activate(admin, name, revision).await {
-                Ok(None) => {}
-                Ok(Some(error)) => {
-                    warnings.push(format!("the connector {name} cannot start: {}", mask_text(&error)))
-                }
-                Err(problem) => warnings.push(problem.message),
+    for name in config.shared_connectors.keys() {
+        let stored = admin.state().get::<SharedConnectorObject>(&[name]).map(|stored| stored.revision);
+        // Only a cluster stores it.
+        let Some(revision) = stored else { continue };
+        match await_routes(admin, name, revision).await {
+            Ok(None) => {}
+            Ok(Some(error)) => {
+                warnings.push(format!("the connector {name} cannot start: {}", mask_text(&error)))
             }
+            Err(problem) => warnings.push(problem.message),
         }
     }
     admin.connectors.claim_unowned(admin, |name| unmarked_name(&name.name).is_none()).await;
