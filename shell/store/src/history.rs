@@ -113,8 +113,8 @@ impl UncountedPage {
         let time = since.earliest();
         let mut rest = LogRead { after: Seq(after).into(), ..read.clone() };
         let mut skipped = 0;
-        // A group's backlog can be older than the stream.
-        if after < floor && since == Since::Start && read.spill_of.is_some() {
+        // A group or a replay also loses the messages up to its cut that stay in the log for other readers.
+        if after < floor && read.spill_of.is_some() {
             let (count, cut) = super::gaps::trimmed_backlog(shared, &rest, floor.min(end))?;
             skipped = count;
             rest.after = cut.into();
@@ -398,6 +398,23 @@ mod tests {
     fn evictions_on_both_sides_of_damage_count_once() {
         let log = [GroupCopy, Intact, Damaged, Damaged, GroupCopy, GroupCopy, Damaged, Intact];
         assert_eq!(read_trimmed(&log), (2, 3, 3));
+    }
+
+    #[test]
+    fn a_replay_counts_the_messages_up_to_its_cut_that_stay_for_another_reader() {
+        let shared = store_with(&[Intact, Intact, Intact]);
+        let mut index = shared.index();
+        let slot = index.tenants.slot_of(TENANT).expect("the tenant exists");
+        let tenant = index.tenants.get_mut(slot);
+        tenant.streams[0].advance(3, 0, 0, &[("m/#", 0)]);
+        tenant.streams[0].evicted = Wall(1_000_000);
+        tenant.cuts.set("m/#", 2);
+        let topic = index.tenants.find(slot, "m/1").expect("the topic has messages");
+        assert!(index.remove_oldest(topic, 1, 0));
+        drop(index);
+        for since in [Since::Start, Since::Time(Wall(1))] {
+            assert_eq!(page(&shared, &group_read(0), since, 3).expect("a page").trimmed, 2, "{since:?}");
+        }
     }
 
     #[test]
