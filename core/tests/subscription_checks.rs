@@ -33,3 +33,13 @@ fn a_session_that_was_stored_without_its_address_is_checked_once_it_reconnects()
     node.connect(Version::V5, "reader", 1000);
     assert_eq!(addresses(&mut node), [address]);
 }
+
+#[test]
+fn an_offline_session_whose_connection_had_no_address_is_checked() {
+    let mut node = Node::new(1, Settings::default());
+    node.claims.source = None;
+    let client = node.connect(Version::V5, "reader", 1000);
+    node.subscribe(client, "t", 1);
+    node.drop_socket(client);
+    assert_eq!(addresses(&mut node), [None]);
+}

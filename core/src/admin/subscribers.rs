@@ -25,7 +25,8 @@ pub(super) fn list(cx: &Context, tenant: TenantId, since: Wall, from: u32) -> In
         visited += 1 + session.subscriptions().len();
         let is_recent = session.away().is_none_or(|away| cx.clients.system_time(away.since) >= since);
         // A record need not have the address. A service that decides by it would deny the session, and so delete its queue.
-        let may_lack_facts = session.away().is_some() && session.claims().source.is_none();
+        let is_from_record = session.away().is_some() && session.last_disconnect().is_none();
+        let may_lack_facts = is_from_record && session.claims().source.is_none();
         if !is_recent || may_lack_facts || session.client_id().starts_with(CONNECTOR_PREFIX) {
             continue;
         }
