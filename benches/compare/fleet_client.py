@@ -252,6 +252,12 @@ def continue_each(job: str, clients: Iterable[Client], converse: Callable[[Clien
     return Scheduler(job, converse, opens=False).run(clients)
 
 
+def accepts_connect(port: int) -> bool:
+    """Tries once to get a successful CONNACK."""
+    client = Client(f"connect-probe-{port}", 0, port)
+    return completes(client, client.connect("clean"))
+
+
 def accepts_publish(port: int) -> bool:
     """Tries once to have a QoS 1 publish acknowledged."""
     client = Client(f"probe-{port}", 0, port)
@@ -260,10 +266,15 @@ def accepts_publish(port: int) -> bool:
         yield from client.connect("clean")
         yield from client.publish("probe", b"")
 
+    return completes(client, converse())
+
+
+def completes(client: Client, conversation: Conversation) -> bool:
+    """Runs one conversation on a blocking socket."""
     try:
         client.open()
         client.socket.settimeout(TIMEOUT_S)
-        for _ in converse():
+        for _ in conversation:
             pass
     except (Refused, ConnectionError, TimeoutError):
         return False

@@ -5,6 +5,7 @@ import os
 import re
 import subprocess
 import tempfile
+import threading
 import time
 from abc import ABC, abstractmethod
 from collections.abc import Iterator
@@ -13,7 +14,7 @@ from pathlib import Path
 
 from brokers import Broker, Launcher, Mosquitto, Setup
 from cluster import CORES, EDGES, Cluster, running_cluster
-from fleet_client import Failure, accepts_publish
+from fleet_client import Failure, accepts_connect, accepts_publish
 from scenarios import Scenario
 
 RESTART_TIMEOUT_S = 600
@@ -84,6 +85,13 @@ class Target(ABC):
                 if process.poll() is not None:
                     logs = "".join(log.read_text(errors="replace")[-500:] for log in self._directory.glob("*.log"))
                     raise Failure(f"the broker exited with {process.returncode}: {logs}")
+
+    def first_connack(self, abandoned: threading.Event) -> float:
+        """The monotonic time by which each port has accepted a CONNECT."""
+        for port in self.ports:
+            while not abandoned.is_set() and not accepts_connect(port):
+                time.sleep(PROBE_INTERVAL_S)
+        return time.monotonic()
 
     def await_publishes(self) -> None:
         deadline = time.monotonic() + RESTART_TIMEOUT_S

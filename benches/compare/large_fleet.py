@@ -7,8 +7,10 @@ import resource
 import statistics
 import sys
 import tempfile
+import threading
 import time
 from collections.abc import Callable, Sequence
+from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 from pathlib import Path
 
@@ -79,8 +81,15 @@ def measure_stop(target: Target) -> Row:
 def measure_start(target: Target, devices: int) -> Row:
     before = target.usage()
     started = time.monotonic()
-    target.start()
-    return {"Seconds": time.monotonic() - started} | spent(target, before, devices)
+    abandoned = threading.Event()
+    with ThreadPoolExecutor(1) as pool:
+        connack = pool.submit(target.first_connack, abandoned)
+        try:
+            target.start()
+            row = {"Seconds": time.monotonic() - started, "First CONNACK s": connack.result() - started}
+        finally:
+            abandoned.set()
+    return row | spent(target, before, devices)
 
 
 def grow(target: Target, label: str, options: argparse.Namespace) -> Run:
