@@ -26,6 +26,7 @@ mod half_close;
 mod large_scale;
 mod large_sessions;
 mod load_shedding;
+mod loading_sessions;
 mod match_budget;
 mod offline_expiry;
 mod offline_limits;

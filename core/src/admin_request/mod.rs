@@ -68,8 +68,13 @@ pub enum AdminRequest {
         /// The client ID.
         client: Box<str>,
     },
-    /// Counts the offline sessions that are not yet taken over from departed nodes. Answered with [`AdminResponse::Left`].
+    /// Counts the offline sessions that are not yet taken over from departed nodes. Answered with [`AdminResponse::Loading`].
     Orphans,
+    /// From now on, new sessions and subscriptions wait if their tenant has a limit on them, because the node has not counted
+    /// its offline sessions yet.
+    BeginLoading,
+    /// Decides what has waited since [`AdminRequest::BeginLoading`].
+    EndLoading,
     /// Describes one session. Answered with [`AdminResponse::Session`].
     Session {
         /// The session's tenant.
@@ -219,11 +224,24 @@ pub enum AdminResponse {
     Drops(Option<Box<TenantDrops>>),
     /// The number of dropped messages of each tenant that has any.
     DropSums(Vec<(TenantId, u64)>),
+    /// How far this shard has loaded the state of departed nodes.
+    Loading(LoadingProgress),
     /// The work that remains on this shard, for example in a tenant's deletion.
     Left {
         /// Number of sessions, plus retained messages on the home shard.
         count: u64,
     },
+}
+
+/// How far a shard has loaded what its node's lists and limits need.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct LoadingProgress {
+    /// The sessions that are known to be left. An unfinished search for them counts as one more.
+    pub pending: u64,
+    /// The sessions that have been loaded since the start, except those for which a client waited.
+    pub loaded: u64,
+    /// The tenants whose retained messages are being loaded whole.
+    pub retained_tenants: u64,
 }
 
 /// A snapshot of a session, for the admin API.

@@ -211,7 +211,7 @@ impl Membership {
     }
 
     /// Whether this node has to load the dormant sessions of another. A later run of the same edge comes first; its ID has
-    /// the same upper half. This node counts even before its first lease, so that it loads them before it is ready.
+    /// the same upper half. This node counts even before its first lease, so that it loads them as soon as it starts.
     pub fn is_custodian_of(&self, owner: NodeId) -> bool {
         let hasher = foldhash::fast::FixedState::with_seed(0);
         let rank = |node: NodeId| (node.0 >> 32 == owner.0 >> 32, hasher.hash_one((node.0, owner.0)));

@@ -11,6 +11,8 @@ enum Wait {
     Rate,
     /// A quota request to the home shard is pending.
     Home,
+    /// A SUBSCRIBE waits until the node has loaded its offline sessions.
+    Loading,
 }
 
 /// The home shard's response for a retained publish.
@@ -66,7 +68,7 @@ crate::field::fields! {
     ConnQuota { limited, out_limited, slot, session_slot, moved, checked, wait, grants }
     Grants { turn, out_waiting, out_turn, filters, retain }
 }
-crate::field::variants! { Wait { 0 Rate, 1 Home } }
+crate::field::variants! { Wait { 0 Rate, 1 Home, 2 Loading } }
 
 /// The quota that a closing connection gives back.
 pub(crate) struct Released {
@@ -145,13 +147,21 @@ impl ConnQuota {
         }
     }
 
-    /// Whether the next packet waits for tokens or for the home shard.
+    /// Whether the next packet waits for tokens, for the home shard or for the loading of sessions.
     pub const fn is_waiting(&self) -> bool {
         self.wait.is_some()
     }
 
     pub const fn wait_for_home(&mut self) {
         self.wait = Some(Wait::Home);
+    }
+
+    pub const fn wait_for_loading(&mut self) {
+        self.wait = Some(Wait::Loading);
+    }
+
+    pub const fn loading_ended(&mut self) {
+        self.wait = None;
     }
 
     pub const fn connect_decided(&mut self) {

@@ -9,7 +9,7 @@ use crate::codec::{Connect, Reason};
 use crate::conn::handshake::Admission;
 use crate::conn::quota::Released;
 use crate::context::Context;
-use crate::identity::is_exempt_session;
+use crate::identity::{CONNECTOR_PREFIX, is_exempt_session};
 use crate::ids::{ConnId, TenantId};
 use crate::peer::quota::{QuotaMsg, QuotaRequest, Wants};
 use crate::quota::caps::{asked_expiry, keep_alive_over};
@@ -25,7 +25,7 @@ use alloc::boxed::Box;
 pub(crate) enum QuotaCheck {
     /// The CONNECT can proceed.
     Granted,
-    /// A request to the home shard is pending. The CONNECT is retried after the response.
+    /// It waits for the home shard or for the loading of offline sessions, and is retried afterwards.
     Pending,
     /// Refuse it with this reason code.
     Refused(Reason),
@@ -47,6 +47,14 @@ impl Quotas {
         let creates_session =
             self.caps(&cx.clients.settings, tenant).expiry(connect, admission, &cx.clients.settings) > 0
                 && !is_exempt_session(&admission.client_id);
+        if self.awaits_loading(tenant, Row::PersistentSessions)
+            && creates_session
+            && !persistent
+            && !admission.client_id.starts_with(CONNECTOR_PREFIX)
+        {
+            self.hold_connect(cx, id, admission);
+            return QuotaCheck::Pending;
+        }
         let Some(conn) = cx.clients.live_conn(id) else { return QuotaCheck::Pending };
         let first = conn.quota_mut().begin_check();
         if first && let Err(reason) = self.check_will(tenant, connect) {
@@ -128,6 +136,9 @@ impl Quotas {
 
     /// Releases all quota that a connection holds.
     pub(crate) fn release_conn(&mut self, cx: &mut Context, id: ConnId, tenant: TenantId) {
+        if let Some(held) = &mut self.loading {
+            held.forget(id);
+        }
         let Some(conn) = cx.clients.live_conn(id) else { return };
         let Released { slot, session_slot: session, filters, retain } = conn.quota_mut().release();
         if let Some(state) = cx.tenants.state_mut(tenant) {

@@ -12,6 +12,7 @@ mod backlog;
 pub(crate) mod caps;
 pub(crate) mod connect;
 mod deliver;
+mod loading;
 mod packet;
 pub(crate) mod retained;
 
@@ -163,9 +164,11 @@ pub(crate) struct Quotas {
     /// A tenant that has never had a limit has no entry.
     tenants: TenantSlots<Quota>,
     pending: BTreeMap<u64, PendingRequest>,
+    /// `Some` while a starting edge loads its offline sessions.
+    loading: Option<loading::HeldRequests>,
 }
 
-crate::field::fields! { Quotas { tenants, pending } }
+crate::field::fields! { Quotas { tenants, pending, loading } }
 
 /// Work that a response from a home shard has unblocked.
 #[derive(Debug)]
@@ -187,6 +190,7 @@ impl Quotas {
     /// Whether the tenant has a limit that is checked for each packet.
     pub(crate) fn limits_packets(&self, tenant: TenantId) -> bool {
         self.quota_ref(tenant).is_some_and(|quota| quota.packets)
+            || self.awaits_loading(tenant, Row::SharedGroups)
     }
 
     /// The totals over all shards of the counted rows that have a limit.

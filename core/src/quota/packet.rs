@@ -7,7 +7,7 @@
 use crate::clients::Clients;
 use crate::codec::{self, Packet, PacketType, Publish, Reason, SubOptions, Version, Violation};
 use crate::context::Context;
-use crate::identity::{is_counted_filter, is_retry_topic};
+use crate::identity::{CONNECTOR_PREFIX, is_counted_filter, is_retry_topic};
 use crate::ids::{ConnId, SessionId, TenantId};
 use crate::message::QoS;
 use crate::peer::quota::{QuotaMsg, QuotaRequest, Wants};
@@ -196,7 +196,8 @@ impl Quotas {
         self.request_leases(cx, tenant);
     }
 
-    /// Requests quota for new filters from the home shard if necessary. Returns true while that is pending.
+    /// Requests quota for new filters from the home shard if necessary. Returns true while that is pending, or while they
+    /// wait for the loading of offline sessions.
     fn awaits_filter_quota(
         &mut self,
         cx: &mut Context,
@@ -205,7 +206,8 @@ impl Quotas {
         tenant: TenantId,
         frame: &codec::Frame<'_>,
     ) -> bool {
-        if self.limit(tenant, Row::Subscriptions).is_none() || !cx.is_spread(tenant) {
+        let needs_home = self.limit(tenant, Row::Subscriptions).is_some() && cx.is_spread(tenant);
+        if !needs_home && self.loading.is_none() {
             return false;
         }
         let Some(conn) = cx.clients.live_conn(id) else { return false };
@@ -221,7 +223,15 @@ impl Quotas {
             .map(|(f, _)| f)
             .filter(|f| is_counted_filter(state.client_id(), f) && !state.subscriptions().contains_key(*f))
             .collect();
-        if new.is_empty() {
+        let is_undecidable = |filter: &&str| {
+            self.awaits_loading(tenant, Row::Subscriptions)
+                || filter.starts_with("$share/") && self.awaits_loading(tenant, Row::SharedGroups)
+        };
+        if !state.client_id().starts_with(CONNECTOR_PREFIX) && new.iter().any(is_undecidable) {
+            self.hold_subscribe(cx, id);
+            return true;
+        }
+        if new.is_empty() || !needs_home {
             return false;
         }
         let (token, era) = (cx.new_token(), cx.rules_version);

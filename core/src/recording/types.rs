@@ -189,7 +189,9 @@ variants! {
         17 SessionWithBacklog { tenant, client },
         18 Orphans,
         19 Inspect(inspection),
-        20 Lockout(lockout)
+        20 Lockout(lockout),
+        21 BeginLoading,
+        22 EndLoading
     }
     RuleEffect { 0 Allow, 1 Deny }
     Action { 0 Publish, 1 Subscribe, 2 Receive, 3 All, 4 SubscribePattern, 5 SubscribeLiteral }

@@ -2,7 +2,7 @@
 
 use crate::admin::{inspect, lockout, read};
 use crate::admin_request::lockout::{Lockout, LockoutAction};
-use crate::admin_request::{AdminRequest, AdminResponse};
+use crate::admin_request::{AdminRequest, AdminResponse, LoadingProgress};
 use crate::codec::Reason;
 use crate::effect::Effect;
 use crate::ids::{OpId, TenantId};
@@ -101,9 +101,19 @@ impl Shard {
             AdminRequest::SessionWithBacklog { tenant, client } => {
                 read::count_backlog(&mut self.cx, &self.quotas, token, tenant, &client)
             }
-            AdminRequest::Orphans => Some(AdminResponse::Left {
-                count: (self.orphans() + self.scans.cache().loading_tenants()) as u64,
-            }),
+            AdminRequest::Orphans => Some(AdminResponse::Loading(LoadingProgress {
+                pending: self.orphans() as u64,
+                loaded: self.cluster.as_ref().map_or(0, |cluster| cluster.loaded()),
+                retained_tenants: self.scans.cache().loading_tenants() as u64,
+            })),
+            AdminRequest::BeginLoading => {
+                self.quotas.begin_loading();
+                Some(AdminResponse::Done)
+            }
+            AdminRequest::EndLoading => {
+                self.quotas.end_loading(&mut self.cx);
+                Some(AdminResponse::Done)
+            }
             AdminRequest::Session { tenant, client } => {
                 Some(read::one_session(&mut self.cx.clients, &self.cx.tenants, tenant, &client))
             }

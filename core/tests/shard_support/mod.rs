@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use mast_core::admin_request::{AdminRequest, AdminResponse};
 use mast_core::cluster::ClusterConfig;
+use mast_core::cluster::records::owner;
 use mast_core::codec::{self, Packet, Version};
 use mast_core::config::{ShardConfig, ShardIdentity};
 use mast_core::conn::handshake::{
@@ -261,6 +262,7 @@ impl Node {
             let mut records: Vec<Restored> = self
                 .keys
                 .iter()
+                .filter(|(key, (value, _))| !self.is_session_of_other_node(key, value))
                 .map(|(key, (value, revision))| Restored::Key {
                     key: key.clone(),
                     value: value.clone(),
@@ -285,6 +287,19 @@ impl Node {
                 self.feed(shard, Input::Restore(record));
             }
         }
+    }
+
+    /// A starting edge finds such a session only through the owner index.
+    fn is_session_of_other_node(&self, key: &Key, value: &[u8]) -> bool {
+        let Some(cluster) = self.cluster else { return false };
+        key.space() == Some(Space::Session) && owner(value).is_some_and(|(node, _)| node != cluster.node)
+    }
+
+    /// Restarts a cluster node with a new ID, after all leases have been released.
+    pub fn restart_as(&mut self, node: NodeId) {
+        self.delete_records(Space::Node);
+        self.cluster = self.cluster.map(|cluster| ClusterConfig { node, ..cluster });
+        self.crash();
     }
 
     /// Simulates a crash and a restart from the stored state.

@@ -1,8 +1,9 @@
 //! The in-memory store of a [`Node`]: a list of messages and a map of keys.
 
 use super::{MailboxMessage, Node, PARTITION};
+use mast_core::cluster::records::OwnedSession;
 use mast_core::store::key::{Key, Space};
-use mast_core::store::partitioned::{ALL_TOPICS, OFFLINE, parse_owner_key};
+use mast_core::store::partitioned::{ALL_TOPICS, parse_owner_key};
 use mast_core::store::port::{
     CommitResult, Committed, CommittedEntry, CommittedRecord, Expect, Refusal, Write,
 };
@@ -197,9 +198,11 @@ impl Node {
                 ReadResult::Session { at: Seq(self.head), stored }
             }
             Read::Owned { node, .. } => {
-                let owned = self.keys.iter().filter_map(|(key, (value, _))| {
+                let owned = self.keys.keys().filter_map(|key| {
                     let (tenant, _, client) = parse_owner_key(key).filter(|(_, owner, _)| owner == node)?;
-                    Some(((self.tenancy.registry.id(tenant)?, client.into()), value == OFFLINE))
+                    let (record, _) =
+                        self.keys.get(&Key::new(Space::Session, tenant, &[client.as_bytes()]))?;
+                    Some(OwnedSession::encode(self.tenancy.registry.id(tenant)?, client.into(), record))
                 });
                 ReadResult::Owned { sessions: owned.collect(), next: None }
             }

@@ -69,6 +69,7 @@ pub struct Admin {
     pub recordings: RecordingDirectory,
     /// Set in a cluster.
     pub edge: OnceLock<Arc<Edge>>,
+    pub loading: jobs::loading::Loading,
     deletions: Deletions,
     backlogs: backlogs::Backlogs,
     pub connectors: connectors::Connectors,
@@ -142,6 +143,7 @@ impl Admin {
             listeners: StoredListeners::default(),
             recordings,
             edge: OnceLock::new(),
+            loading: jobs::loading::Loading::default(),
             deletions: Deletions::default(),
             backlogs: backlogs::Backlogs::default(),
             history: history::History::default(),

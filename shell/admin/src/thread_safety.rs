@@ -25,7 +25,7 @@ macro_rules! check_fields {
 
 check_fields! {
     http_clients,
-    services, memberships, restores,
+    services, memberships, restores, loading,
     state, catalog, stored_size, writer, shard_rpc, control, listeners, drops, recordings, edge, deletions, backlogs,
     connectors, history, shard_config, activity, past_alarms, backups, login_throttle, traces, usage, websockets,
     request_pools, process, clock, pending, next, progress, scheduler, this, erasures, ended_logins, plan_failure

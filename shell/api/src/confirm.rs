@@ -52,17 +52,29 @@ pub(super) async fn on_all_edges(
     if missing.is_empty() { response } else { with_missing(response, missing).await }
 }
 
-async fn with_missing(response: Response, missing: Vec<String>) -> Response {
+async fn with_missing(mut response: Response, missing: Vec<String>) -> Response {
     let edges = missing.join(", ");
     mast_base::warn!(edges, "edges did not confirm an admin change; they apply it when they catch up");
-    let (mut parts, body) = response.into_parts();
-    parts
-        .headers
+    response
+        .headers_mut()
         .extend(HeaderValue::from_str(&edges).map(|value| (header::HeaderName::from_static(MISSING), value)));
+    add_missing(response, missing).await
+}
+
+/// Adds edges to the field `missing` of a response's JSON object.
+pub(super) async fn add_missing(response: Response, edges: Vec<String>) -> Response {
+    let (mut parts, body) = response.into_parts();
     let bytes = to_bytes(body, usize::MAX).await.unwrap_or_default();
     let Ok(Value::Object(mut object)) = serde_json::from_slice(&bytes) else {
         return Response::from_parts(parts, bytes.into());
     };
+    let mut missing: Vec<String> =
+        object.remove("missing").and_then(|named| serde_json::from_value(named).ok()).unwrap_or_default();
+    for edge in edges {
+        if !missing.contains(&edge) {
+            missing.push(edge);
+        }
+    }
     object.insert("missing".into(), json!(missing));
     parts.headers.remove(header::CONTENT_LENGTH);
     Response::from_parts(parts, json_response(200, &object).into_body())

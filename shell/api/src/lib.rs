@@ -39,6 +39,7 @@ mod history_cursor;
 pub mod hosts;
 pub mod limits;
 pub mod listeners;
+mod loading;
 pub mod lockout;
 mod locks;
 mod login;
@@ -200,6 +201,7 @@ pub fn router(handle: AdminHandle) -> Router {
         .method_not_allowed_fallback(|| async {
             Problem::new(405, "method", "method not allowed for this path", "see /api/v1/openapi.json")
         })
+        .layer(axum::middleware::from_fn_with_state(handle.clone(), loading::mark_incomplete))
         .layer(axum::middleware::from_fn(consequences::review))
         .layer(axum::middleware::from_fn_with_state(handle.clone(), confirm::on_all_edges))
         .layer(axum::middleware::from_fn_with_state(handle.clone(), fair_use::charge))

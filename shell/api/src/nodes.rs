@@ -45,7 +45,7 @@ const MAX_PAGES: usize = 64;
 pub struct Gathered<T> {
     #[serde(flatten)]
     pub body: T,
-    /// The edges that failed or did not respond.
+    /// The edges that failed, did not respond or are still loading their sessions.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub missing: Option<Vec<String>>,
 }
@@ -177,6 +177,11 @@ pub(super) fn body_of<T: DeserializeOwned>(reply: &Reply) -> Option<T> {
     if (200..300).contains(&reply.status) { T::deserialize(&reply.body).ok() } else { None }
 }
 
+/// Whether the edge `node` says that its own response lacks sessions, because it is still loading them.
+fn is_incomplete(reply: &Reply, node: &str) -> bool {
+    reply.body["missing"].as_array().is_some_and(|missing| missing.iter().any(|name| name == node))
+}
+
 /// Sends a GET request to one other edge.
 pub(super) async fn request_edge(caller: &Caller, node: &str, uri: String) -> Option<Reply> {
     let edge = caller.admin.edge.get()?;
@@ -190,7 +195,9 @@ pub(super) async fn request_owner(caller: &Caller, method: Method, uri: String) 
     let timeout = if method.is_safe() { READ_TIMEOUT } else { WRITE_TIMEOUT };
     let responses =
         edge.members.ask(Recipients::Edges, &forwarded_request(caller, &method, uri), timeout).await;
-    let reply = responses.replies.into_values().find(|reply| reply.status != 404);
+    // An edge that is still loading responds with 503 even if another one holds the session.
+    let replies = responses.replies.into_values().filter(|reply| reply.status != 404);
+    let reply = replies.min_by_key(|reply| reply.status == 503);
     if reply.is_some() || responses.silent.is_empty() {
         return reply;
     }
@@ -227,10 +234,11 @@ pub(super) async fn request_others<T: DeserializeOwned>(
     let mut missing = names(&responses.silent);
     let mut body = Vec::new();
     for (member, reply) in responses.replies {
-        match body_of::<T>(&reply) {
-            Some(part) => body.push(part),
-            None => missing.push(member.name),
+        let part = body_of::<T>(&reply);
+        if part.is_none() || is_incomplete(&reply, &member.name) {
+            missing.push(member.name);
         }
+        body.extend(part);
     }
     Gathered { body, missing: (!missing.is_empty()).then_some(missing) }
 }
@@ -341,6 +349,9 @@ pub async fn listed(State(handle): State<AdminHandle>, request: Request, next: N
         } else {
             request_edge(&caller, &node, uri.to_string()).await
         };
+        if reply.as_ref().is_some_and(|reply| is_incomplete(reply, &node)) {
+            missing.push(node.clone());
+        }
         match (reply.as_ref().and_then(body_of::<Page<Value>>), reply) {
             (Some(page), _) => {
                 items.extend(page.items);
@@ -357,6 +368,7 @@ pub async fn listed(State(handle): State<AdminHandle>, request: Request, next: N
             nodes.next();
         }
     }
+    missing.dedup();
     let body = Page { items, total: None, next: cursor };
     json_response(200, &Gathered { body, missing: (!missing.is_empty()).then_some(missing) })
 }

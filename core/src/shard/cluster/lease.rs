@@ -302,13 +302,13 @@ impl Shard {
         }
     }
 
-    /// The number of offline sessions of departed nodes plus the number of takeovers in progress. An
+    /// The number of offline sessions of departed nodes plus the number of takeovers for which no client waits. An
     /// unfinished search for such sessions counts as one more.
     pub(crate) fn orphans(&self) -> usize {
         let Some(cluster) = &self.cluster else { return 0 };
         let orphaned = cluster.remote_sessions.iter().filter(|(_, e)| e.offline && !self.cx.is_live(e.owner));
         orphaned.filter(|(client, _)| self.cx.serves(client.0)).count()
-            + cluster.takeovers.len()
+            + cluster.takeovers.values().filter(|takeover| !takeover.is_wanted()).count()
             + usize::from(cluster.owner_index.is_busy())
     }
 

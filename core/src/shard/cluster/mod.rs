@@ -68,13 +68,19 @@ pub(crate) struct Cluster {
     lookups_until: Mono,
     /// Clients that were accepted while the store could not say whether they have a session.
     unverified: BTreeSet<ClientKey>,
+    /// The number of finished takeovers for which no client waited.
+    loaded: u64,
 }
 
-crate::field::fields! { Cluster { remote_sessions, takeovers, owner_index, heads, lookups_until, unverified } }
+crate::field::fields! { Cluster { remote_sessions, takeovers, owner_index, heads, lookups_until, unverified, loaded } }
 
 impl Cluster {
     pub fn is_unverified(&self, client: &ClientKey) -> bool {
         self.unverified.contains(client)
+    }
+
+    pub const fn loaded(&self) -> u64 {
+        self.loaded
     }
 
     /// The clients whose sessions are being loaded.

@@ -54,6 +54,12 @@ pub(crate) struct Takeover {
 
 crate::field::fields! { Takeover { waiting, claimed, handover_ends, awaits_owner, has_changed, in_flight, moves } }
 
+impl Takeover {
+    pub(super) const fn is_wanted(&self) -> bool {
+        self.waiting.is_some()
+    }
+}
+
 /// Time for a change in a tenant's connection count to reach the other nodes, in ms.
 const USAGE_REPORT_DELAY_MS: u64 = 500;
 /// Time for the previous node to store a client's last acknowledgements and its DISCONNECT, in ms. A claim makes those
@@ -356,7 +362,7 @@ impl Shard {
         takeover.in_flight = false;
         let claimed = takeover.claimed;
         let has_changed = takeover.has_changed;
-        let is_wanted = takeover.waiting.is_some();
+        let is_wanted = takeover.is_wanted();
         if !self.cx.serves(client.0) {
             self.refuse_takeover(&client, Reason::NOT_AUTHORIZED);
             return;
@@ -578,6 +584,7 @@ impl Shard {
         let takeover = cluster.takeovers.remove(client);
         let moves = takeover.as_ref().is_some_and(|b| b.moves);
         let wanted = takeover.and_then(|b| b.waiting);
+        cluster.loaded += u64::from(id.is_some() && wanted.is_none());
         if id.is_some() || wanted.is_some() {
             cluster.remote_sessions.remove(client);
         }

@@ -8,6 +8,7 @@ pub(crate) mod backup_directory;
 pub(crate) mod backup_schedule;
 pub mod erasures;
 pub mod handover;
+pub mod loading;
 pub(crate) mod memberships;
 pub(crate) mod plans;
 pub mod restore;

@@ -57,7 +57,7 @@ impl Resource for BanObject {
 }
 
 /// A failure must not stop the node or the reload, because the bans already apply.
-async fn follow_configured_bans(admin: &Admin) {
+pub(crate) async fn follow_configured_bans(admin: &Admin) {
     let all = admin.control.auth.bans.list_of(None, Wall(admin.now()));
     let mut bans = Vec::new();
     for (source, ban) in all {

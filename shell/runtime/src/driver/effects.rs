@@ -231,6 +231,7 @@ impl Driver {
             | AdminResponse::Inspected(_)
             | AdminResponse::Drops(_)
             | AdminResponse::DropSums(_)
+            | AdminResponse::Loading(_)
             | AdminResponse::Left { .. } => Vec::new(),
         }
     }

@@ -326,8 +326,12 @@ async fn count_history(admin: &Admin, stream: &StreamObject, limit: HistoryLimit
     }
 }
 
-/// This node's part of a count. `None` if a shard or the store has failed.
+/// This node's part of a count. `None` if a shard or the store has failed, or if sessions are still being loaded.
 async fn count_here(admin: &Admin, probe: &Probe) -> Option<Count> {
+    let needs_sessions = !matches!(probe, Probe::History { .. } | Probe::Edges(EdgeProbe::Log { .. }));
+    if needs_sessions && !admin.loading.is_complete().await {
+        return None;
+    }
     let id = |tenant: &str| admin.control.tenant(tenant);
     match probe {
         Probe::History { stream, limit } => count_history(admin, stream, *limit).await,
