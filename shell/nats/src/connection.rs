@@ -32,6 +32,11 @@ pub trait Transport: Debug + Send + Sync {
     /// Dropping the receiver ends the subscription.
     fn subscribe(&self, subject: String) -> Receiver<Message>;
 
+    /// The name of the edge's own core node, which should host its feeds. It can change, and is polled ten times a second.
+    fn home(&self) -> Option<String> {
+        None
+    }
+
     /// A closed client. It only fills the public field [`super::api::Api::client`].
     fn closed_client(&self) -> Client;
 }
@@ -84,6 +89,19 @@ impl Connection<'_> {
         match self {
             Connection::Network(client) => client.max_payload(),
             Connection::InMemory(transport) => transport.max_payload(),
+        }
+    }
+
+    /// See [`Transport::home`].
+    pub fn home(self) -> Option<String> {
+        match self {
+            Connection::Network(client) => {
+                let server = client.server_info();
+                // A server that mast runs always has a domain.
+                let is_core = server.jetstream && (server.domain.is_some() || server.cluster.is_some());
+                is_core.then_some(server.server_name)
+            }
+            Connection::InMemory(transport) => transport.home(),
         }
     }
 

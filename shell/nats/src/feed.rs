@@ -89,7 +89,7 @@ pub(super) async fn follow_state(
     let mut announcer = Announcer::new(&shared, creation_times);
     let kinds = log.followed_kinds().iter().map(|kind| shared.subjects.all_of(kind));
     let subjects = kinds.chain([announcer.fence.clone()]).collect();
-    let mut consumer = Ordered::new(shared.feed.clone(), subjects, next);
+    let mut consumer = Ordered::new(shared.feed.clone(), subjects, next).hosted_at(shared.home.subscribe());
     let mut repeats = Repeats::new(&log, next - 1);
     loop {
         for stored in announcer.receive(&mut consumer, LONG_TOMBSTONE).await {

@@ -1,6 +1,8 @@
 //! An ordered consumer, which delivers the messages of some subjects in order and without gaps. It detects loss through
 //! delivery numbers and heartbeats, and then recreates the JetStream consumer after the last message received.
 
+pub(crate) mod homing;
+
 use super::api::{Api, ApiError, Backoff, header, number};
 use super::connection::Subscription;
 use super::incoming::Incoming;
@@ -12,11 +14,13 @@ use async_nats::jetstream::consumer::{AckPolicy, Config, DeliverPolicy};
 use bytes::Bytes;
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
+use homing::{Homing, Move};
 use mast_base::sync::lock;
 use mast_base::task;
 use serde_json::{Value, json};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
+use tokio::sync::watch;
 use tokio::time::Instant;
 
 const HEARTBEAT: Duration = Duration::from_secs(1);
@@ -24,6 +28,8 @@ const HEARTBEAT: Duration = Duration::from_secs(1);
 const IDLE_TIMEOUT: Duration = Duration::from_millis(2500);
 /// The timeout doubles with each consecutive failure up to this limit, so that new consumers do not overload a slow server.
 const MAX_IDLE_TIMEOUT: Duration = Duration::from_secs(20);
+/// Replaces the request timeout in spacing the attempts for a new consumer, when a core node is known to have failed.
+const FAILOVER_SPAN: Duration = Duration::from_millis(400);
 
 const STOPPING_PREFIX: &str = "mast.core.stopping.";
 
@@ -40,6 +46,8 @@ pub async fn evacuate(client: &async_nats::Client, server: &str) {
 
 struct Running {
     name: String,
+    /// Its server, if JetStream is clustered.
+    host: Option<String>,
     messages: Incoming,
     /// The notices of its server that it is stopping.
     stopping: Option<Subscription>,
@@ -75,21 +83,44 @@ enum Subscribe {
     AfterResponse,
 }
 
-/// An ordered consumer.
-pub struct Ordered {
+/// What a new consumer has to deliver, and how.
+#[derive(Clone)]
+struct ConsumerSpec {
     api: Api,
     subjects: Vec<String>,
     /// The next message has at least this sequence.
     next: u64,
     /// Start with the last message of each subject, skipping older ones.
     latest: bool,
-    running: Option<Running>,
     /// Set while the relay omits what these do not match. Any failure clears it.
     wanted: Option<Arc<Mutex<Subscriptions>>>,
+    idle_timeout: Duration,
+}
+
+/// An ordered consumer.
+pub struct Ordered {
+    spec: ConsumerSpec,
+    running: Option<Running>,
+    homing: Homing,
     /// When the last message or heartbeat arrived.
     last_activity: Instant,
     longest_gap: Duration,
-    idle_timeout: Duration,
+}
+
+/// The name of the consumer that delivers to `inbox`.
+fn name_of(inbox: &str) -> &str {
+    inbox.rsplit('.').next().unwrap_or_default()
+}
+
+/// Deletes a consumer in the background. If that fails, the consumer expires.
+fn delete(api: &Api, name: &str) {
+    let api = api.clone();
+    let verb = format!("CONSUMER.DELETE.{}.{name}", api.stream());
+    task::spawn(async move {
+        if let Err(error) = api.request(&verb, &Value::Null).await {
+            mast_base::debug!(%error, "store: failed to delete a consumer; it will expire");
+        }
+    });
 }
 
 /// Parses the stream sequence and delivery number from a `$JS.ACK.…` reply subject. Its last fields are the delivery count,
@@ -115,89 +146,57 @@ fn stored(seq: u64, message: Message) -> Stored {
     }
 }
 
-impl Ordered {
-    /// A consumer of `subjects` that starts at the sequence `next`.
-    #[must_use]
-    pub fn new(api: Api, subjects: Vec<String>, next: u64) -> Ordered {
-        let last_activity = Instant::now();
-        let longest_gap = Duration::ZERO;
-        Ordered {
-            api,
-            subjects,
-            next,
-            latest: false,
-            running: None,
-            wanted: None,
-            last_activity,
-            longest_gap,
-            idle_timeout: IDLE_TIMEOUT,
-        }
-    }
-
-    /// A consumer that delivers the last message of each matching subject, and then all new ones. The server need not scan
-    /// the messages in between.
-    #[must_use]
-    pub fn of_latest(api: Api, subjects: Vec<String>) -> Ordered {
-        Ordered { latest: true, ..Ordered::new(api, subjects, 1) }
-    }
-
-    /// Sets the relay's filter for the next [`Ordered::follow`]. Returns whether there was one.
-    pub(super) fn filter_on_relay(&mut self, wanted: Option<Arc<Mutex<Subscriptions>>>) -> bool {
-        std::mem::replace(&mut self.wanted, wanted).is_some()
-    }
-
-    /// Replaces the consumer with one for other subjects, starting at `next`. Returns false if that failed;
-    /// [`Ordered::next`] then retries.
-    pub(super) async fn follow(&mut self, subjects: Vec<String>, next: u64) -> bool {
-        self.end();
-        self.subjects = subjects;
-        self.next = next;
-        self.wanted.take_if(|wanted| {
-            !self.api.link().is_some_and(|link| link.can_filter(lock(wanted).encoded_bytes()))
-        });
-        self.running = self.create_consumer_hedged(Subscribe::BeforeRequest).await.ok();
-        self.running.is_some()
-    }
-
+impl ConsumerSpec {
     /// JetStream may place a consumer on a server that has just failed, so further attempts start after 1/8, 1/4 and
-    /// 1/2 of the request timeout. The first attempt to finish decides the result.
-    async fn create_consumer_hedged(&self, first: Subscribe) -> Result<Running, ApiError> {
+    /// 1/2 of `span`, by default the request timeout. The first attempt to finish decides the result.
+    async fn create_hedged(&self, first: Subscribe, span: Option<Duration>) -> Result<Running, ApiError> {
         if let Some(link) = self.api.link()
             && !link.stall().wait_until_usable().await
         {
             return Err(ApiError::Silence);
         }
+        let span = span.unwrap_or_else(|| self.api.timeout().current());
         let attempt = async |eighths: u32| {
             if eighths == 0 {
-                return self.create_consumer(first).await;
+                return self.create(first).await;
             }
-            tokio::time::sleep(self.api.timeout().current() * eighths / 8).await;
+            tokio::time::sleep(span * eighths / 8).await;
             // On a clogged link, the first response is probably on its way.
             if let Some(link) = self.api.link()
                 && link.was_clogged().await
             {
                 tokio::time::sleep(self.api.timeout().current()).await;
             }
-            self.create_consumer(Subscribe::AfterResponse).await
+            self.create(Subscribe::AfterResponse).await
         };
         FuturesUnordered::from_iter([0, 1, 2, 4].map(attempt)).next().await.unwrap_or(Err(ApiError::Silence))
     }
 
-    async fn create_consumer(&self, when: Subscribe) -> Result<Running, ApiError> {
+    async fn create(&self, when: Subscribe) -> Result<Running, ApiError> {
         let inbox = self.api.connection().new_inbox();
-        let name = inbox.rsplit('.').next().unwrap_or_default().to_owned();
-        let subscribe = || async {
-            match &self.wanted {
-                Some(wanted) => {
-                    self.api.subscribe_matching(inbox.clone(), self.current_idle_timeout(), wanted).await
-                }
-                None => self.api.subscribe(inbox.clone(), self.current_idle_timeout()).await,
-            }
+        let early = if when == Subscribe::BeforeRequest { Some(self.subscribe(&inbox).await?) } else { None };
+        let host = self.request(&inbox).await?;
+        let messages = match early {
+            Some(messages) => messages,
+            None => self.subscribe(&inbox).await?,
         };
-        let early = if when == Subscribe::BeforeRequest { Some(subscribe().await?) } else { None };
+        Ok(self.attach(&inbox, host, messages).await)
+    }
+
+    async fn subscribe(&self, inbox: &str) -> Result<Incoming, ApiError> {
+        let timeout = self.idle_timeout.max(self.api.timeout().current());
+        match &self.wanted {
+            Some(wanted) => self.api.subscribe_matching(inbox.to_owned(), timeout, wanted).await,
+            None => self.api.subscribe(inbox.to_owned(), timeout).await,
+        }
+    }
+
+    /// Has JetStream create a consumer that delivers to `inbox`, and returns its server.
+    async fn request(&self, inbox: &str) -> Result<Option<String>, ApiError> {
+        let name = name_of(inbox);
         let config = Config {
-            name: Some(name.clone()),
-            deliver_subject: Some(inbox.clone()),
+            name: Some(name.to_owned()),
+            deliver_subject: Some(inbox.to_owned()),
             deliver_policy: if self.latest {
                 DeliverPolicy::LastPerSubject
             } else {
@@ -216,19 +215,77 @@ impl Ordered {
         let request = json!({ "stream_name": self.api.stream(), "config": config });
         let created =
             self.api.request(&format!("CONSUMER.CREATE.{}.{name}", self.api.stream()), &request).await?;
-        let messages = match early {
-            Some(messages) => messages,
-            None => subscribe().await?,
-        };
-        let mut stopping = None;
-        if let Some(server) = created["cluster"]["leader"].as_str() {
-            stopping = self.api.connection().subscribe(format!("{STOPPING_PREFIX}{server}")).await.ok();
-        }
-        Ok(Running { name, messages, stopping, delivered: 0 })
+        Ok(created["cluster"]["leader"].as_str().map(str::to_owned))
     }
 
-    fn current_idle_timeout(&self) -> Duration {
-        self.idle_timeout.max(self.api.timeout().current())
+    /// Completes a new consumer with the notices of its server.
+    async fn attach(&self, inbox: &str, host: Option<String>, messages: Incoming) -> Running {
+        let mut stopping = None;
+        if let Some(server) = &host {
+            stopping = self.api.connection().subscribe(format!("{STOPPING_PREFIX}{server}")).await.ok();
+        }
+        Running { name: name_of(inbox).to_owned(), host, messages, stopping, delivered: 0 }
+    }
+}
+
+impl Ordered {
+    /// A consumer of `subjects` that starts at the sequence `next`.
+    #[must_use]
+    pub fn new(api: Api, subjects: Vec<String>, next: u64) -> Ordered {
+        Ordered {
+            spec: ConsumerSpec {
+                api,
+                subjects,
+                next,
+                latest: false,
+                wanted: None,
+                idle_timeout: IDLE_TIMEOUT,
+            },
+            running: None,
+            homing: Homing::new(watch::channel(None).1),
+            last_activity: Instant::now(),
+            longest_gap: Duration::ZERO,
+        }
+    }
+
+    /// A consumer that delivers the last message of each matching subject, and then all new ones. The server need not scan
+    /// the messages in between.
+    #[must_use]
+    pub fn of_latest(api: Api, subjects: Vec<String>) -> Ordered {
+        let mut ordered = Ordered::new(api, subjects, 1);
+        ordered.spec.latest = true;
+        ordered
+    }
+
+    /// Keeps the consumer on the core node that `home` names, where possible.
+    pub(super) fn hosted_at(self, home: watch::Receiver<Option<String>>) -> Ordered {
+        Ordered { homing: Homing::new(home), ..self }
+    }
+
+    /// Sets the relay's filter for the next [`Ordered::follow`]. Returns whether there was one.
+    pub(super) fn filter_on_relay(&mut self, wanted: Option<Arc<Mutex<Subscriptions>>>) -> bool {
+        std::mem::replace(&mut self.spec.wanted, wanted).is_some()
+    }
+
+    /// Replaces the consumer with one for other subjects, starting at `next`. Returns false if that failed;
+    /// [`Ordered::next`] then retries.
+    pub(super) async fn follow(&mut self, subjects: Vec<String>, next: u64) -> bool {
+        self.end();
+        self.spec.subjects = subjects;
+        self.spec.next = next;
+        let link = self.spec.api.link();
+        self.spec
+            .wanted
+            .take_if(|wanted| !link.is_some_and(|link| link.can_filter(lock(wanted).encoded_bytes())));
+        if let Ok(running) = self.spec.create_hedged(Subscribe::BeforeRequest, None).await {
+            self.start(running);
+        }
+        self.running.is_some()
+    }
+
+    fn start(&mut self, running: Running) {
+        self.homing.set_host(running.host.clone());
+        self.running = Some(running);
     }
 
     /// Handles one delivery. Returns `None` if the consumer must be recreated, for example after a gap, and `Some(None)`
@@ -245,12 +302,12 @@ impl Ordered {
             // Reply to a flow control request, or to a heartbeat that reports that such a reply was lost.
             let reply = message.reply.as_deref().or_else(|| header(headers, "Nats-Consumer-Stalled"));
             if let Some(reply) = reply {
-                let replied = self.api.connection().publish(reply.to_owned(), Bytes::new()).await;
+                let replied = self.spec.api.connection().publish(reply.to_owned(), Bytes::new()).await;
                 replied.ok()?;
             }
             return Some(None);
         }
-        if let Some(link) = self.api.link() {
+        if let Some(link) = self.spec.api.link() {
             link.stall().received(message.subject.len() + message.payload.len());
         }
         let (seq, number) = parse_ack_subject(message.reply.as_deref()?)?;
@@ -260,13 +317,14 @@ impl Ordered {
             return None;
         }
         running.delivered = number;
-        if seq < self.next {
-            // A lagging replica starts at its own last sequence instead of the requested one.
+        if seq < self.spec.next {
+            // A lagging replica starts at its own last sequence instead of the requested one. A consumer that was created
+            // in the background repeats what its predecessor has delivered since.
             return Some(None);
         }
-        self.next = seq + 1;
+        self.spec.next = seq + 1;
         // Messages arrive in order, so a recreated consumer can continue from `next`.
-        self.latest = false;
+        self.spec.latest = false;
         Some(Some(stored(seq, message)))
     }
 
@@ -279,20 +337,21 @@ impl Ordered {
     ) -> Vec<Stored> {
         let mut out = Vec::new();
         let mut backoff = Backoff::default();
+        let mut hedge_span = None;
         loop {
             // The link has become slow, or fast again.
             let has_changed = |running: &Running| {
-                running.messages.is_relayed() != (self.api.relays_reads() || self.wanted.is_some())
+                running.messages.is_relayed() != (self.spec.api.relays_reads() || self.spec.wanted.is_some())
             };
             if out.is_empty() && self.running.as_ref().is_some_and(has_changed) {
                 self.end();
             }
-            let timeout = self.idle_timeout;
+            let timeout = self.spec.idle_timeout;
             let Some(running) = &mut self.running else {
-                self.wanted = None;
-                match self.create_consumer_hedged(Subscribe::AfterResponse).await {
+                self.spec.wanted = None;
+                match self.spec.create_hedged(Subscribe::AfterResponse, hedge_span.take()).await {
                     Ok(running) => {
-                        self.running = Some(running);
+                        self.start(running);
                         report_fault(None);
                     }
                     Err(error) => {
@@ -303,7 +362,21 @@ impl Ordered {
                 continue;
             };
             let message = if out.is_empty() {
-                running.next(&self.api, timeout).await
+                tokio::select! {
+                    biased;
+                    next_move = self.homing.next_move(&self.spec) => {
+                        self.end();
+                        match next_move {
+                            Move::Home(replacement) => self.start(*replacement),
+                            Move::Away => {
+                                mast_base::info!("store: the consumer moves because the edge has left its core node");
+                                hedge_span = Some(FAILOVER_SPAN);
+                            }
+                        }
+                        continue;
+                    }
+                    message = running.next(&self.spec.api, timeout) => message,
+                }
             } else {
                 match running.messages.next_now() {
                     Some(message) => message,
@@ -312,6 +385,7 @@ impl Ordered {
             };
             if message.as_ref().is_some_and(|message| message.subject.starts_with(STOPPING_PREFIX)) {
                 mast_base::info!("store: the consumer moves because its core node is stopping");
+                self.homing.host_is_stopping();
                 self.end();
                 if out.is_empty() {
                     continue;
@@ -325,14 +399,14 @@ impl Ordered {
             if handled.is_some() {
                 let gap = std::mem::replace(&mut self.last_activity, Instant::now());
                 self.longest_gap = self.longest_gap.max(gap.elapsed());
-                self.idle_timeout = IDLE_TIMEOUT;
+                self.spec.idle_timeout = IDLE_TIMEOUT;
             }
             match handled {
                 Some(Some(stored)) => out.push(stored),
                 Some(None) => {}
                 None => {
-                    mast_base::info!(next = self.next, "store: restarting the stream consumer");
-                    self.idle_timeout = (self.idle_timeout * 2).min(MAX_IDLE_TIMEOUT);
+                    mast_base::info!(next = self.spec.next, "store: restarting the stream consumer");
+                    self.spec.idle_timeout = (self.spec.idle_timeout * 2).min(MAX_IDLE_TIMEOUT);
                     self.end();
                 }
             }
@@ -350,14 +424,10 @@ impl Ordered {
 
     /// Deletes the consumer on the server in the background. If that fails, the consumer expires.
     pub fn end(&mut self) {
-        let Some(Running { name, .. }) = self.running.take() else { return };
-        let api = self.api.clone();
-        task::spawn(async move {
-            let verb = format!("CONSUMER.DELETE.{}.{name}", api.stream());
-            if let Err(error) = api.request(&verb, &Value::Null).await {
-                mast_base::debug!(%error, "store: failed to delete a consumer; it will expire");
-            }
-        });
+        if let Some(running) = self.running.take() {
+            self.homing.set_host(None);
+            delete(&self.spec.api, &running.name);
+        }
     }
 }
 

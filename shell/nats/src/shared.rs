@@ -128,6 +128,8 @@ pub struct Shared {
     free_space: FreeSpace,
     /// The number and sequence of the last fence that this node wrote and read back.
     pub fence: watch::Sender<(u64, u64)>,
+    /// The name of the edge's own core node, on the connection that the feeds use.
+    pub(super) home: watch::Sender<Option<String>>,
     /// Set to true to stop the tasks.
     pub closed: watch::Sender<bool>,
     pub(super) deletions: Mutex<Deletions>,
@@ -177,6 +179,7 @@ impl Shared {
             known: AtomicU64::new(head),
             free_space: FreeSpace::new(),
             fence: watch::Sender::new((0, head)),
+            home: watch::Sender::new(None),
             closed: watch::Sender::new(false),
             fences: Mutex::default(),
             fence_requested: Notify::new(),

@@ -6,6 +6,7 @@ use super::feed::{self, TenantCreationTimes};
 use super::lane::Lane;
 use super::log::{Log, LogSettings};
 use super::open::{self, InitialState};
+use super::ordered::homing::watch_home;
 use super::shared::Shared;
 use super::wire::Stored;
 use super::{NatsClient, NatsError, NatsOptions};
@@ -63,6 +64,7 @@ impl Startup {
             Log::start(Arc::clone(&shared), settings, &records, &mut restored).await.map_err(|error| {
                 NatsError::Stream { name: shared.api.stream().to_owned(), reason: error.to_string() }
             })?;
+        task::spawn(watch_home(Arc::clone(&shared)));
         let creation_times = TenantCreationTimes::read(&restored);
         // Consumes the state bucket and delivers changes of the shared keys to the shards.
         task::spawn(feed::follow_state(

@@ -7,6 +7,8 @@ use serde_json::Value;
 pub(super) struct Consumer {
     pub stream: String,
     pub inbox: String,
+    /// The name of its server.
+    pub host: &'static str,
     filters: Vec<String>,
     /// The next stream sequence to examine.
     next: u64,
@@ -19,11 +21,12 @@ pub(super) struct Consumer {
 
 impl Consumer {
     /// It is hosted on a replica that has applied everything up to `applied`, and starts no later than there.
-    pub fn new(stream: &str, config: &Value, applied: u64, now: u64) -> Consumer {
+    pub fn new(stream: &str, host: &'static str, config: &Value, applied: u64, now: u64) -> Consumer {
         let micros = |name: &str| config[name].as_u64().expect("the store sets this duration") / 1000;
         Consumer {
             stream: stream.to_owned(),
             inbox: config["deliver_subject"].as_str().expect("a push consumer").to_owned(),
+            host,
             filters: serde_json::from_value(config["filter_subjects"].clone()).unwrap_or_default(),
             next: config["opt_start_seq"].as_u64().unwrap_or(1).min(applied + 1),
             delivered: 0,

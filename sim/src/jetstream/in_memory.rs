@@ -129,6 +129,10 @@ impl Transport for Connection {
         receiver
     }
 
+    fn home(&self) -> Option<String> {
+        self.model.read().home_of(self.client).map(str::to_owned)
+    }
+
     fn closed_client(&self) -> Client {
         CLOSED_CLIENT.clone()
     }

@@ -2,6 +2,7 @@
 
 use super::api;
 use super::consumer::Consumer;
+use super::core_node::SERVER_NAME;
 use super::keep_alive::PingSettings;
 use super::link::{Link, LinkId, LinkState, LinkStats};
 use super::message::{Message, matches, wildcard_prefix};
@@ -9,13 +10,15 @@ use super::stream::{MAX_LAG, Stream};
 use crate::draw::Draw;
 use crate::hash::RunHash;
 use serde_json::{Value, json};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 /// nats-server's default `max_payload`.
 pub const MAX_PAYLOAD: usize = 1 << 20;
 /// Closed subscriptions are removed after this many new ones.
 const SWEEP_EVERY: u64 = 256;
+/// The servers on which a consumer can be placed.
+const HOSTS: [&str; 3] = [SERVER_NAME, "second", "third"];
 
 /// Identifies a client connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -91,6 +94,8 @@ pub struct Server {
     leaderless_until: BTreeMap<String, u64>,
     consumers: BTreeMap<String, Consumer>,
     links: Vec<Link>,
+    /// The links whose edge has a core node of its own.
+    homed_links: BTreeSet<usize>,
     clients: Vec<Client>,
     literals: BTreeMap<String, Vec<Subscriber>>,
     wildcards: Vec<(String, ClientId, Arc<dyn Inbox>)>,
@@ -119,6 +124,7 @@ impl Server {
             leaderless_until,
             consumers,
             links,
+            homed_links: BTreeSet::new(),
             clients,
             literals,
             wildcards,
@@ -186,6 +192,26 @@ impl Server {
     /// Changes a link. Disconnecting loses the messages that are on it.
     pub fn set_link(&mut self, link: LinkId, state: LinkState) {
         self.links[link.0].set_state(state, self.now);
+    }
+
+    /// Makes the streams' leader the own core node of the edge behind a link, or ends that. The consumers of such an edge are
+    /// placed at random, so it has to move them.
+    pub fn set_home(&mut self, link: LinkId, has_home: bool) {
+        if has_home {
+            self.homed_links.insert(link.0);
+        } else {
+            self.homed_links.remove(&link.0);
+        }
+    }
+
+    pub(super) fn home_of(&self, client: ClientId) -> Option<&'static str> {
+        self.homed_links.contains(&self.clients[client.0].link.0).then_some(SERVER_NAME)
+    }
+
+    /// The number of consumers that are not on their edge's own core node.
+    #[must_use]
+    pub fn remote_consumers(&self) -> usize {
+        self.consumers.values().filter(|consumer| consumer.host != SERVER_NAME).count()
     }
 
     /// Whether messages cross a link.
@@ -446,9 +472,13 @@ impl Server {
                 self.observer.iter_mut().for_each(|observer| observer(link, Change::Purged(name)));
             }
             ["CONSUMER", "CREATE", _, consumer] => {
-                let created = Consumer::new(name, &request["config"], stream.head_at(replica_time), self.now);
+                let applied = stream.head_at(replica_time);
+                let host =
+                    if self.homed_links.contains(&link.0) { *self.draw.pick(&HOSTS) } else { SERVER_NAME };
+                let created = Consumer::new(name, host, &request["config"], applied, self.now);
                 self.consumers.insert(consumer.to_owned(), created);
                 self.schedule(self.now, Task::Poll(consumer.to_owned(), true));
+                return vec![Message::json(&json!({ "cluster": { "leader": host } }))];
             }
             ["CONSUMER", "DELETE", _, consumer] => drop(self.consumers.remove(consumer)),
             _ => panic!("{} is not modelled", verb.join(".")),

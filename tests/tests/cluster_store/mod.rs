@@ -5,6 +5,7 @@ mod bad_responses;
 mod bursts;
 mod contract;
 mod failures;
+mod feed_home;
 mod filtered_feed;
 mod janitor;
 mod metered_edge;

@@ -42,7 +42,7 @@ enum Command {
         /// The binary of that release
         former: std::path::PathBuf,
     },
-    /// Measure what verifying replicas and restarting core nodes cost
+    /// Measure what verifying replicas, restarting core nodes and losing one cost
     ClusterUpkeep,
     /// Inject failures into a cluster under load; partitions need root
     ClusterRounds {

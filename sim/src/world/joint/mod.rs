@@ -106,6 +106,7 @@ impl Joint {
                 .for_each(|write| observed.push(node, 0, Output::Wrote(write)));
         });
         (0..nodes + 2).for_each(|node| assert_eq!(model.read().add_link(), LinkId(node)));
+        (0..nodes).for_each(|node| model.read().set_home(LinkId(node), true));
         // One seed in four has no relay, like a cluster on external NATS with only slow edges.
         if seed % 4 != 3 {
             let on_a_core = model.read().add_link();

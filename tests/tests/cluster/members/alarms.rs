@@ -5,6 +5,7 @@ use crate::support::assert_contains;
 use mast_tests::broker::fresh_ip;
 use mast_tests::cluster::{core_config, member};
 use mast_tests::http::{Response, Server};
+use mast_tests::nats_client::NatsClient;
 use mast_tests::{Api, Broker};
 use serde_json::{Value, json};
 
@@ -40,6 +41,18 @@ fn state(status: &Value, name: &str, role: &str) -> Value {
     nodes
         .find(|node| node["name"] == name && node["role"] == role)
         .map_or(Value::Null, |node| node["state"].clone())
+}
+
+/// Whether each node hosts a feed of a stream. A node whose link is paced leaves its feeds where they are.
+fn are_feeds_at_home(nodes: &[Broker], stream: &str) -> bool {
+    let subject = format!("$JS.API.CONSUMER.LIST.{stream}");
+    let response = NatsClient::to(&nodes[0]).and_then(|mut server| server.request(&subject, ""));
+    let list: Value = serde_json::from_str(&response.unwrap_or_default()).unwrap_or_default();
+    nodes.iter().zip(["core1", "core2", "core3"]).all(|(node, name)| {
+        let mut consumers = list["consumers"].as_array().into_iter().flatten();
+        consumers.any(|consumer| consumer["push_bound"] == true && consumer["cluster"]["leader"] == name)
+            || node.metric("mast_link_paced") == 1.0
+    })
 }
 
 #[test]
@@ -78,6 +91,9 @@ fn a_dead_host_sends_one_message_and_one_when_it_is_back() {
         let events = chat.seen().into_iter().map(|request| serde_json::from_str::<Value>(&request.body));
         Vec::from_iter(events.map(|event| event.expect("JSON")["text"].as_str().expect("text").to_owned()))
     };
+    for stream in ["KV_mast_state", "MAST_LOG_1"] {
+        nodes[0].until("a feed on each node", || are_feeds_at_home(&nodes, stream));
+    }
 
     kill(&mut nodes[2]);
     nodes[0].until("the election", || {

@@ -1,11 +1,14 @@
-//! Measures the CPU time of a verification of all replicas, and how long a planned restart of each core node pauses
-//! acknowledgements.
+//! Measures the CPU time of a verification of all replicas, how long a planned restart of each core node pauses
+//! acknowledgements, and how long the crash of a core node that leads no partition pauses deliveries.
 //!
 //! Usage: `cargo run --release -p mast-lab -- cluster-upkeep`
 
-use mast_tests::cluster::{Cluster, servers};
+use mast_tests::broker::fresh_ip;
+use mast_tests::cluster::{Cluster, core_config, member, servers};
+use mast_tests::nats_client::NatsClient;
 use mast_tests::usage::{cpu, cpu_of};
 use mast_tests::{Broker, Connect, raw};
+use serde_json::Value;
 use std::time::{Duration, Instant};
 
 /// It ends before the first periodic verification.
@@ -73,6 +76,56 @@ fn restart(core: &mut Broker, edges: &[Broker]) -> Duration {
     })
 }
 
+/// The longest time that a stored message takes from one client of an edge to another, until the crash has had its effect.
+fn longest_delivery(edge: &Broker, name: &str) -> Duration {
+    let mut reader = Connect::v5(name).persistent().open(edge);
+    reader.subscribe(name, 1);
+    let mut writer = edge.client("");
+    let mut longest = Duration::ZERO;
+    let started = Instant::now();
+    while started.elapsed() < 2 * SETTLING_TIME {
+        let sent = Instant::now();
+        assert_eq!(writer.publish(name, "x", 1), 0);
+        reader.message();
+        longest = longest.max(sent.elapsed());
+        std::thread::sleep(Duration::from_millis(10));
+    }
+    longest
+}
+
+/// The index of the core node that leads the only partition.
+fn partition_leader(core: &Broker) -> Option<usize> {
+    let response = NatsClient::to(core)?.request("$JS.API.STREAM.INFO.MAST_LOG_1", "")?;
+    let info: Value = serde_json::from_str(&response).ok()?;
+    ["core1", "core2", "core3"].into_iter().position(|name| info["cluster"]["leader"] == name)
+}
+
+/// Kills a follower, and returns the slowest delivery on any edge. Without `edges`, the core nodes have that role too.
+fn crash(cores: &mut [Broker], edges: &[Broker], round: usize) -> Duration {
+    std::thread::sleep(SETTLING_TIME);
+    let follower = (partition_leader(&cores[0]).expect("a leader") + 1 + round % 2) % 3;
+    let (before, rest) = cores.split_at_mut(follower);
+    let (victim, after) = rest.split_first_mut().expect("three core nodes");
+    let survivors: Vec<&Broker> =
+        if edges.is_empty() { before.iter().chain(after.iter()).collect() } else { edges.iter().collect() };
+    let longest = std::thread::scope(|scope| {
+        let clients = Vec::from_iter(survivors.into_iter().enumerate().map(|(index, edge)| {
+            scope.spawn(move || longest_delivery(edge, &format!("round{round}edge{index}")))
+        }));
+        std::thread::sleep(SETTLING_TIME);
+        victim.kill();
+        clients.into_iter().map(|client| client.join().expect("a client")).max().unwrap_or_default()
+    });
+    victim.launch();
+    longest
+}
+
+fn crashes(roles: &str, cores: &mut [Broker], edges: &[Broker]) {
+    let mut pauses = Vec::from_iter((0..RESTARTS).map(|round| crash(cores, edges, round)));
+    pauses.sort();
+    println!("the longest pause of deliveries at each crash of a follower, with {roles}: {pauses:.2?}");
+}
+
 pub fn execute() {
     verification(&Cluster::start());
     let mut cluster = Cluster::start();
@@ -80,4 +133,12 @@ pub fn execute() {
         Vec::from_iter((0..RESTARTS).map(|round| restart(&mut cluster.cores[round % 3], &cluster.edges)));
     pauses.sort();
     println!("the longest pause of each restart: {pauses:.2?}");
+    crashes("separate edges", &mut cluster.cores, &cluster.edges);
+    drop(cluster);
+
+    let ip = fresh_ip();
+    let mut nodes = [1, 2, 3].map(|n| member(&core_config(n, 3, ip).replace("'core'", "'core,edge'"), ip));
+    nodes.iter_mut().for_each(Broker::spawn);
+    nodes.iter_mut().for_each(Broker::wait_ready);
+    crashes("core,edge nodes", &mut nodes, &[]);
 }

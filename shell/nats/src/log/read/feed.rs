@@ -460,7 +460,8 @@ pub(in crate::log) async fn run(log: Arc<Log>, generation: Generation, partition
         position: partition.start(),
         waste: FeedWaste::new(Instant::now()),
     };
-    let mut consumer = Ordered::new(log.reads.partition(partition), Vec::new(), 1);
+    let mut consumer =
+        Ordered::new(log.reads.partition(partition), Vec::new(), 1).hosted_at(log.state.home.subscribe());
     let mut filter = FeedFilter::new(Instant::now(), log.feeds.announced().get(partition).in_stream());
     loop {
         {

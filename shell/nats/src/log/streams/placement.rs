@@ -43,19 +43,31 @@ async fn cores_of(api: &Api) -> Option<Vec<String>> {
     settled_cores(&api.stream_request("STREAM.INFO", &Value::Null).await.ok()?)
 }
 
+/// The replicas in a stream's description, which lacks the leader's.
+fn followers(info: &Value) -> &[Value] {
+    info["cluster"]["replicas"].as_array().map_or(&[][..], Vec::as_slice)
+}
+
+/// A busy replica is rarely reported as current. It also counts if it was active within 2 s and lags by fewer than 1000
+/// operations.
+fn is_following(replica: &Value) -> bool {
+    replica["offline"] != true
+        && (replica["current"] == true
+            || replica["active"].as_u64().is_some_and(|nanos| (1..2_000_000_000).contains(&nanos))
+                && replica["lag"].as_u64() < Some(1000))
+}
+
+/// Whether a core node leads the described stream, or keeps up with its leader.
+pub(crate) fn has_current_replica(info: &Value, core: &str) -> bool {
+    info["cluster"]["leader"] == core
+        || followers(info).iter().any(|replica| replica["name"] == core && is_following(replica))
+}
+
 fn settled_cores(info: &Value) -> Option<Vec<String>> {
-    let replicas = info["cluster"]["replicas"].as_array().map_or(&[][..], Vec::as_slice);
-    // A busy replica is rarely reported as current. It also counts if it was active within 2 s and lags by fewer than
-    // 1000 operations.
-    let following = |replica: &Value| {
-        replica["offline"] != true
-            && (replica["current"] == true
-                || replica["active"].as_u64().is_some_and(|nanos| (1..2_000_000_000).contains(&nanos))
-                    && replica["lag"].as_u64() < Some(1000))
-    };
+    let replicas = followers(info);
     let settled = info["cluster"]["desired"].is_null()
         && info["config"]["num_replicas"] == replicas.len() + 1
-        && replicas.iter().all(following);
+        && replicas.iter().all(is_following);
     if !settled {
         return None;
     }
@@ -118,7 +130,7 @@ pub(in crate::log) async fn spread_leaders(streams: &Streams, generation: Genera
 
 /// Why a stream's replicas are not complete and current.
 fn describe_unsettled(info: &Value) -> String {
-    let replicas = info["cluster"]["replicas"].as_array().map_or(&[][..], Vec::as_slice);
+    let replicas = followers(info);
     let behind = replicas.iter().filter(|replica| replica["current"] != true);
     let behind = Vec::from_iter(behind.filter_map(|replica| replica["name"].as_str()));
     if !info["cluster"]["leader"].is_string() {
@@ -201,6 +213,16 @@ impl Log {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_lagging_replica_is_not_current() {
+        let replicas = json!([{ "name": "b", "current": true }, { "name": "c", "active": 5, "lag": 5000 }]);
+        let info = json!({ "cluster": { "leader": "a", "replicas": replicas } });
+        assert_eq!(
+            ["a", "b", "c", "d"].map(|core| has_current_replica(&info, core)),
+            [true, true, false, false]
+        );
+    }
 
     #[test]
     fn eight_partitions_spread_from_three_cores_to_five() {
