@@ -11,6 +11,7 @@ pub(super) mod blobs;
 pub(super) mod channel;
 pub(super) mod digest;
 mod monitor;
+mod noise;
 pub(super) mod operation;
 pub(super) mod relay;
 pub(super) mod session;

@@ -3,6 +3,7 @@
 //! A *probe* is a small request to JetStream. It travels behind whatever is queued on the link, so its round trip shows the
 //! queue delay. A *speed test* has the relay echo incompressible data.
 
+use super::noise::{MAX_SAMPLES, are_conclusive, with_starved_time};
 use super::relay::{self, ECHO, discovery_subject};
 use super::stall::keep_checking;
 use super::{Link, Probe, Relay};
@@ -25,6 +26,8 @@ const PROBE_REPEAT: Duration = Duration::from_millis(400);
 pub(super) const PROBE_TIMEOUT: Duration = Duration::from_secs(6);
 /// The number of probes over which the round trip is the minimum.
 const HISTORY: usize = 15;
+/// The number of probes that show the link's present state.
+const RECENT: usize = 5;
 /// A link with a longer round trip is paced.
 const FAR: Duration = Duration::from_millis(20);
 /// A probe that takes this long makes the link paced at once.
@@ -32,7 +35,7 @@ pub(super) const CLOGGED: Duration = Duration::from_secs(1);
 const TEST_INTERVAL: Duration = Duration::from_secs(10);
 /// The sizes that a speed test sends each way. It goes on to the second only if the first was quick.
 const TEST_BYTES: [usize; 2] = [16 << 10, 128 << 10];
-/// A link is paced after three tests below the first rate, and direct again after three above the second. In bytes per second.
+/// A link is paced if its tests stay below the first rate, and direct again after three above the second. In bytes per second.
 const SLOW_RATE: u64 = 3_000_000;
 const FAST_RATE: u64 = 8_000_000;
 const SEARCH_TIMEOUT: Duration = Duration::from_secs(2);
@@ -70,10 +73,25 @@ impl Measurements {
         self.round_trips.push_back(round_trip);
     }
 
-    /// Whether the last five probes all took long, or the link has recently been clogged.
+    fn latest(&self, count: usize) -> impl Iterator<Item = Duration> {
+        self.round_trips.iter().rev().take(count).copied()
+    }
+
+    /// Whether the recent probes all took long, or the link has recently been clogged.
     fn is_poor(&self) -> bool {
-        let recent = || self.round_trips.iter().rev().take(5);
-        recent().min() > Some(&FAR) || recent().max() > Some(&CLOGGED)
+        self.latest(RECENT).min() > Some(FAR) || self.latest(RECENT).max() > Some(CLOGGED)
+    }
+
+    /// Whether the last `count` probes all took long, and a busy CPU does not explain that.
+    fn is_far(&self, count: usize) -> bool {
+        self.round_trips.len() >= count
+            && self.latest(count).min() > Some(FAR)
+            && are_conclusive(self.latest(count).map(|round_trip| round_trip.as_micros()))
+    }
+
+    fn calls_for_pacing(&self) -> bool {
+        let was_clogged = self.round_trips.len() >= RECENT && self.latest(RECENT).max() > Some(CLOGGED);
+        was_clogged || self.queue_delay() > CLOGGED || self.is_far(RECENT) || self.is_far(MAX_SAMPLES)
     }
 }
 
@@ -113,13 +131,13 @@ impl Link {
         };
         let attempts = 0..PROBE_TIMEOUT.div_duration_f32(PROBE_REPEAT) as u32;
         let mut attempts = FuturesUnordered::from_iter(attempts.map(attempt));
-        let Some((probe, result)) =
-            attempts.next().await.filter(|(_, result)| *result != Err(ApiError::Silence))
-        else {
+        let (first, starved) = with_starved_time(attempts.next()).await;
+        let Some((probe, result)) = first.filter(|(_, result)| *result != Err(ApiError::Silence)) else {
             return false;
         };
-        // "No responders" may come from the edge's own leaf node, so it says nothing about the link.
-        if result.is_ok() {
+        // "No responders" may come from the edge's own leaf node, so it says nothing about the link. Nor does a response
+        // that mostly waited for this thread.
+        if result.is_ok() && 2 * starved <= probe.round_trip {
             lock(&self.measurements).record(probe.round_trip);
         }
         self.last_probe.send_replace(Some(probe));
@@ -161,6 +179,18 @@ impl Link {
         Some(rate)
     }
 
+    /// Tests the speed until it reaches `limit` once, or until it is certain not to.
+    async fn stays_below(&self, limit: u64) -> bool {
+        let mut rates = Vec::new();
+        while !are_conclusive(rates.iter().copied()) {
+            match self.test_speed().await {
+                Some(rate) if rate < limit => rates.push(u128::from(rate)),
+                Some(_) | None => return false,
+            }
+        }
+        true
+    }
+
     pub(super) fn set_paced(&self, paced: bool) {
         if self.paced.send_replace(paced) != paced {
             let figures = self.figures();
@@ -193,22 +223,24 @@ impl Link {
 
     /// The first measurement, before the store reads anything.
     pub(super) async fn measure_at_start(&self) {
-        for _ in 0..3 {
+        for _ in 0..MAX_SAMPLES {
             let found = self.search().await;
             let is_absent = found == Err(ApiError::Nobody);
             self.relay.send_replace(found.map_or(Relay::Absent, Relay::At));
             if is_absent {
                 self.probe().await;
             }
-            if lock(&self.measurements).round_trip() <= FAR {
+            let measured = lock(&self.measurements);
+            if measured.round_trip() <= FAR || measured.is_far(measured.round_trips.len()) {
                 break;
             }
         }
-        let is_slow = async || self.test_speed().await.is_some_and(|rate| rate < FAST_RATE);
-        // A distant link is tested too, so that its rate is known.
-        let seems_slow = is_slow().await;
         let is_far = lock(&self.measurements).round_trip() > FAR;
-        self.set_paced(is_far || seems_slow && is_slow().await);
+        if is_far {
+            // A distant link is tested too, so that its rate is known.
+            self.test_speed().await;
+        }
+        self.set_paced(is_far || self.stays_below(FAST_RATE).await);
     }
 }
 
@@ -218,7 +250,7 @@ async fn keep_probing(link: &Link) {
     loop {
         timeout(PROBE_INTERVAL, link.probe_requested.notified()).await.unwrap_or_default();
         link.probe().await;
-        let is_poor = {
+        let calls_for_pacing = {
             let mut measurements = lock(&link.measurements);
             let total = link.relayed_bytes();
             if at.elapsed() >= PROBE_INTERVAL {
@@ -227,10 +259,9 @@ async fn keep_probing(link: &Link) {
                 at = Instant::now();
                 relayed = total;
             }
-            measurements.round_trips.len() >= 5 && measurements.is_poor()
-                || measurements.queue_delay() > CLOGGED
+            measurements.calls_for_pacing()
         };
-        if is_poor {
+        if calls_for_pacing {
             link.set_paced(true);
         } else if !link.is_paced() && lock(&link.measurements).queue_delay() > FAR {
             link.test_requested.notify_one();
@@ -244,18 +275,22 @@ async fn keep_testing(link: &Link) {
     loop {
         let interval = if link.is_paced() { 3 * TEST_INTERVAL } else { TEST_INTERVAL };
         timeout(interval, link.test_requested.notified()).await.unwrap_or_default();
-        let paced = link.is_paced();
-        // A distant link stays paced whatever its rate.
-        if paced && lock(&link.measurements).is_poor() {
+        if !link.is_paced() {
+            if link.stays_below(SLOW_RATE).await {
+                link.set_paced(true);
+            }
             continue;
         }
-        let calls_for_change = async || match link.test_speed().await {
-            Some(rate) if paced => rate > FAST_RATE,
-            Some(rate) => rate < SLOW_RATE,
-            None => paced && *link.relay.borrow() == Relay::Absent,
+        // A distant link stays paced whatever its rate.
+        if lock(&link.measurements).is_poor() {
+            continue;
+        }
+        let is_fast = async || match link.test_speed().await {
+            Some(rate) => rate > FAST_RATE,
+            None => *link.relay.borrow() == Relay::Absent,
         };
-        if calls_for_change().await && calls_for_change().await && calls_for_change().await {
-            link.set_paced(!paced);
+        if is_fast().await && is_fast().await && is_fast().await {
+            link.set_paced(false);
         }
     }
 }
@@ -304,4 +339,24 @@ pub(super) async fn run(link: Arc<Link>) {
         keep_relay(&link),
         serve_while_fast(&link)
     );
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn calls_for_pacing(round_trips_ms: &[u64]) -> bool {
+        let mut measurements = Measurements::default();
+        round_trips_ms.iter().for_each(|millis| measurements.record(Duration::from_millis(*millis)));
+        measurements.calls_for_pacing()
+    }
+
+    #[test]
+    fn a_busy_cpu_is_not_taken_for_a_distant_link() {
+        let busy = [35, 120, 24, 60, 48];
+        assert!(!calls_for_pacing(&[&busy[..], &[3], &busy, &busy].concat()));
+        assert!(calls_for_pacing(&[1, 80, 82, 81, 80, 85]), "a steady delay");
+        assert!(calls_for_pacing(&busy.repeat(3)), "a delay that no probe escapes");
+        assert!(calls_for_pacing(&[1, 1500]), "a clogged link");
+    }
 }

@@ -5,6 +5,7 @@
 //! link paced: the link is measured as soon as it responds.
 
 use super::monitor::{CLOGGED, PROBE_TIMEOUT};
+use super::noise::with_starved_time;
 use super::{Link, QUEUED_PROBE, Relay};
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
@@ -90,13 +91,13 @@ async fn first_response(link: &Link) -> Duration {
 
 async fn check(link: &Link) {
     let state = &link.stall.state;
-    let mut response = std::pin::pin!(first_response(link));
+    let mut response = std::pin::pin!(with_starved_time(first_response(link)));
     if timeout(QUEUED_PROBE, &mut response).await.is_ok() {
         return;
     }
     state.send_replace(State::Late);
-    let round_trip = match timeout(CLOGGED - QUEUED_PROBE, &mut response).await {
-        Ok(round_trip) => round_trip,
+    let (round_trip, starved) = match timeout(CLOGGED - QUEUED_PROBE, &mut response).await {
+        Ok(measured) => measured,
         Err(_) => {
             // Without a relay, a new consumer would only send the same messages in the same way.
             if *link.relay.borrow() != Relay::Absent {
@@ -105,7 +106,7 @@ async fn check(link: &Link) {
             response.await
         }
     };
-    if round_trip > CLOGGED || link.has_become_slow().await {
+    if round_trip.saturating_sub(starved) > CLOGGED || link.has_become_slow().await {
         link.set_paced(true);
     }
     state.send_replace(State::Clear);
