@@ -12,6 +12,7 @@ mod disk;
 mod files;
 mod layout;
 mod peers;
+mod priority;
 mod purges;
 mod schedule;
 mod verdict;
@@ -32,6 +33,7 @@ use mast_base::task;
 use mast_nats::api::Api;
 use mast_obs::health::Component;
 use peers::{Peers, Report};
+use priority::Priority;
 use schedule::{SHORT_PAUSE, Schedule};
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
@@ -179,10 +181,14 @@ impl Replicas {
     }
 
     /// Returns the replicas, and how long another node may take to read as much.
-    async fn inspect(&self, applied: BTreeMap<String, Applied>) -> (Vec<Replica>, Duration) {
+    async fn inspect(
+        &self,
+        applied: BTreeMap<String, Applied>,
+        priority: Priority,
+    ) -> (Vec<Replica>, Duration) {
         let home = self.home.clone();
         let started = Instant::now();
-        let replicas = task::spawn_blocking(move || files::inspect(&home, &applied)).await;
+        let replicas = priority.run(move || files::inspect(&home, &applied)).await;
         match replicas {
             Ok(replicas) => (replicas, TICK + 4 * started.elapsed()),
             Err(error) => {
@@ -292,7 +298,7 @@ impl Replicas {
             ReplicaState::Verifying,
             "they must be compared with those of another core node".to_owned(),
         );
-        let (mut replicas, timeout) = self.inspect(BTreeMap::new()).await;
+        let (mut replicas, timeout) = self.inspect(BTreeMap::new(), Priority::Normal).await;
         let mut compared_with = 0;
         for attempt in 0.. {
             let mut reports = self.wait_for_peers(members).await;
@@ -303,7 +309,12 @@ impl Replicas {
             }
             match self
                 .peers
-                .compare(&mut replicas, &reports, timeout * (1 << MAX_DOUBLINGS.min(attempt)))
+                .compare(
+                    &mut replicas,
+                    &reports,
+                    timeout * (1 << MAX_DOUBLINGS.min(attempt)),
+                    Priority::Normal,
+                )
                 .await
             {
                 Ok(()) => {
@@ -358,7 +369,10 @@ impl Replicas {
             let has_leader =
                 reports.iter().any(|report| report.is_led_without(replica.name(), &self.monitor.name));
             if replica.is_disputed() && (has_leader || has_new_node) {
-                let result = self.peers.compare(std::slice::from_mut(replica), reports, 20 * timeout).await;
+                let result = self
+                    .peers
+                    .compare(std::slice::from_mut(replica), reports, 20 * timeout, Priority::Normal)
+                    .await;
                 if let Err(error) = result {
                     mast_base::debug!(error, "failed to compare a disputed replica; will retry");
                 }
@@ -431,10 +445,10 @@ impl Replicas {
         schedule: &mut Schedule,
     ) -> Result<Findings, String> {
         let started = Instant::now();
-        let (mut replicas, timeout) = self.inspect(applied.clone()).await;
+        let (mut replicas, timeout) = self.inspect(applied.clone(), Priority::Low).await;
         schedule.record_reading(started.elapsed());
         let reports = self.peers.reports(REQUEST_TIMEOUT).await;
-        let compared = self.peers.compare(&mut replicas, &reports, 20 * timeout).await;
+        let compared = self.peers.compare(&mut replicas, &reports, 20 * timeout, Priority::Low).await;
         self.allow_for_layout(&mut replicas);
         let damaged = replicas.iter().filter(|replica| replica.is_damaged());
         let found = Findings::from_iter(

@@ -2,6 +2,7 @@
 
 use super::comparison::{Contents, Differences};
 use super::files::{Applied, Replica, STREAMS, cluster_id, group_of};
+use super::priority::Priority;
 use super::verdict::{Duty, Intact, META, Verdict};
 use crate::gather::gather;
 use crate::members::token_of;
@@ -10,7 +11,6 @@ use async_nats::Request;
 use futures_util::StreamExt;
 use futures_util::future::join_all;
 use mast_base::sync::lock;
-use mast_base::task;
 use mast_nats::api::Api;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -131,6 +131,8 @@ pub(super) fn of_cluster(own: Option<&str>, reports: Vec<Report>) -> Result<Vec<
 struct Comparison {
     node: String,
     contents: Contents,
+    #[serde(default)]
+    priority: Priority,
 }
 
 pub(super) struct Peers {
@@ -231,8 +233,10 @@ impl Peers {
         node: &str,
         contents: &Contents,
         timeout: Duration,
+        priority: Priority,
     ) -> Result<Option<Differences>, String> {
-        let comparison = json!(Comparison { node: self.monitor.name.clone(), contents: contents.clone() });
+        let comparison =
+            json!(Comparison { node: self.monitor.name.clone(), contents: contents.clone(), priority });
         let request = Request::new().payload(comparison.to_string().into()).timeout(Some(timeout));
         let response = self.account.client.send_request(compare_subject(node), request).await;
         serde_json::from_slice(&response.map_err(|error| format!("{node}: {error}"))?.payload)
@@ -245,12 +249,14 @@ impl Peers {
         replicas: &mut [Replica],
         reports: &[Report],
         timeout: Duration,
+        priority: Priority,
     ) -> Result<(), String> {
         for replica in replicas {
             let mut results = Vec::new();
             for part in replica.contents().map(Contents::parts).unwrap_or_default() {
-                let requests =
-                    Vec::from_iter(reports.iter().map(|report| self.request(&report.node, &part, timeout)));
+                let requests = Vec::from_iter(
+                    reports.iter().map(|report| self.request(&report.node, &part, timeout, priority)),
+                );
                 let findings: Result<Vec<_>, _> =
                     join_all(requests).await.into_iter().filter_map(Result::transpose).collect();
                 let findings = findings?;
@@ -267,12 +273,12 @@ impl Peers {
     }
 
     async fn differences(&self, request: &[u8]) -> Option<Differences> {
-        let Comparison { node, contents } = serde_json::from_slice(request).ok()?;
+        let Comparison { node, contents, priority } = serde_json::from_slice(request).ok()?;
         let api = self.account.for_stream(token_of(contents.stream()));
         let directory = self.home.join(STREAMS).join(api.stream());
         let home = self.home.clone();
         let compare = move || contents.compare(&directory, group_of(&home, contents.stream()).as_deref());
-        let mut found = task::spawn_blocking(compare).await.ok()??;
+        let mut found = priority.run(compare).await.ok()??;
         found.missing =
             found.missing.iter().rev().step_by(found.missing.len() / SAMPLES + 1).copied().collect();
         // Files do not show every deletion, but the leader knows them.
