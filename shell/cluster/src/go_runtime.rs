@@ -8,6 +8,8 @@ const CORE_MEMORY_PERCENT: u64 = 80;
 const EDGE_MEMORY_PERCENT: u64 = 25;
 /// A leaf server needs about a third of a busy edge's CPU time, so one thread keeps up with this many CPUs.
 const MAX_CPUS_FOR_ONE_THREAD: usize = 4;
+/// With so few CPUs, a core node's server gains less from a second thread than waking it costs.
+const MAX_CORE_CPUS_FOR_ONE_THREAD: usize = 2;
 
 /// What a supervised server does.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -31,21 +33,26 @@ pub(crate) fn configure(command: &mut Command, role: ServerRole) {
     if role == ServerRole::Leaf && cpus <= MAX_CPUS_FOR_ONE_THREAD && var_os("GOMAXPROCS").is_none() {
         command.env("GOMAXPROCS", "1");
         #[cfg(target_os = "linux")]
-        widen_timer_slack();
+        widen_timer_slack(5_000_000);
+    }
+    if role != ServerRole::Leaf && cpus <= MAX_CORE_CPUS_FOR_ONE_THREAD && var_os("GOMAXPROCS").is_none() {
+        command.env("GOMAXPROCS", "1");
+        // The monitor thread also resumes the server while it waits for its disk, so it must not sleep for long.
+        #[cfg(target_os = "linux")]
+        widen_timer_slack(1_000_000);
     }
 }
 
 /// Go's monitor thread polls with sleeps of 20 µs after each message. A wider slack saves those wakeups, and the server inherits
-/// it from the calling thread. It would delay messages in a server that has several threads or waits for a disk.
+/// it from the calling thread. It would delay messages in a server that has several threads.
 #[cfg(target_os = "linux")]
-fn widen_timer_slack() {
+fn widen_timer_slack(nanoseconds: u64) {
     use rustix::thread::{current_timer_slack, set_current_timer_slack};
 
     const KERNEL_DEFAULT_NS: u64 = 50_000;
-    const LEAF_NS: u64 = 5_000_000;
 
     if current_timer_slack() == Ok(KERNEL_DEFAULT_NS) {
         // The server works with any slack.
-        _ = set_current_timer_slack(std::num::NonZeroU64::new(LEAF_NS));
+        _ = set_current_timer_slack(std::num::NonZeroU64::new(nanoseconds));
     }
 }

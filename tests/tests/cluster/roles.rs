@@ -172,5 +172,8 @@ fn as_root_only_a_small_edges_server_runs_on_one_thread_unless_the_operator_has_
     let is_small = std::thread::available_parallelism().expect("the number of CPUs").get() <= 4;
     assert_eq!(settings(&cluster.edges[0]), (is_small.then_some(1), is_small));
     assert_eq!(settings(&cluster.edges[1]), (Some(3), false));
-    assert_eq!(settings(&cluster.cores[0]), (None, false));
+    let is_small_core = std::thread::available_parallelism().expect("the number of CPUs").get() <= 2;
+    assert_eq!(settings(&cluster.cores[0]), (is_small_core.then_some(1), false));
+    let slack = std::fs::read_to_string(format!("/proc/{}/timerslack_ns", servers(&cluster.cores[0])[0]));
+    assert_eq!(slack.expect("the server runs").trim() == "1000000", is_small_core);
 }
