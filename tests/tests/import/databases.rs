@@ -3,6 +3,7 @@
 use super::emqx::{accepts, assert_decisions, user};
 use super::{cases, emqx};
 use crate::support::{assert_contains, sh};
+use mast_tests::certs::Authority;
 use mast_tests::postgres::{PASSWORD, Postgres, USER};
 use mast_tests::{Broker, Connect};
 use serde_json::json;
@@ -93,4 +94,33 @@ listener 25102 {address}\n"
          ann ann subscribe 1 # allow
          root root publish 1 down/1 allow",
     );
+}
+
+/// Imports a listener with the plugin and these options, which `; ` separates. Returns the report and the configuration.
+#[track_caller]
+fn import_go_auth(options: &str, exit_code: u8) -> String {
+    let broker = Broker::prepared();
+    let usual = "backends postgres; pg_dbname iot; pg_user mqtt; pg_password secret; pg_userquery SELECT hash FROM users WHERE name = $1";
+    let lines = format!("auth_opt_{usual}; {options}\n").replace("; ", "\nauth_opt_");
+    broker.write("mosquitto.conf", &format!("listener 25101 127.0.0.1\nauth_plugin go-auth.so\n{lines}"));
+    broker.write("ca.pem", &Authority::new("database").pem);
+    sh(
+        &broker,
+        &format!(
+            "code=0; mast import mosquitto mosquitto.conf --out out || code=$?; test $code = {exit_code}; cat out/mast.toml"
+        ),
+    )
+}
+
+#[test]
+fn go_auth_never_verifies_the_database_less_than_the_plugin() {
+    for (options, exit_code, expected) in [
+        ("pg_sslrootcert ca.pem", 0, ["?sslmode=verify-full", "BEGIN CERTIFICATE"]),
+        ("pg_sslrootcert ca.pem; pg_sslmode prefer", 0, ["?sslmode=verify-full", "BEGIN CERTIFICATE"]),
+        ("pg_sslrootcert ca.pem; pg_sslmode require", 0, ["?sslmode=verify-ca", "BEGIN CERTIFICATE"]),
+        ("pg_sslmode require", 3, ["?sslmode=verify-full", "set postgres_auth.ca_file"]),
+        ("pg_port 5432", 3, ["?sslmode=verify-full", "pg_sslmode is missing"]),
+    ] {
+        assert_contains(&import_go_auth(options, exit_code), &expected);
+    }
 }

@@ -10,6 +10,38 @@ const READ: u8 = 1;
 const WRITE: u8 = 2;
 const SUBSCRIBE: u8 = 4;
 
+/// How mast connects to the database.
+struct Tls {
+    mode: &'static str,
+    /// Why a database that the plugin accepted may fail.
+    doubt: Option<&'static str>,
+}
+
+impl Tls {
+    /// The plugin takes an unknown mode, such as `prefer`, as `verify-full`. Its driver checks a CA with `require` too.
+    fn new(mode: Option<&str>, has_ca: bool) -> Tls {
+        match mode {
+            Some("disable") => Tls { mode: "disable", doubt: None },
+            Some("require" | "verify-ca") if has_ca => Tls { mode: "verify-ca", doubt: None },
+            Some("require" | "verify-ca") => Tls {
+                mode: "verify-full",
+                doubt: Some(
+                    "unlike the plugin, mast verifies the database's certificate and host name; unless a public CA has \
+                     issued it, set postgres_auth.ca_file, and sslmode=verify-ca if it names another host",
+                ),
+            },
+            None if !has_ca => Tls {
+                mode: "verify-full",
+                doubt: Some(
+                    "pg_sslmode is missing, so mast requires verified TLS, as the plugin does from version 2.0; with an \
+                     earlier one, set sslmode=disable in postgres_auth.url",
+                ),
+            },
+            Some(_) | None => Tls { mode: "verify-full", doubt: None },
+        }
+    }
+}
+
 /// The plugin's options.
 #[derive(Clone)]
 pub(super) struct GoAuth(Options);
@@ -26,6 +58,10 @@ impl GoAuth {
 
     fn text(&self, name: &str) -> Option<&str> {
         self.line(name)?.text().ok()
+    }
+
+    fn tls(&self) -> Tls {
+        Tls::new(self.text("pg_sslmode"), self.text("pg_sslrootcert").is_some())
     }
 
     fn subquery(&self, name: &str) -> Option<String> {
@@ -71,7 +107,7 @@ impl GoAuth {
         let host = self.text("pg_host").unwrap_or("localhost");
         let port = self.text("pg_port").unwrap_or("5432");
         let name = self.text("pg_dbname").unwrap_or_default();
-        let mode = self.text("pg_sslmode").unwrap_or("prefer");
+        let mode = self.tls().mode;
         let mut document = Document::default();
         let table = document.table("postgres_auth", &plugin.place);
         table.set("url", format!("postgres://{host}:{port}/{name}?sslmode={mode}"));
@@ -79,7 +115,7 @@ impl GoAuth {
         table.set("password", self.text("pg_password").unwrap_or_default());
         table.set("query", self.query().unwrap_or_default());
         if let Some(line) = self.line("pg_sslrootcert")
-            && !matches!(mode, "disable" | "allow" | "prefer")
+            && mode != "disable"
         {
             let text = line.path().ok().and_then(|path| plan.source.text(&path).ok());
             table.set("ca", text.ok_or("the file of pg_sslrootcert cannot be read")?);
@@ -91,8 +127,11 @@ impl GoAuth {
 
     /// Reports each option of a plugin that is converted.
     pub fn report(&self, plan: &mut Plan<'_>, plugin: &Line) {
-        let note = "its users now log in through [postgres_auth], whose parameters are text; set sslmode there to require TLS";
+        let note = "its users now log in through [postgres_auth], whose parameters are text";
         plan.note(plugin, Outcome::Changed, note);
+        if let Some(doubt) = self.tls().doubt {
+            plan.note(plugin, Outcome::Decision, doubt);
+        }
         for line in self.0.lines() {
             match line.option.trim_start_matches("plugin_opt_") {
                 "pg_aclquery" => plan.note(
@@ -101,9 +140,6 @@ impl GoAuth {
                     "a client's topics are now read when it logs in; it can subscribe to those returned for both 1 and 4, \
                      and a wider filter such as # gets only those",
                 ),
-                "pg_sslmode" if line.word() == "require" => {
-                    plan.note(line, Outcome::Changed, "mast also verifies the server's certificate");
-                }
                 "backends" | "disable_superuser" | "pg_host" | "pg_port" | "pg_dbname" | "pg_user" | "pg_password"
                 | "pg_userquery" | "pg_superquery" | "pg_sslmode" | "pg_sslrootcert" => plan.note(line, Outcome::CarriedOver, ""),
                 _ => plan.note(line, Outcome::NotNeeded, ""),
