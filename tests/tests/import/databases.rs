@@ -17,9 +17,11 @@ fn emqxs_authenticator_and_acl_become_one_query() {
     let database = Postgres::start();
     database.sql(
         "CREATE TABLE mqtt_user AS SELECT username, 'salt' AS salt, username = 'root' AS is_superuser,
-             encode(sha256((username || '-pwsalt')::bytea), 'hex') AS password_hash FROM unnest('{ann,bob,root}'::text[]) username;
+             CASE username WHEN 'cy' THEN 'meter-1' WHEN 'di' THEN '*' WHEN 'bob' THEN '' END AS clientid_override, 'north' AS \"client_attrs.site\",
+             encode(sha256((username || '-pwsalt')::bytea), 'hex') AS password_hash FROM unnest('{ann,bob,cy,di,root}'::text[]) username;
          CREATE TABLE mqtt_acl (username text, permission text, action text, topic text, qos smallint, retain smallint);
-         INSERT INTO mqtt_acl VALUES ('ann', 'deny', 'publish', 'own/#', NULL, 1), ('ann', 'allow', 'all', 'own/${username}', NULL, NULL)",
+         INSERT INTO mqtt_acl VALUES ('ann', 'deny', 'publish', 'own/#', NULL, 1), ('ann', 'allow', 'all', 'own/${username}', NULL, NULL),
+             ('cy', 'allow', 'all', '${client_attrs.site}/${clientid}', NULL, NULL)",
     );
     let connection =
         json!({ "server": server_of(&database), "database": "iot", "username": USER, "password": PASSWORD });
@@ -42,6 +44,8 @@ fn emqxs_authenticator_and_acl_become_one_query() {
     );
     assert!(!accepts(&broker, Connect::v5("").login("ann", "bob-pw")));
     assert!(!accepts(&broker, user("eve", "eve")));
+    assert!(!accepts(&broker, user("cy", "meter-2")), "clientid_override binds the client ID");
+    assert!(!accepts(&broker, user("di", "meter-2")), "clientid_override is not a pattern");
     assert_decisions(
         &broker,
         "ann ann publish 1 own/ann allow
@@ -49,6 +53,7 @@ fn emqxs_authenticator_and_acl_become_one_query() {
          ann ann subscribe 1 own/bob deny
          ann ann subscribe 1 own/+ allow
          bob bob publish 1 own/bob deny
+         cy meter-1 publish 1 north/meter-1 allow
          root root publish 1 own/bob allow",
     );
 }

@@ -14,6 +14,14 @@ const WIDER_FILTERS: &str = "a filter that is wider than a row, such as # for ow
 const TABLE: &str = "postgres_auth";
 const STORED_HASH: &str = "coalesce(found->>'password_hash', found->>'password')";
 const SALT: &str = "convert_to(coalesce(found->>'salt', ''), 'UTF8')";
+/// mast renames no client, so it requires this ID. `*` would be a pattern, and an empty one refuses the login.
+const CLIENT_ID: &str = "CASE WHEN strpos(found->>'clientid_override', '*') > 0 THEN '' \
+    ELSE nullif(found->>'clientid_override', '') END";
+const ATTRIBUTE_PREFIX: &str = "client_attrs.";
+const ATTRIBUTES: &str = "(SELECT jsonb_object_agg(substr(key, 14), value) FROM jsonb_each_text(found) \
+    WHERE key ~ '^client_attrs[.]' AND value IS NOT NULL)";
+const BOUND_ID: &str = "mast renames no client, so a user whose row has this column gets 0x85 (2) unless it connects with that \
+    client ID";
 
 /// A converted authenticator.
 pub(super) struct Database {
@@ -42,6 +50,14 @@ fn query_of(node: &Node) -> Result<String, &'static str> {
     } else {
         Ok(query)
     }
+}
+
+/// Whether a query names attributes that a login's row cannot carry: a whole object, or one that selects a namespace.
+fn has_special_attributes(query: &str) -> bool {
+    let is_special = |name: &str| query.contains(&format!("{ATTRIBUTE_PREFIX}{name}\""));
+    query.matches("client_attrs").count() > query.matches(ATTRIBUTE_PREFIX).count()
+        || is_special("tns")
+        || is_special("tenant")
 }
 
 /// An SQL expression for the hash in mast's form.
@@ -73,12 +89,18 @@ impl Database {
         if !has_parameter(&query, 1) {
             return Err("its query does not select by ${username}".into());
         }
+        if has_special_attributes(&query) {
+            return Err("its query selects client_attrs as a whole, or the attribute tns or tenant".into());
+        }
+        let renames_clients = query.to_ascii_lowercase().contains("clientid_override");
         let hash = hash_expression(&hash_format(node))?;
         let superuser = "coalesce(found->>'is_superuser' ~ '^(true|[1-9][0-9]*)$', false)";
         let database = Database {
             url: url_of(node),
             username: node.text("username").unwrap_or_default().to_owned(),
-            columns: format!("{hash} AS hash, {superuser} AS superuser"),
+            columns: format!(
+                "{hash} AS hash, {superuser} AS superuser, {CLIENT_ID} AS client_id, {ATTRIBUTES} AS attributes"
+            ),
             query,
         };
         let mut document = Document::default();
@@ -98,6 +120,11 @@ impl Database {
             }
         }
         plan.document.append(document.validated()?);
+        if renames_clients {
+            plan.report.add(Outcome::Decision, node.place(), "clientid_override", BOUND_ID);
+        } else if database.query.contains('*') {
+            plan.report.add(Outcome::Changed, node.place(), "clientid_override", BOUND_ID);
+        }
         let note = "its parameters are now text, so cast a column of another type, as in id::text = $1; an outage refuses clients";
         plan.report.add(Outcome::Changed, node.place(), "query", note);
         let note = "a user whose hash is empty or malformed gets 0x88 (3), and hexadecimal digits match in either case";
