@@ -67,7 +67,9 @@ fn go_auth_keeps_its_users_superusers_and_topics_on_its_own_listener() {
     database.sql(&format!(
         "CREATE TABLE account (name text, password text, is_admin bool);
          INSERT INTO account VALUES ('ann', '{}', false), ('root', '{}', true);
-         CREATE TABLE acl AS SELECT * FROM (VALUES ('ann', 'up/%u', 2), ('ann', 'down/#', 5)) AS rows(name, topic, rw)",
+         CREATE TABLE acl AS SELECT * FROM (VALUES ('ann', 'up/%u', 2), ('ann', 'down/#', 5), ('ann', '', 7), ('ann', 'a/#/b', 7),
+             ('ann', '+/door', 4), ('ann', 'home/#', 1), ('ann', '$share/g/jobs/#', 4), ('ann', 'jobs/#', 1)) AS rows(name, topic, rw);
+         INSERT INTO acl SELECT 'ann', 'many/' || n, 7 FROM generate_series(1, 600) n",
         hash("ann"),
         hash("root"),
     ));
@@ -97,6 +99,11 @@ listener 25102 {address}\n"
          ann ann subscribe 1 down/1 allow
          ann ann subscribe 1 up/ann deny
          ann ann subscribe 1 # allow
+         ann ann subscribe 1 home/door allow
+         ann ann subscribe 1 home/lamp deny
+         ann ann subscribe 1 $share/g/jobs/# allow
+         ann ann subscribe 1 $share/g/down/# deny
+         ann ann publish 1 many/600 allow
          root root publish 1 down/1 allow",
     );
 }

@@ -10,6 +10,10 @@ const READ: u8 = 1;
 const WRITE: u8 = 2;
 const SUBSCRIBE: u8 = 4;
 
+const ACL_CHANGES: &str = "a client's topics are now read when it logs in and every auth.recheck_interval, and a change \
+    disconnects it; a user with over 1,020 topics is refused; a wider filter such as # is granted, and gets only the topics \
+    returned for both 1 and 4; a shared subscription needs its whole filter to be readable; %c matches no client ID with /";
+
 /// How mast connects to the database.
 struct Tls {
     mode: &'static str,
@@ -68,13 +72,10 @@ impl GoAuth {
         Some(format!("({}\n)", self.text(name)?.trim_end_matches([';', ' '])))
     }
 
-    /// The topics that the ACL query returns for one kind of access, with mast's placeholders.
+    /// The topics that the ACL query returns for one kind of access.
     fn topics(acl_query: &str, access: u8) -> String {
         let query = acl_query.replace("$2", &format!("'{access}'"));
-        format!(
-            "SELECT replace(replace(topic, '%u', '${{username}}'), '%c', '${{clientid}}') FROM {query} AS acl(topic) \
-             WHERE strpos(topic, '${{') = 0 AND topic NOT LIKE 'eq %'"
-        )
+        format!("ARRAY(SELECT topic::text FROM {query} AS acl(topic))")
     }
 
     fn query(&self) -> Option<String> {
@@ -88,7 +89,7 @@ impl GoAuth {
         if let Some(acl) = self.subquery("pg_aclquery") {
             let [read, write, subscribe] = [READ, WRITE, SUBSCRIBE].map(|access| Self::topics(&acl, access));
             query += &format!(
-                ", jsonb_build_object('pub', ARRAY({write}), 'sub', ARRAY({subscribe} INTERSECT {read})) AS acl"
+                ", jsonb_build_object('read', {read}, 'write', {write}, 'subscribe', {subscribe}) AS go_auth_acl"
             );
         }
         Some(query)
@@ -134,14 +135,11 @@ impl GoAuth {
         }
         for line in self.0.lines() {
             match line.option.trim_start_matches("plugin_opt_") {
-                "pg_aclquery" => plan.note(
-                    line,
-                    Outcome::Changed,
-                    "a client's topics are now read when it logs in; it can subscribe to those returned for both 1 and 4, \
-                     and a wider filter such as # gets only those",
-                ),
-                "backends" | "disable_superuser" | "pg_host" | "pg_port" | "pg_dbname" | "pg_user" | "pg_password"
-                | "pg_userquery" | "pg_superquery" | "pg_sslmode" | "pg_sslrootcert" => plan.note(line, Outcome::CarriedOver, ""),
+                "pg_aclquery" => plan.note(line, Outcome::Changed, ACL_CHANGES),
+                "backends" | "disable_superuser" | "pg_host" | "pg_port" | "pg_dbname" | "pg_user"
+                | "pg_password" | "pg_userquery" | "pg_superquery" | "pg_sslmode" | "pg_sslrootcert" => {
+                    plan.note(line, Outcome::CarriedOver, "")
+                }
                 _ => plan.note(line, Outcome::NotNeeded, ""),
             }
         }

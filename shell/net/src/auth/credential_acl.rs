@@ -7,7 +7,7 @@ use serde::Deserialize;
 use serde_json::Value;
 
 /// Every session keeps its rules in memory and checks them in turn.
-const MAX_RULES: usize = 1024;
+pub(super) const MAX_RULES: usize = 1024;
 /// The members with which EMQX limits a rule to some clients.
 const CONDITIONS: [&str; 7] =
     ["username_re", "clientid_re", "ipaddr", "zone", "zone_re", "listener", "listener_re"];
@@ -67,7 +67,7 @@ pub(crate) fn parse(acl: Option<&Value>) -> Result<Option<Vec<CredentialRule>>, 
     if rules.len() > MAX_RULES { Err(AclError::TooLong(rules.len())) } else { Ok(Some(rules)) }
 }
 
-const fn for_all_topics(effect: Effect, action: Action) -> CredentialRule {
+pub(super) const fn for_all_topics(effect: Effect, action: Action) -> CredentialRule {
     CredentialRule { effect, action, topic: String::new(), exact: false, qos: QosSet::ANY, retain: None }
 }
 

@@ -45,7 +45,7 @@ impl DatabaseLogin<'_> {
 
 impl Database {
     fn parse(&self, json: &str, name: &str, now: Wall) -> Result<Option<Row>, String> {
-        let row = row::parse(json, name, now)?;
+        let row = row::parse(json, name, now, &self.owner)?;
         if let (Some(row), Owner::Tenant(_)) = (&row, &self.owner) {
             row.hash.check_cost().map_err(|cost| format!("the hash is too expensive: {cost}"))?;
         }

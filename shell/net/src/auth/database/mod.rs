@@ -3,6 +3,7 @@
 
 #[cfg_attr(not(feature = "postgres"), path = "unsupported.rs")]
 mod client;
+mod go_auth_acl;
 mod login;
 mod row;
 

@@ -1,5 +1,6 @@
-//! Parses a user's row. Apart from `hash`, its columns are the members of an HTTP authenticator's response.
+//! Parses a user's row. Apart from `hash` and `go_auth_acl`, its columns are the members of an HTTP authenticator's response.
 
+use super::{Owner, go_auth_acl};
 use crate::auth::chain::User;
 use crate::auth::hash::StoredHash;
 use crate::auth::http::wire::{self, Verdict};
@@ -25,8 +26,11 @@ pub(super) struct Row {
 }
 
 /// `None` if the user cannot log in, because it has no hash or has expired. The error never quotes the hash.
-pub(super) fn parse(json: &str, name: &str, now: Wall) -> Result<Option<Row>, String> {
-    let columns: Map<String, Value> = serde_json::from_str(json).map_err(|_| "the row is not JSON")?;
+pub(super) fn parse(json: &str, name: &str, now: Wall, owner: &Owner) -> Result<Option<Row>, String> {
+    let mut columns: Map<String, Value> = serde_json::from_str(json).map_err(|_| "the row is not JSON")?;
+    // Its conversion compares pairs of topics, which is too much work to offer to a tenant.
+    let is_accepted = matches!(owner, Owner::Node { .. }) && !columns.contains_key("acl");
+    let plugin_acl = if is_accepted { columns.remove(go_auth_acl::COLUMN) } else { None };
     // A misspelled `acl` would otherwise restrict nothing.
     if let Some(unknown) = columns.keys().find(|column| !COLUMNS.contains(&column.as_str())) {
         return Err(format!("unknown column {unknown:?}; use AS to name it one of {}", COLUMNS.join(", ")));
@@ -49,7 +53,16 @@ pub(super) fn parse(json: &str, name: &str, now: Wall) -> Result<Option<Row>, St
         return Ok(None);
     }
     match wire::mast_user(&columns, Some(name), now).map_err(|problem| format!("invalid row: {problem}"))? {
-        Verdict::Allow(user) => Ok(Some(Row { hash, user: *user })),
+        Verdict::Allow(user) => {
+            let mut user = *user;
+            if let Some(column) = plugin_acl
+                && !user.claims.superuser
+            {
+                let rules = go_auth_acl::parse(&column, name)?;
+                user.claims = user.claims.with_acl(Some(rules.as_slice()));
+            }
+            Ok(Some(Row { hash, user }))
+        }
         Verdict::Deny | Verdict::Ignore => Ok(None),
     }
 }
