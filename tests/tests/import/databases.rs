@@ -136,3 +136,45 @@ fn go_auth_never_verifies_the_database_less_than_the_plugin() {
         assert_contains(&import_go_auth(options, exit_code), &expected);
     }
 }
+
+#[test]
+fn go_auth_asks_about_what_it_does_not_convert() {
+    for (options, exit_code, expected) in [
+        ("check_prefix true; prefixes pg; strip_prefix true", 3, "strip_prefix is not converted"),
+        ("use_clientid_as_username true", 3, "use_clientid_as_username is not converted"),
+        ("pg_aclquery SELECT topic FROM acl WHERE name = $1", 3, "exactly $1 and $2"),
+        ("pg_dbname iot search_path=mqtt", 3, "further settings"),
+        ("pg_denyquery SELECT 1", 3, "unknown option"),
+        ("pg_superquery SELECT 1", 0, "does not run it"),
+        ("cache true; pg_hasher bcrypt; check_prefix false; jwt_secret unused", 0, "[postgres_auth]"),
+    ] {
+        assert_contains(&import_go_auth(&format!("pg_sslmode disable; {options}"), exit_code), &[expected]);
+    }
+}
+
+#[test]
+fn go_auth_users_log_in_with_a_raw_salt_and_a_boolean_superuser_query() {
+    let database = Postgres::start();
+    database.sql(
+        "CREATE TABLE account AS SELECT 'ann' AS name, true AS is_admin, convert_to('PBKDF2$sha512$100$', 'UTF8')
+             || decode('ff000a5c6162', 'hex') || convert_to('$PufZ/G/JjbmS83D+dLRrs+lpjASNmUn8MmAqPxQPvH0=', 'UTF8') AS password",
+    );
+    let mut broker = Broker::prepared();
+    let server = server_of(&database);
+    let (host, port) = server.split_once(':').expect("a port");
+    let address = broker.admin().ip();
+    let conf = format!(
+        "listener 25101 {address}\nauth_plugin /mosquitto/go-auth.so\nauth_opt_backends postgres
+auth_opt_hasher_salt_encoding utf-8\nauth_opt_pg_host {host}\nauth_opt_pg_port {port}\nauth_opt_pg_dbname 'iot'
+auth_opt_pg_user {USER}\nauth_opt_pg_password {PASSWORD}\nauth_opt_pg_sslmode disable
+auth_opt_pg_userquery SELECT password FROM account WHERE name = $1
+auth_opt_pg_superquery SELECT is_admin FROM account WHERE name = $1
+auth_opt_pg_aclquery SELECT 'own/%u' FROM account WHERE name = $1 AND $2 = $2\n"
+    );
+    sh(&broker, "mkdir case");
+    broker.write("case/mosquitto.conf", &conf);
+    cases::import_and_start(&mut broker, 0);
+    assert!(!accepts(&broker, Connect::v5("").login("ann", "wrong")));
+    // The plugin cannot read a Boolean as a count, so ann is not a superuser.
+    assert_decisions(&broker, "ann ann publish 1 own/ann allow\nann ann publish 1 own/bob deny");
+}
