@@ -59,6 +59,30 @@ fn a_row_decides_the_password_the_tenant_and_the_permissions() {
 }
 
 #[test]
+fn a_name_is_compared_in_the_type_of_its_column() {
+    const ID: &str = "00000000-0000-0000-0000-000000000001";
+    let database = with_devices();
+    database.sql(&format!(
+        "CREATE EXTENSION citext;
+         CREATE TABLE typed AS SELECT hash, name, name::citext AS anycase, '{ID}'::uuid AS id FROM devices WHERE name = 'dev1'"
+    ));
+    let broker = Broker::with("");
+    let api = Api::bootstrap(&broker);
+    for (condition, name, reason) in [
+        ("anycase = $1", "DEV1", 0),
+        ("anycase = $1 AND concat($2) <> 'x'", "DEV1", 0),
+        ("id = $1", ID, 0),
+        ("id = $1", "dev1", WRONG_PASSWORD),
+        ("name = concat('dev', $1)", "1", 0),
+        ("name = $1 AND name::int > 0", "dev1", UNAVAILABLE),
+    ] {
+        let query = format!("SELECT hash FROM typed WHERE {condition}");
+        api.put("/api/v1/tenants/default/identity/postgres", &part(&database.url(), &query)).ok();
+        assert_eq!(login(&broker, &format!("default:{name}"), "dev1-pw"), reason, "{condition}: {name}");
+    }
+}
+
+#[test]
 fn a_url_without_sslmode_uses_the_tls_that_the_server_offers() {
     let database = with_devices();
     let only_with_tls = format!("{QUERY} AND (SELECT ssl FROM pg_stat_ssl WHERE pid = pg_backend_pid())");

@@ -1,19 +1,64 @@
-//! One connection to the database of users. It keeps no state between queries, so that it works through a pooler.
+//! One connection to the database of users. Its session keeps no state between queries, so that it works through a pooler.
 
 use super::QueryError;
 use crate::egress::dial;
-use crate::egress::postgres::errors::describe_row_error;
+use crate::egress::postgres::errors::{DATA_EXCEPTION, describe_row_error};
 use crate::egress::postgres::{self, Server};
+use bytes::BytesMut;
 use mast_config::connector::Address;
-use mast_config::postgres_auth::PostgresAuth;
+use mast_config::postgres_auth::{PostgresAuth, has_parameter};
 use rustls::ClientConfig;
 use rustls::pki_types::ServerName;
+use std::error::Error;
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU8, Ordering};
 use tokio::net::TcpStream;
 use tokio::task::JoinSet;
-use tokio_postgres::types::{ToSql, Type};
+use tokio_postgres::types::{Format, IsNull, Kind, ToSql, Type, to_sql_checked};
 use tokio_rustls::client::TlsStream;
+
+/// The SQLSTATEs of a query whose parameters have no type, conflicting types, or one without the function that it needs.
+const TYPE_ERRORS: [&str; 6] = ["42P18", "42P08", "42883", "42725", "42804", "42846"];
+
+/// A value in text format, which the server converts to the parameter's type.
+#[derive(Debug)]
+struct Parameter<'a>(&'a str);
+
+impl ToSql for Parameter<'_> {
+    fn to_sql(&self, _: &Type, out: &mut BytesMut) -> Result<IsNull, Box<dyn Error + Sync + Send>> {
+        out.extend_from_slice(self.0.as_bytes());
+        Ok(IsNull::No)
+    }
+
+    fn accepts(_: &Type) -> bool {
+        true
+    }
+
+    fn encode_format(&self, _: &Type) -> Format {
+        Format::Text
+    }
+
+    to_sql_checked!();
+}
+
+/// The type of a parameter. The OID 0 leaves it to the server.
+fn parameter_type(is_inferred: bool) -> Type {
+    if is_inferred { Type::new(String::new(), 0, Kind::Pseudo, String::new()) } else { Type::TEXT }
+}
+
+fn is_type_error(error: &tokio_postgres::Error) -> bool {
+    error.code().is_some_and(|state| TYPE_ERRORS.contains(&state.code()))
+}
+
+/// Whether a client's value is invalid for its parameter, such as a name that is not a UUID. The error's outermost context
+/// then names that parameter, in any language.
+fn is_invalid_parameter(error: &tokio_postgres::Error) -> bool {
+    let Some(error) = error.as_db_error() else { return false };
+    let context = error.where_().and_then(|text| text.lines().next_back()).unwrap_or_default();
+    error.code().code().starts_with(DATA_EXCEPTION)
+        && (has_parameter(context, 1) || has_parameter(context, 2))
+}
 
 struct Destination<'a> {
     settings: &'a PostgresAuth,
@@ -48,6 +93,8 @@ impl Server for Destination<'_> {
 
 pub(super) struct Client {
     client: tokio_postgres::Client,
+    /// The server infers the types of this many parameters, from `$1` on. The others are text.
+    inferred: AtomicU8,
     /// Owns the connection's task, and aborts it on drop.
     _task: JoinSet<()>,
 }
@@ -61,7 +108,9 @@ impl Client {
     ) -> Result<Client, String> {
         let destination = Destination { settings, address, permitted, tls };
         let (client, task) = postgres::connect(&destination).await.map_err(|error| error.to_string())?;
-        Ok(Client { client, _task: task })
+        let uses_client_id = has_parameter(settings.query.as_deref().unwrap_or_default(), 2);
+        let inferred = AtomicU8::new(if uses_client_id { 2 } else { 1 });
+        Ok(Client { client, inferred, _task: task })
     }
 
     /// The first row of the configured query as a JSON object. The server converts it, so columns can have any type.
@@ -76,20 +125,32 @@ impl Client {
         let begin = format!("BEGIN READ ONLY; SET LOCAL statement_timeout = {limit_ms}");
         let query = settings.query.as_deref().unwrap_or_default().trim_end().trim_end_matches(';');
         let select = format!("SELECT to_jsonb(mast_user)::text FROM ({query}\n) AS mast_user LIMIT 1");
-        let parameters: [(&(dyn ToSql + Sync), Type); 2] = [(&user, Type::TEXT), (&client_id, Type::TEXT)];
-        // Polled in this order, the three requests take one round trip.
-        let (begun, rows, ended) = futures_util::future::join3(
-            self.client.batch_execute(&begin),
-            self.client.query_typed(&select, &parameters),
-            self.client.batch_execute("ROLLBACK"),
-        )
-        .await;
-        let row = begun.and(rows).and_then(|rows| rows.first().map(|row| row.try_get(0)).transpose());
-        match (row, ended) {
-            (Ok(row), Ok(())) => Ok(row),
-            (Err(error), Ok(())) => Err(QueryError::Refused(describe_row_error(&error))),
-            (Err(error), Err(_)) | (Ok(_), Err(error)) => {
-                Err(QueryError::Disconnected(describe_row_error(&error)))
+        let user = Parameter(user);
+        let client_id = Parameter(client_id);
+        let mut inferred = self.inferred.load(Ordering::Relaxed);
+        loop {
+            let parameters: [(&(dyn ToSql + Sync), Type); 2] =
+                [(&user, parameter_type(inferred >= 1)), (&client_id, parameter_type(inferred >= 2))];
+            // Polled in this order, the three requests take one round trip.
+            let (begun, rows, ended) = futures_util::future::join3(
+                self.client.batch_execute(&begin),
+                self.client.query_typed(&select, &parameters),
+                self.client.batch_execute("ROLLBACK"),
+            )
+            .await;
+            let row = begun.and(rows).and_then(|rows| rows.first().map(|row| row.try_get(0)).transpose());
+            match (row, ended) {
+                (Ok(row), Ok(())) => {
+                    self.inferred.store(inferred, Ordering::Relaxed);
+                    return Ok(row);
+                }
+                (Err(error), Ok(())) if is_invalid_parameter(&error) => return Ok(None),
+                // A query such as `concat($1, '@site')` works only with text.
+                (Err(error), Ok(())) if inferred > 0 && is_type_error(&error) => inferred -= 1,
+                (Err(error), Ok(())) => return Err(QueryError::Refused(describe_row_error(&error))),
+                (Err(error), Err(_)) | (Ok(_), Err(error)) => {
+                    return Err(QueryError::Disconnected(describe_row_error(&error)));
+                }
             }
         }
     }
