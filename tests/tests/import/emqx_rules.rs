@@ -35,7 +35,7 @@ fn bodies(broker: &Broker, server: &Server, count: usize) -> Vec<Value> {
 #[test]
 fn select_all_sends_the_members_of_emqx_and_the_report_names_the_others() {
     let (broker, server, report) = with_webhook("SELECT * FROM \"t/#\"", &json!({}), 0);
-    assert_contains(&report, &["lacks peerhost", "pub_props"]);
+    assert_contains(&report, &["lacks peerhost", "pub_props", "its username is \"undefined\""]);
     sh(&broker, r"printf 'a\377' > binary; mosquitto_pub -h $HOST -p 25101 -t t/1 -q 1 -r -f binary");
     let body = &bodies(&broker, &server, 1)[0];
     assert_eq!(

@@ -97,7 +97,27 @@ impl Body {
     }
 }
 
-pub(super) fn convert(plan: &mut Plan<'_>, config: &Node) {
+/// Reports a rule that reads user names. mast drops those that nothing has checked.
+fn report_unchecked_names(plan: &mut Plan<'_>, query: &Query<'_>, rule: &Node, subject: &str) {
+    let cause = "a client on a listener without an authenticator has no user name in mast";
+    if query.compares_user_name() {
+        plan.report.add(
+            Outcome::Decision,
+            rule.place(),
+            subject,
+            format!("{cause}, so a comparison with username is false"),
+        );
+    } else if query.fields().iter().any(|(_, value)| value == "username") {
+        plan.report.add(
+            Outcome::Changed,
+            rule.place(),
+            subject,
+            format!("{cause}, so its username is \"undefined\", or NULL in SQL"),
+        );
+    }
+}
+
+pub(super) fn convert(plan: &mut Plan<'_>, config: &Node, has_anonymous: bool) {
     let mut used = BTreeSet::new();
     let mut republishers = Republishers::default();
     let mut count = 0;
@@ -141,7 +161,10 @@ pub(super) fn convert(plan: &mut Plan<'_>, config: &Node) {
             };
             match converted {
                 Ok((outcome, note)) => {
-                    plan.report.add(outcome, rule.place(), &subject, format!("connector {name}: {note}"))
+                    plan.report.add(outcome, rule.place(), &subject, format!("connector {name}: {note}"));
+                    if has_anonymous && let Some(query) = &query {
+                        report_unchecked_names(plan, query, rule, &subject);
+                    }
                 }
                 Err(reason) => plan.leave_out(rule, &subject, &reason),
             }

@@ -110,7 +110,7 @@ impl Import {
             let mut database = None;
             let chain = authentication::convert(&mut plan, &mut emqx, &mut database);
             let has_anonymous = listeners::convert(&mut plan, &emqx.config, &chain);
-            connectors::convert(&mut plan, &emqx.config);
+            connectors::convert(&mut plan, &emqx.config, has_anonymous);
             authorization::convert(
                 &mut plan,
                 &mut emqx,

@@ -186,6 +186,10 @@ impl<'a> Query<'a> {
         self.selects_all
     }
 
+    pub fn compares_user_name(&self) -> bool {
+        self.condition.as_ref().is_some_and(|condition| condition.contains("username != null"))
+    }
+
     pub fn reads_events(&self) -> bool {
         !self.events.is_empty()
     }
