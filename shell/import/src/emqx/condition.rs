@@ -1,8 +1,11 @@
 //! Converts a rule's `WHERE` clause: comparisons of a field with a constant, joined by either `AND` or `OR`.
 
+use super::query::MAX_SQL_BYTES;
+
 /// mast's expression for the clause. `field` returns the expression for a name.
 pub(super) fn convert(clause: &str, field: impl Fn(&str) -> Option<String>) -> Option<String> {
     let mut comparisons = Vec::new();
+    let mut bytes = 0;
     let mut joint = None;
     let mut rest = clause;
     loop {
@@ -14,7 +17,13 @@ pub(super) fn convert(clause: &str, field: impl Fn(&str) -> Option<String>) -> O
             None => tail.find(char::is_whitespace).unwrap_or(tail.len()),
         };
         let (constant, tail) = tail.split_at(length);
-        comparisons.push(comparison(&field(name.trim())?, operator, constant)?);
+        let term = comparison(&field(name.trim())?, operator, constant)?;
+        bytes += term.len();
+        // No expression of mast can be that long.
+        if bytes > MAX_SQL_BYTES {
+            return None;
+        }
+        comparisons.push(term);
         if tail.trim().is_empty() {
             return Some(comparisons.join(joint.unwrap_or_default()));
         }

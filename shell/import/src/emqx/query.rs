@@ -3,7 +3,9 @@
 use super::condition;
 use crate::document::Section;
 
-const MAX_SQL_BYTES: usize = 8192;
+pub(super) const MAX_SQL_BYTES: usize = 8192;
+/// A path is repeated for each use of its name, and a comparison repeats it for each member.
+const MAX_PATH_BYTES: usize = 512;
 /// The fields of EMQX's messages, each with mast's expression.
 const FIELDS: [(&str, &str); 10] = [
     ("id", "id"),
@@ -92,7 +94,8 @@ fn split_at_keyword<'a>(text: &'a str, keyword: &str) -> Option<(&'a str, &'a st
 
 fn expression(field: &str) -> Option<String> {
     if let Some(path) = field.strip_prefix("payload.") {
-        return path.split('.').all(is_identifier).then(|| field.to_owned());
+        let is_valid = path.len() <= MAX_PATH_BYTES && path.split('.').all(is_identifier);
+        return is_valid.then(|| field.to_owned());
     }
     let known = match &*field.replace(char::is_whitespace, "") {
         "flags.retain" => "retain",
@@ -222,5 +225,23 @@ impl<'a> Query<'a> {
     /// The expression for a template that is a single placeholder.
     pub fn resolve(&self, template: &str) -> Option<String> {
         self.field(template.trim().strip_prefix("${")?.strip_suffix('}')?)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::Query;
+
+    #[test]
+    fn a_rule_whose_expression_would_grow_with_the_square_of_its_length_is_refused() {
+        let path = |members: usize| format!("payload{}", ".a".repeat(members));
+        let is_converted = |sql: String| Query::parse(&sql).is_some();
+        assert!(is_converted(format!("SELECT * FROM 't' WHERE {} = 1", path(20))));
+        assert!(!is_converted(format!("SELECT * FROM 't' WHERE {} = 1", path(4000))));
+        assert!(!is_converted(format!(
+            "SELECT {} AS a FROM 't' WHERE a = 1{}",
+            path(20),
+            " OR a = 1".repeat(800)
+        )));
     }
 }
