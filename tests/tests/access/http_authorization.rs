@@ -378,6 +378,9 @@ fn status_401_denies_one_topic_and_is_not_an_outage() {
         let mut client = ann(Connect::v5("c")).open(&broker);
         assert_eq!(client.publish("closed", "x", 1), 0x87, "{wire}");
         assert!(client.publish("open", "x", 1) < 0x80, "{wire}");
+        assert_eq!(client.subscribe("closed", 1), 0x87, "{wire}");
+        let alarms = Api::bootstrap(&broker).get("/api/v1/alarms").items("kind");
+        assert!(!alarms.contains(&"authorization".to_owned()), "{wire}");
     }
 }
 

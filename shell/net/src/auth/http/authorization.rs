@@ -15,6 +15,7 @@ use serde_json::{Value, json};
 use std::borrow::Cow;
 use std::net::SocketAddr;
 use std::sync::Mutex;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 /// The pause before a failed request is repeated. It doubles each time, and all pauses together stay below the timeout.
@@ -42,6 +43,8 @@ pub struct AuthorizationService {
     cache_ttl: Duration,
     /// Why the latest request failed, if it did.
     failure: Mutex<Option<String>>,
+    /// Whether a response has shown that the URL and the headers are right.
+    has_answered: AtomicBool,
 }
 
 fn value<'a>(placeholder: Placeholder<'_>, tenant: &'a str, request: &'a ServiceRequest) -> Cow<'a, str> {
@@ -131,6 +134,7 @@ impl AuthorizationService {
             allows_ignored: settings.allows_ignored,
             cache_ttl: http.cache_ttl,
             failure: Mutex::default(),
+            has_answered: AtomicBool::new(false),
         })
     }
 
@@ -174,7 +178,12 @@ impl AuthorizationService {
     /// Records what an attempt says about the service's health.
     fn note(&self, outcome: &Result<Outcome, RequestError>) {
         let failure = match outcome {
+            Ok(Outcome::Answered { is_ambiguous: false, .. }) => {
+                self.has_answered.store(true, Ordering::Relaxed);
+                None
+            }
             Ok(Outcome::Answered { .. }) => None,
+            Ok(Outcome::Rejected(_)) if self.has_answered.load(Ordering::Relaxed) => None,
             Ok(Outcome::Rejected(status)) => {
                 Some(format!("status {}; check url and headers, or deny with 403", status.as_u16()))
             }
