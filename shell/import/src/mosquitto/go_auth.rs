@@ -30,7 +30,7 @@ const OTHER_BACKENDS: [&str; 11] =
     ["files_", "grpc_", "http_", "js_", "jwt_", "ldap_", "mongo_", "mysql_", "plugin_", "redis_", "sqlite_"];
 
 const ACL_CHANGES: &str = "a client's topics are now read when it logs in and every auth.recheck_interval, and a change \
-    disconnects it; a user with over 1,020 topics is refused; a wider filter such as # is granted, and gets only the topics \
+    disconnects it; a user with over 1,020 topics or 256 KiB of them is refused; a wider filter such as # is granted, and gets only the topics \
     returned for both 1 and 4; a shared subscription needs its whole filter to be readable; %c matches no client ID with /";
 
 fn is_unneeded(option: &str) -> bool {
