@@ -177,9 +177,13 @@ impl Shard {
     ) {
         let is_clustered = self.cx.is_clustered();
         let is_stored = self.cx.clients.session(id).map(|session| session.is_stored());
+        let allows_no_copy = will.qos == QoS::AtMostOnce;
         match is_stored {
-            // The refusal does not show that this node still owns the session. The session stays busy during this commit.
-            Some(true) if is_clustered => {
+            // The commit that timed out may have published it.
+            Some(true) if allows_no_copy && again => {}
+            // The refusal does not show that this node still owns the session, and a restart would find the will in the record.
+            // The session stays busy during this commit.
+            Some(true) if is_clustered || allows_no_copy => {
                 let writes = self.will_check_writes(id, &will);
                 let durability = self.cx.durability();
                 self.cx.commit(Op::WillCheck { session: id, will, message }, writes, durability);
@@ -196,7 +200,7 @@ impl Shard {
     }
 
     /// Rewrites a session's record, which conflicts if the session has moved. A QoS 1 will stays in the record for offline
-    /// subscribers. A QoS 0 will leaves it, because the next owner must not send a second copy.
+    /// subscribers. A QoS 0 will leaves it, because the next owner or process must not send a second copy.
     fn will_check_writes(&mut self, id: SessionId, will: &Will) -> Vec<Write> {
         if will.qos != QoS::AtMostOnce
             && let Some(session) = self.cx.clients.session(id)
