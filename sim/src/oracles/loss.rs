@@ -39,41 +39,57 @@ impl Oracle for Loss {
             if session.alive != Known::Yes || !session.online || session.subscriptions_unknown {
                 continue;
             }
-            let spec = &tracker.clients[client];
-            let mut trimmed = rest.trimmed_for(spec.tenant, &spec.name, tracker);
-            let [mut expired, mut over_limit, mut refused] =
-                [Drop::Expired, Drop::OfflineLimit, Drop::StoreRefused]
-                    .map(|reason| rest.dropped_for(reason, spec.tenant, [&spec.name, ""]));
-            let mut removals = Removals::new(rest, spec.tenant, &spec.name, &[&spec.name, ""]);
-            for publication in &tracker.publications {
-                if !is_missing(client, session, publication, tracker) {
-                    continue;
-                }
-                if publication.expiry_secs > 0 && use_up(&mut expired) {
-                    continue;
-                }
-                if removals.explain(publication, false, tracker) {
-                    continue;
-                }
-                if use_up(&mut trimmed) {
-                    continue;
-                }
-                if session.was_offline
-                    && may_exceed_queue(session, publication, tracker)
-                    && use_up(&mut over_limit)
-                {
-                    continue;
-                }
-                // A slow clean session's overflow is spilled to the store after the publisher's acknowledgement, so the
-                // store may refuse it.
-                if !session.was_offline && session.expiry == 0 && use_up(&mut refused) {
-                    continue;
-                }
-                return Err(format!("client {client} never got {publication:?}"));
-            }
+            explain(client, Preference::Expiry, tracker, rest)
+                .or_else(|_| explain(client, Preference::FullQueue, tracker, rest))?;
         }
         Ok(())
     }
+}
+
+/// The drop that is used up for a message to which both can apply. The wrong choice leaves none for a later message.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Preference {
+    Expiry,
+    FullQueue,
+}
+
+/// Assigns a counted drop to each message that the client has missed.
+fn explain(
+    client: usize,
+    preference: Preference,
+    tracker: &DeliveryTracker,
+    rest: &FinalState,
+) -> Result<(), String> {
+    let session = &tracker.sessions[client];
+    let spec = &tracker.clients[client];
+    let mut trimmed = rest.trimmed_for(spec.tenant, &spec.name, tracker);
+    let [mut expired, mut over_limit, mut refused] = [Drop::Expired, Drop::OfflineLimit, Drop::StoreRefused]
+        .map(|reason| rest.dropped_for(reason, spec.tenant, [&spec.name, ""]));
+    let mut removals = Removals::new(rest, spec.tenant, &spec.name, &[&spec.name, ""]);
+    for publication in &tracker.publications {
+        if !is_missing(client, session, publication, tracker) {
+            continue;
+        }
+        let mut by_full_queue = || {
+            session.was_offline && may_exceed_queue(session, publication, tracker) && use_up(&mut over_limit)
+        };
+        if preference == Preference::FullQueue && by_full_queue() {
+            continue;
+        }
+        if publication.expiry_secs > 0 && use_up(&mut expired) {
+            continue;
+        }
+        if removals.explain(publication, false, tracker) || use_up(&mut trimmed) || by_full_queue() {
+            continue;
+        }
+        // A slow clean session's overflow is spilled to the store after the publisher's acknowledgement, so the
+        // store may refuse it.
+        if !session.was_offline && session.expiry == 0 && use_up(&mut refused) {
+            continue;
+        }
+        return Err(format!("client {client} never got {publication:?}"));
+    }
+    Ok(())
 }
 
 /// Whether a session's own limits can have dropped this message: it does not fit its queue together with those that may be newer.
