@@ -71,7 +71,7 @@ PATTERNS = (
     r"broker::tenants::limits::(every_tenant_limit|observe_only).*_mqtt311",
     r"guides::(build-a-product-on-a-cluster|cluster-scaling)",
     r"keycloak_tests",
-    r"oldest_nats::broker::(cluster::damage|cluster_store)::",
+    r"oldest_nats::broker::(cluster::damage|cluster_store::contract)::",
     r"product::a_killed_core_node_revives_nothing.*::in_a_cluster",
     r"scripts::packages",
     r"simulation::joint::(receipts_are_true|the_same_seed_twice)",

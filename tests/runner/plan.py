@@ -37,6 +37,7 @@ NATS_VERSION_TESTS = (
     "broker::cluster::roles::the_example_cores",
     "broker::cluster::smoke::",
     "broker::cluster_store::contract::one_server::",
+    "broker::cluster_store::leaf_protocol::",
 )
 # The tests of each of these modules share NATS servers, which needs one process.
 SHARED_MODULES = (

@@ -155,6 +155,9 @@ fn check_cluster(config: &Config, found: &mut Findings) {
             check_validity(path, found);
         }
     }
+    if !cluster.role.is_core() {
+        return;
+    }
     let server = binary::find_for(config);
     let version = server.as_ref().ok().and_then(|path| binary::supported_version(path).ok());
     if let Some(warning) = version.as_deref().and_then(known_faults) {

@@ -1,4 +1,4 @@
-//! Makes nats-server load the cluster's TLS files when they change, and reports their expiry.
+//! Checks the cluster's TLS files when they change, makes a core node's nats-server load them, and reports their expiry.
 //!
 //! Open connections outlast their certificates, so an expired one is a problem but does not make the node unready.
 
@@ -99,8 +99,10 @@ impl CertificateWatch {
             failure: None,
             own,
             renewal_error: None,
-            url: conf::own_url(cluster),
-            login: Credentials::of(cluster)?.login(User::System),
+            server: cluster
+                .role
+                .is_core()
+                .then_some((conf::own_url(cluster), Credentials::of(cluster)?.login(User::System))),
         };
         Ok(Some(CertificateWatch(task::spawn(watcher.run(health.register(COMPONENT))))))
     }
@@ -146,17 +148,21 @@ struct Watcher {
     /// `None` if the operator provides the files.
     own: Option<OwnCertificate>,
     renewal_error: Option<String>,
-    url: String,
-    login: Login,
+    /// The URL and the system login of a core node's server.
+    server: Option<(String, Login)>,
 }
 
 impl Watcher {
     /// Unlike SIGHUP, a request tells whether the server has accepted the files.
     async fn reload(&self) -> Result<(), String> {
         let found = self.files.inspect().map_err(|error| error.to_string())?;
-        let client = connect(std::slice::from_ref(&self.url), Some(&self.login)).await?;
-        let system = Api::new(client, None, "", AdaptiveTimeout::fixed(RELOAD_TIMEOUT));
-        monitor::query(&system, "RELOAD", "").await?;
+        if let Some((url, login)) = &self.server {
+            let client = connect(std::slice::from_ref(url), Some(login)).await?;
+            let system = Api::new(client, None, "", AdaptiveTimeout::fixed(RELOAD_TIMEOUT));
+            monitor::query(&system, "RELOAD", "").await?;
+        } else {
+            self.files.client_config(Vec::new()).map_err(|error| error.to_string())?;
+        }
         *lock(&self.active) = found;
         mast_base::info!("loaded the cluster's changed TLS files");
         Ok(())

@@ -6,6 +6,7 @@ use mast_config::cluster::max_payload;
 use mast_config::{Cluster, Config};
 use std::fs::{File, TryLockError};
 use std::io::Write;
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
@@ -46,6 +47,24 @@ pub fn own_url(cluster: &Cluster) -> String {
         v4 => v4.to_owned(),
     };
     format!("nats://{host}:{}", cluster.client_port)
+}
+
+/// The addresses at which the core nodes of a core node's configuration accept edges. Each one's leaf port is assumed to be as
+/// far from its route port as this one's.
+#[must_use]
+pub fn leaf_ports_of_cores(cluster: &Cluster) -> Vec<String> {
+    if cluster.cores.is_empty() {
+        let bind = cluster.members_bind().parse::<IpAddr>().ok().filter(|bind| !bind.is_unspecified());
+        return vec![
+            SocketAddr::new(bind.unwrap_or(Ipv4Addr::LOCALHOST.into()), cluster.leaf_port).to_string(),
+        ];
+    }
+    let of_route = |route: &String| {
+        let (host, port) = route.rsplit_once(':')?;
+        let port = port.parse::<u16>().ok()?.wrapping_add(cluster.leaf_port).wrapping_sub(cluster.route_port);
+        Some(format!("{host}:{port}"))
+    };
+    cluster.routes().iter().filter_map(of_route).collect()
 }
 
 fn quoted(text: &str) -> String {
@@ -95,7 +114,7 @@ fn leaf_logins(credentials: &Credentials) -> String {
     format!("  authorization {{ users: [ {} ], timeout: 5 }}\n", users.join(", "))
 }
 
-/// The configuration that cores and edges share. Clients use the account MAST, and monitoring uses SYS.
+/// The part that all of a core's configurations share. Clients use the account MAST, and monitoring uses SYS.
 ///
 /// A server that does not answer pings for 4 to 6 s is disconnected. That is no shorter than a leader election, because
 /// reconnecting would make a merely slow server even slower.
@@ -213,28 +232,6 @@ pub(crate) fn standby(config: &Config, credentials: &Credentials) -> String {
         "{common}jetstream {{ enabled: false, domain: \"{domain}-standby\" }}\n{}",
         routes(&config.cluster, advertised_host(config).as_deref(), credentials, credentials)
     )
-}
-
-/// The configuration of an edge's server, which stores nothing. The random number `run` makes its name unique. The
-/// cores disconnect a server when a newer one has the same name, so a duplicate `node.name` would otherwise stop a
-/// working edge.
-#[must_use]
-pub fn edge(config: &Config, credentials: &Credentials, run: u64) -> String {
-    leaf(config, credentials, run, false)
-}
-
-/// Like [`edge`]. If `is_ordered`, the server tries the core nodes in the order of `cluster.join`.
-pub(crate) fn leaf(config: &Config, credentials: &Credentials, run: u64, is_ordered: bool) -> String {
-    let name = format!("edge-{}-{run:08x}", server_name(config));
-    let mut text = common_config(config, credentials, &name, "");
-    let (user, password) = credentials.leaf_login();
-    let cores = urls("nats-leaf", &user, &[password], &config.cluster.leaf_addresses());
-    // The server reconnects only after its last write has ended. By default, a write to a silent core blocks twice for 10 s.
-    text += &format!(
-        "leafnodes {{\n  reconnect: \"200ms\", write_deadline: \"4s\", write_timeout: close\n  remotes: [ {{ urls: {cores}, no_randomize: {is_ordered}, account: MAST\n{LEAF_COMPRESSION}{} }} ]\n}}\n",
-        tls(&config.cluster)
-    );
-    text
 }
 
 /// The server's directory, locked against other mast processes.

@@ -20,6 +20,7 @@ use mast_base::task;
 use mast_config::Config;
 use mast_nats::NatsOptions;
 use mast_nats::api::{Api, Backoff};
+use mast_nats::leaf::{Leaf, Running};
 use mast_nats::log::upkeep::core_janitor;
 use mast_nats::timeout::AdaptiveTimeout;
 use mast_net::listen::bind;
@@ -39,12 +40,14 @@ pub struct CoreServer {
     clocks: Arc<Clocks>,
     members: Arc<Members>,
     tasks: Vec<JoinHandle<()>>,
+    /// Carries the messages of this process's edge to other core nodes.
+    shortcuts: Option<Running>,
     _certificates: Option<CertificateWatch>,
     _home: ServerDir,
 }
 
 /// Checks that a port can be bound, so that the error can name the configuration key to change.
-pub(super) fn check_port(key: &str, host: &str, port: u16) -> Result<(), String> {
+fn check_port(key: &str, host: &str, port: u16) -> Result<(), String> {
     let ip: IpAddr = host.parse().map_err(|_| format!("{host} is not an IP address"))?;
     let address = SocketAddr::new(ip, port);
     let Err(error) = bind::tcp(address, 1) else { return Ok(()) };
@@ -114,7 +117,7 @@ async fn join_members(
         })
     };
     let gone_after = config.cluster.lease + config.cluster.grace;
-    Members::join(client, &config.cluster.name, me, gone_after, answerer).await
+    Members::join(client.into(), &config.cluster.name, me, gone_after, answerer).await
 }
 
 impl CoreServer {
@@ -207,7 +210,7 @@ impl CoreServer {
             listed => u8::try_from(listed).unwrap_or(u8::MAX),
         };
         let voter = Voter::Core { cores, file: home.dir.join("agreed-time") };
-        let clocks = Arc::new(Clocks::new(client, &cluster.name, voter, health));
+        let clocks = Arc::new(Clocks::new(client.into(), &cluster.name, voter, health));
         tasks.push(task::spawn(Arc::clone(&clocks).run()));
         tasks.push(task::spawn(replicas.run(Arc::clone(&members))));
         let janitor = NatsOptions {
@@ -226,7 +229,16 @@ impl CoreServer {
                 health: health.register("growth"),
             }))
         }));
+        let shortcuts =
+            has_edge.then(|| crate::leaf::start(config, &credentials)).transpose().unwrap_or_else(|error| {
+                mast_base::warn!(
+                    error,
+                    "messages for other nodes take a detour through this node's nats-server"
+                );
+                None
+            });
         Ok(CoreServer {
+            shortcuts,
             server,
             monitor,
             members,
@@ -236,6 +248,10 @@ impl CoreServer {
             _certificates: certificates,
             _home: home,
         })
+    }
+
+    pub(crate) fn shortcuts(&self) -> Option<Arc<Leaf>> {
+        self.shortcuts.as_ref().map(|running| Arc::clone(&running.leaf))
     }
 
     /// Connects this process's edge, once the server has started JetStream.

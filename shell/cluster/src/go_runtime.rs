@@ -6,8 +6,6 @@ use std::process::Command;
 /// The server's soft memory limit, as a share of the memory that mast may use.
 const CORE_MEMORY_PERCENT: u64 = 80;
 const EDGE_MEMORY_PERCENT: u64 = 25;
-/// A leaf server needs about a third of a busy edge's CPU time, so one thread keeps up with this many CPUs.
-const MAX_CPUS_FOR_ONE_THREAD: usize = 4;
 /// With so few CPUs, a core node's server gains less from a second thread than waking it costs.
 const MAX_CORE_CPUS_FOR_ONE_THREAD: usize = 2;
 
@@ -17,8 +15,6 @@ pub(crate) enum ServerRole {
     Core,
     /// A core node's server that leaves most of the memory to an edge in the same process.
     CoreBesideEdge,
-    /// An edge's server, which only forwards messages.
-    Leaf,
 }
 
 /// Prepares a command that the calling thread is about to spawn.
@@ -30,29 +26,25 @@ pub(crate) fn configure(command: &mut Command, role: ServerRole) {
     }
     // With several threads, each message wakes a second one to write what the first has read.
     let cpus = std::thread::available_parallelism().map_or(usize::MAX, usize::from);
-    if role == ServerRole::Leaf && cpus <= MAX_CPUS_FOR_ONE_THREAD && var_os("GOMAXPROCS").is_none() {
+    if cpus <= MAX_CORE_CPUS_FOR_ONE_THREAD && var_os("GOMAXPROCS").is_none() {
         command.env("GOMAXPROCS", "1");
         #[cfg(target_os = "linux")]
-        widen_timer_slack(5_000_000);
-    }
-    if role != ServerRole::Leaf && cpus <= MAX_CORE_CPUS_FOR_ONE_THREAD && var_os("GOMAXPROCS").is_none() {
-        command.env("GOMAXPROCS", "1");
-        // The monitor thread also resumes the server while it waits for its disk, so it must not sleep for long.
-        #[cfg(target_os = "linux")]
-        widen_timer_slack(1_000_000);
+        widen_timer_slack();
     }
 }
 
 /// Go's monitor thread polls with sleeps of 20 µs after each message. A wider slack saves those wakeups, and the server inherits
 /// it from the calling thread. It would delay messages in a server that has several threads.
 #[cfg(target_os = "linux")]
-fn widen_timer_slack(nanoseconds: u64) {
+fn widen_timer_slack() {
     use rustix::thread::{current_timer_slack, set_current_timer_slack};
 
     const KERNEL_DEFAULT_NS: u64 = 50_000;
+    // The monitor thread also resumes the server while it waits for its disk, so it must not sleep for long.
+    const WIDE_NS: u64 = 1_000_000;
 
     if current_timer_slack() == Ok(KERNEL_DEFAULT_NS) {
         // The server works with any slack.
-        _ = set_current_timer_slack(std::num::NonZeroU64::new(nanoseconds));
+        _ = set_current_timer_slack(std::num::NonZeroU64::new(WIDE_NS));
     }
 }

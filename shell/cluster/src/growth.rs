@@ -320,9 +320,9 @@ impl Growth {
     pub async fn run(self, target: Target) {
         let client = &target.account.client;
         let respond = async {
-            let mut requests = client.subscribe(GROWING_SUBJECT).await.ok()?;
+            let mut requests = client.subscribe(GROWING_SUBJECT.to_owned()).await.ok()?;
             while let Some(reply) = futures_util::StreamExt::next(&mut requests).await?.reply {
-                client.publish(reply, "{}".into()).await.ok()?;
+                client.publish(reply.to_string(), "{}".into()).await.ok()?;
             }
             None::<()>
         };

@@ -49,7 +49,11 @@ pub(crate) async fn hand_over(monitor: &Monitor, account: &Api) {
 /// Prepares for the end of the node's server.
 pub(crate) async fn leave(monitor: &Monitor, account: &Api) {
     if monitor.has_peers()
-        && account.client.publish(mast_nats::log::LEAVING_SUBJECT, Default::default()).await.is_ok()
+        && account
+            .client
+            .publish(mast_nats::log::LEAVING_SUBJECT.to_owned(), Default::default())
+            .await
+            .is_ok()
     {
         tokio::time::sleep(NOTICE_TIME).await;
     }

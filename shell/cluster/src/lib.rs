@@ -3,8 +3,8 @@
 //! - [`binary`] finds nats-server, [`conf`] writes its configuration, [`process`] keeps it running and [`server_log`]
 //!   forwards its log.
 //! - [`core`] runs a core node, [`core_data`] describes its directory, and [`monitor`] tracks JetStream's health.
-//! - [`link`](mod@link) connects an edge to the cluster.
-//! - `replicas` verifies a core node's data, `leaf` moves an edge away from a sick core node, and `clocks` compares clocks.
+//! - [`link`](mod@link) connects an edge to the cluster, and `leaf` starts its leaf node.
+//! - `replicas` verifies a core node's data, `scouts` moves an edge away from a sick core node, and `clocks` compares clocks.
 //! - [`credentials`] derives the members' passwords, and [`certificates`] reloads their TLS files.
 //! - `authority` derives certificates from a cluster token, and `own_certificate` renews them.
 //! - [`members`] carries heartbeats and requests between nodes.
@@ -30,12 +30,14 @@ mod leadership;
 mod leaf;
 pub mod link;
 pub mod members;
+mod mismatch;
 pub mod monitor;
 pub mod moves;
 mod own_certificate;
 pub mod process;
 pub mod recovery;
 mod replicas;
+mod scouts;
 pub mod server_log;
 pub mod size_limit;
 pub mod status;

@@ -1,20 +1,23 @@
-//! Connects an edge to the cluster's NATS: through its own core, through a leaf node server, or to an external NATS.
+//! Connects an edge to the cluster's NATS: through its own core, as a leaf node, or to an external NATS.
 
 use super::conf::{self, ServerDir};
-use super::core::{CoreServer, connect_when_ready};
+use super::core::CoreServer;
 use super::credentials::{Credentials, User};
 use super::members::duplicate_name_request;
 use super::{INFO_SUBJECT, Login, REQUEST_TIMEOUT, binary};
+use crate::certificates::CertificateWatch;
 use crate::clocks::{Clocks, Voter};
-use crate::leaf::Leaf;
+use crate::{leaf, scouts};
 use async_nats::ConnectOptions;
 use async_nats::{Client, HeaderMap};
 use bytes::Bytes;
 use mast_base::task;
 use mast_config::cluster::max_payload;
 use mast_config::{Config, Role};
+use mast_nats::Connection;
 use mast_nats::api::{Api, ApiError};
 use mast_nats::cluster_id::{self, Expected};
+use mast_nats::leaf::{Leaf, Purpose, Running};
 use mast_nats::timeout::AdaptiveTimeout;
 use mast_nats::version::check_version;
 use mast_obs::health::Component;
@@ -29,10 +32,12 @@ use tokio::task::JoinHandle;
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The settings for opening the JetStream store. The fields correspond to those of `NatsOptions`.
-#[derive(Clone, PartialEq, Eq)]
+#[derive(Clone)]
 pub struct Link {
-    /// Server URLs.
+    /// Server addresses.
     pub servers: Vec<String>,
+    /// The connection of a separate edge, or the shortcuts of a `core,edge` node.
+    pub leaf: Option<Arc<Leaf>>,
     /// User and password.
     pub login: Option<Login>,
     /// JetStream domain of the cores.
@@ -47,10 +52,22 @@ pub struct Link {
     pub max_payload: usize,
 }
 
+impl Link {
+    /// A connection to the core nodes that mast runs.
+    pub(crate) async fn connect(&self) -> Result<Connection, String> {
+        match &self.leaf {
+            Some(leaf) if leaf.settings().purpose == Purpose::Everything => {
+                Ok(Connection::Transport(Arc::clone(leaf) as _))
+            }
+            _ => super::connect(&self.servers, self.login.as_ref()).await.map(Connection::Client),
+        }
+    }
+}
+
 impl fmt::Debug for Link {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         // Omit the password.
-        let Link { servers, login: _, domain, replicas, max_bytes, max_subject, max_payload } = self;
+        let Link { servers, leaf: _, login: _, domain, replicas, max_bytes, max_subject, max_payload } = self;
         f.debug_struct("Link")
             .field("servers", servers)
             .field("domain", domain)
@@ -62,7 +79,7 @@ impl fmt::Debug for Link {
     }
 }
 
-/// Keeps the link's local nats-server running, if it has one. Dropping the guard stops that server.
+/// Keeps the link's nats-server or leaf node running until it is dropped.
 pub struct Guard {
     backend: Backend,
     tasks: Vec<JoinHandle<()>>,
@@ -77,8 +94,8 @@ impl Drop for Guard {
 enum Backend {
     /// The server of this process's own core.
     Core(Box<CoreServer>),
-    /// A leaf node server that connects to the cores.
-    Leaf(Arc<Leaf>),
+    /// A separate edge.
+    Leaf { running: Running, _certificates: Option<CertificateWatch>, _home: ServerDir },
     /// An external NATS, which mast does not run. The directory only shows that an edge runs here, so it is not required.
     External { _home: Option<ServerDir> },
 }
@@ -89,8 +106,7 @@ impl Guard {
         self.tasks.iter().for_each(JoinHandle::abort);
         match &self.backend {
             Backend::Core(core) => core.drain().await,
-            Backend::Leaf(leaf) => leaf.server().stop().await,
-            Backend::External { .. } => {}
+            Backend::Leaf { .. } | Backend::External { .. } => {}
         }
     }
 
@@ -98,14 +114,13 @@ impl Guard {
     pub async fn failed(&self) -> String {
         match &self.backend {
             Backend::Core(core) => core.gone().await,
-            Backend::Leaf(leaf) => leaf.server().gone().await,
-            Backend::External { .. } => std::future::pending().await,
+            Backend::Leaf { .. } | Backend::External { .. } => std::future::pending().await,
         }
     }
 
     fn hint(&self) -> Option<String> {
         match &self.backend {
-            Backend::Leaf(leaf) => leaf.server().hint(),
+            Backend::Leaf { running, .. } => running.leaf.hint(),
             // A core reports its hints through its own monitor.
             Backend::Core(_) | Backend::External { .. } => None,
         }
@@ -139,6 +154,7 @@ pub async fn start_link_to(
     let component = health.register("link");
     let mut link = Link {
         servers: vec![conf::own_url(cluster)],
+        leaf: None,
         login: None,
         domain: Some(cluster.name.clone()),
         replicas: if cluster.replicas == 0 { 3 } else { cluster.replicas },
@@ -157,24 +173,33 @@ pub async fn start_link_to(
         link.max_subject = 3840;
         link.max_payload = client.server_info().max_payload;
         binary::warn_of_known_faults(&client);
-        (client, Backend::External { _home: home })
-    } else {
+        (client.into(), Backend::External { _home: home })
+    } else if cluster.role == Role::CoreEdge {
         let login = Credentials::of(cluster)?.login(User::Client);
-        link.login = Some(login.clone());
-        if cluster.role == Role::CoreEdge {
-            let core = CoreServer::start(config, metrics, health).await?;
-            let client = core.connect_edge(conf::own_url(cluster), &login).await?;
-            (client, Backend::Core(Box::new(core)))
-        } else {
-            let leaf = Arc::new(Leaf::start(config, metrics, health)?);
-            let client = connect_when_ready(leaf.server(), conf::own_url(cluster), &login).await?;
-            binary::warn_of_known_faults(&client);
-            (client, Backend::Leaf(leaf))
-        }
+        let core = CoreServer::start(config, metrics, health).await?;
+        let client = core.connect_edge(conf::own_url(cluster), &login).await?;
+        link.login = Some(login);
+        link.leaf = core.shortcuts();
+        (client.into(), Backend::Core(Box::new(core)))
+    } else {
+        let home = ServerDir::open(&config.data_dir)?;
+        let credentials = Credentials::of(cluster)?;
+        let mut config = config.clone();
+        let certificates = CertificateWatch::issue(&mut config, &credentials, &home.dir, metrics, health)?;
+        let running = leaf::start(&config, &credentials)?;
+        link.servers = cluster.leaf_addresses();
+        link.leaf = Some(Arc::clone(&running.leaf));
+        // The checks below report a failure.
+        drop(tokio::time::timeout(REQUEST_TIMEOUT, running.leaf.connected()).await);
+        (link.connect().await?, Backend::Leaf { running, _certificates: certificates, _home: home })
     };
     let mut guard = Guard { backend, tasks: Vec::new() };
-    if let Backend::Leaf(leaf) = &guard.backend {
-        guard.tasks.push(task::spawn(Arc::clone(leaf).watch(health.clone())));
+    if let Backend::Leaf { running, .. } = &guard.backend {
+        guard.tasks.push(task::spawn(scouts::watch(
+            Arc::clone(&running.leaf),
+            config.clone(),
+            health.clone(),
+        )));
     }
     let api = Api::new(client, link.domain.as_deref(), "", AdaptiveTimeout::fixed(REQUEST_TIMEOUT));
     let state = api.for_stream(format!("KV_{}_state", cluster.name));

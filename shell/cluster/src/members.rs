@@ -2,7 +2,6 @@
 //! status reports and administration only; no guarantee to MQTT clients depends on it.
 
 use super::REQUEST_TIMEOUT;
-use async_nats::{Client, Subscriber};
 use futures_util::StreamExt;
 use futures_util::stream::select_all;
 use mast_base::clock::Clock;
@@ -10,6 +9,7 @@ use mast_base::entropy::entropy;
 use mast_base::model::problem::Problem;
 use mast_base::sync::lock;
 use mast_base::task;
+use mast_nats::{Connection, Subscription};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
@@ -208,7 +208,7 @@ fn subject_of(root: &str, whom: Option<Recipients<'_>>) -> String {
 
 /// This process's view of the cluster's members, and its client for requests to them.
 pub struct Members {
-    client: Client,
+    client: Connection,
     root: String,
     /// The local member.
     pub me: Member,
@@ -234,7 +234,7 @@ impl Members {
     /// # Errors
     /// Subscribing failed, or the random number generator did.
     pub async fn join(
-        client: Client,
+        client: Connection,
         root: &str,
         me: Member,
         gone_after: Duration,
@@ -313,7 +313,7 @@ impl Members {
         }
     }
 
-    async fn receive(self: Arc<Self>, subscriptions: Vec<Subscriber>, answerer: Arc<RequestHandler>) {
+    async fn receive(self: Arc<Self>, subscriptions: Vec<Subscription>, answerer: Arc<RequestHandler>) {
         let mut subscriptions = select_all(subscriptions);
         while let Some(message) = subscriptions.next().await {
             let Some(reply) = message.reply else {
@@ -362,8 +362,8 @@ impl Members {
     /// Whether another running edge has this edge's name.
     pub async fn has_duplicate_name(&self) -> bool {
         let Ok(question) = self.encode(&self.me, Question::Status) else { return true };
-        let request = self.client.request(self.subject(Some(Recipients::Edge(&self.me.name))), question);
-        matches!(tokio::time::timeout(Duration::from_millis(500), request).await, Ok(Ok(_)))
+        let subject = self.subject(Some(Recipients::Edge(&self.me.name)));
+        self.client.request(subject, Default::default(), question, Duration::from_millis(500)).await.is_ok()
     }
 
     /// An error message if an older edge with the same name is running, in which case this process must exit.
@@ -374,7 +374,7 @@ impl Members {
     }
 
     async fn answer(&self, to: async_nats::Subject, reply: Reply) {
-        let largest = self.client.server_info().max_payload;
+        let largest = self.client.max_payload();
         let mut answer = self.encode(&self.me, &reply);
         if answer.as_ref().is_ok_and(|answer| answer.len() > largest) {
             let message = "the response exceeds the maximum inter-node message size";
@@ -383,7 +383,7 @@ impl Members {
                 self.encode(&self.me, Reply { status: problem.status, body: serde_json::json!(problem) });
         }
         let Ok(answer) = answer else { return };
-        if let Err(error) = self.client.publish(to, answer).await {
+        if let Err(error) = self.client.publish(to.into_string(), answer).await {
             mast_base::debug!(%error, "failed to send a response to another member");
         }
     }
@@ -414,7 +414,7 @@ impl Members {
 
     /// Whether the connection to the NATS server is open.
     pub fn is_connected(&self) -> bool {
-        self.client.connection_state() == async_nats::connection::State::Connected
+        self.client.is_connected()
     }
 
     /// The other members whose heartbeats arrive.
@@ -438,7 +438,8 @@ impl Members {
             let inbox = self.client.new_inbox();
             let answers = self.client.subscribe(inbox.clone()).await.map_err(|e| e.to_string())?;
             let question = self.encode(&self.me, question)?;
-            let sent = self.client.publish_with_reply(self.subject(Some(whom)), inbox, question).await;
+            let sent =
+                self.client.send(self.subject(Some(whom)), Some(inbox), Default::default(), question).await;
             sent.map(|()| answers).map_err(|e| e.to_string())
         };
         if !pending.is_empty() {

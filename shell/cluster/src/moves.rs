@@ -4,7 +4,7 @@
 //! the store with a [`Hold`], and removes that once the data is complete.
 
 use crate::gather::gather;
-use crate::{Link, REQUEST_TIMEOUT, connect};
+use crate::{Link, REQUEST_TIMEOUT};
 use async_nats::Client;
 use futures_util::StreamExt;
 use mast_base::task;
@@ -155,7 +155,7 @@ pub fn describe_hold(hold: &Hold) -> String {
 /// A starting node's view of a move.
 pub struct Gate {
     pub holds: Holds,
-    client: Client,
+    client: mast_nats::Connection,
     replicas: u8,
 }
 
@@ -163,7 +163,7 @@ impl Gate {
     /// # Errors
     /// The link's server does not respond.
     pub async fn connect(link: &Link, options: NatsOptions) -> Result<Gate, String> {
-        let client = connect(&link.servers, link.login.as_ref()).await?;
+        let client = link.connect().await?;
         let api =
             Api::new(client.clone(), link.domain.as_deref(), "", AdaptiveTimeout::fixed(REQUEST_TIMEOUT));
         Ok(Gate { holds: Holds::new(&api, options), client, replicas: link.replicas })

@@ -2,8 +2,10 @@
 //! mast's configuration.
 
 use crate::credentials::Credentials;
+use crate::mismatch::{self, Tls};
 use mast_base::clock::Clock;
 use mast_config::Cluster;
+use mast_nats::leaf::{Distrust, Mismatch};
 use mast_obs::log::RateLimited;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, PoisonError};
@@ -24,15 +26,6 @@ const WRITE_FAILURES: [&str; 3] = ["will be DISABLED", "ritical write error", "d
 /// During a rotation, peers refuse one of a core node's two passwords. That is reported only after this long without a healthy
 /// cluster.
 const REFUSAL_TIMEOUT: Duration = Duration::from_secs(30);
-
-/// Where a node's certificate comes from.
-#[derive(Clone, Copy, Default, PartialEq, Eq)]
-enum Tls {
-    #[default]
-    Off,
-    Files,
-    Token,
-}
 
 /// The settings that decide what a refused connection means.
 #[derive(Clone, Copy, Default)]
@@ -82,43 +75,28 @@ fn is_refused_route(text: &str) -> bool {
     text.contains(" - rid:") && text.contains("Authorization Violation")
 }
 
-fn tls_hint(text: &str, peer: &str, tls: Tls) -> Option<String> {
-    const REMEDY: &str =
-        "give all members the same cluster token, or set cluster.tls_cert on all of them or on none";
+fn tls_mismatch(text: &str, tls: Tls) -> Option<Mismatch> {
     let rejected = text.split_once("failed to verify certificate: x509: ").map(|(_, cause)| cause);
     let rejected_by_peer = text.split_once("remote error: tls: ").map(|(_, cause)| cause);
     let rejected_by_peer = rejected_by_peer.filter(|cause| cause.contains("certificate"));
     // The server takes a TLS handshake for a login without a user.
     let is_unexpected_handshake = text.ends_with("authentication error") && !text.contains(" - cid:");
     Some(match (tls, rejected, rejected_by_peer) {
-        (Tls::Off, ..) if is_unexpected_handshake || rejected.is_some() => {
-            format!("{peer} uses TLS, but this node does not: {REMEDY}")
-        }
+        (Tls::Off, ..) if is_unexpected_handshake || rejected.is_some() => Mismatch::UnexpectedTls,
         (Tls::Files | Tls::Token, ..) if text.contains("does not look like a TLS handshake") => {
-            format!("{peer} does not use TLS, but this node does: {REMEDY}")
+            Mismatch::MissingTls
         }
-        (Tls::Token, Some(cause), _) if cause.contains("unknown authority") => format!(
-            "{peer} has the token of another cluster, or one of both has missed a step of a rotation: give all members \
-             the same token"
-        ),
-        (Tls::Token, Some(cause), _) if cause.contains("not yet valid") => {
-            format!("this node rejects the certificate of {peer} ({cause}): correct the clock here or there")
+        (_, Some(cause), _) => {
+            let distrust = if cause.contains("unknown authority") {
+                Distrust::UnknownAuthority
+            } else if cause.contains("not yet valid") {
+                Distrust::NotYetValid
+            } else {
+                Distrust::Other
+            };
+            Mismatch::TheirCertificate(distrust, cause.to_owned())
         }
-        (Tls::Token, Some(cause), _) => format!(
-            "this node rejects the certificate of {peer} ({cause}): dial it by an address that its token or its \
-             cluster.cores lists"
-        ),
-        (Tls::Token, None, Some(cause)) => format!(
-            "{peer} rejects this node's certificate ({cause}): it has the token of another cluster or none, a wrong \
-             clock, or dials an address that the token does not list"
-        ),
-        (_, Some(cause), _) => format!(
-            "this node rejects the certificate of {peer} ({cause}): check cluster.tls_cert there and cluster.tls_ca here"
-        ),
-        (_, None, Some(cause)) => format!(
-            "{peer} rejects this node's certificate ({cause}): check cluster.tls_cert here and cluster.tls_ca there"
-        ),
-        (_, None, None) => return None,
+        (_, None, cause) => Mismatch::OwnCertificate(cause?.to_owned()),
     })
 }
 
@@ -132,8 +110,8 @@ fn hint(text: &str, security: Security) -> Option<String> {
             "{peer} has a different cluster name: cluster.name must be the same on all members"
         ));
     }
-    if let Some(hint) = tls_hint(text, &peer, security.tls) {
-        return Some(hint);
+    if let Some(found) = tls_mismatch(text, security.tls) {
+        return Some(mismatch::hint(&found, &peer, security.tls));
     }
     if is_refused_route(text) && security.is_rotating {
         return Some(format!(
@@ -142,9 +120,7 @@ fn hint(text: &str, security: Security) -> Option<String> {
         ));
     }
     if text.contains("Authorization Violation") || text.contains("authentication error - ") {
-        return Some(format!(
-            "{peer} has a different secret: cluster.secret must be the same on all members, except during its rotation"
-        ));
+        return Some(mismatch::hint(&Mismatch::Secret, &peer, security.tls));
     }
     if let Some((_, cause)) = text.split_once("invalid domain name: ") {
         return Some(format!(
@@ -161,11 +137,7 @@ fn hint(text: &str, security: Security) -> Option<String> {
 
 impl ServerLog {
     pub(crate) fn of(cluster: &Cluster, credentials: &Credentials) -> ServerLog {
-        let tls = match (credentials.authority(), &cluster.tls_cert) {
-            (Some(_), _) => Tls::Token,
-            (None, Some(_)) => Tls::Files,
-            (None, None) => Tls::Off,
-        };
+        let tls = Tls::of(cluster, credentials);
         ServerLog {
             security: Security { tls, is_rotating: credentials.is_rotating() },
             ..ServerLog::default()

@@ -67,7 +67,7 @@ section! {
         /// On a core: addresses of all cores, `host` or `host:port` (their `route_port`). Empty: it is the only one.
         cores: Vec<String> = "", Kind::List;
         /// On an edge: addresses of the cores, `host` or `host:port` (their `leaf_port`). Empty, without
-        /// `nats` and a secret: the core on this machine; the edge's default ports are then 4223 and 18084.
+        /// `nats` and a secret: the core on this machine; the edge's default admin port is then 18084.
         join: Vec<String> = "", Kind::List;
         /// On an edge, in place of `join`: URLs of existing NATS servers, separated by commas, such as
         /// `nats://n1.example:4222,nats://n2.example:4222`. `tls://` requires TLS.
@@ -108,14 +108,14 @@ section! {
         /// On an edge: how often the log is trimmed, unless its size requires that earlier. Undelivered messages move to
         /// offline queues.
         trim_interval: Duration = "5m", Kind::Time { min_ms: 1_000, max_ms: 86_400_000 };
-        /// Path of nats-server. Empty: the one embedded in a release, else the mast binary's directory, then PATH.
+        /// On a core: path of nats-server. Empty: the one embedded in a release, else the mast binary's directory, then PATH.
         server: Option<PathBuf> = "", Kind::Text;
         /// Address on which a core listens for other cores and for edges. Empty: all, or only 127.0.0.1 if no secret
         /// is set.
         bind: Option<String> = "", Kind::Text;
-        /// Address for NATS clients: mast itself, and tools such as `nats`.
+        /// On a core: address for NATS clients: mast itself, and tools such as `nats`.
         client_bind: String = "127.0.0.1", Kind::Text;
-        /// Port for NATS clients.
+        /// On a core: port for NATS clients.
         client_port: u16 = "4222", Kind::Int { min: 1, max: 65_535 };
         /// Port on which a core listens for other cores. With a token, `leaf_port` is 1200 higher and `client_port` 2000
         /// lower, unless they are set.
@@ -394,9 +394,6 @@ pub(super) fn join_local_core(layers: &Layers, cluster: &mut Cluster, admin: &mu
         return false;
     }
     cluster.join = vec!["127.0.0.1".into()];
-    if !layers.is_set(&["cluster", "client_port"]) {
-        cluster.client_port = 4223;
-    }
     if !layers.is_set(&["admin", "bind"]) {
         admin.bind = vec!["127.0.0.1:18084".into()];
     }

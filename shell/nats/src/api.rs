@@ -6,7 +6,7 @@ use super::link::operation::Source;
 use super::replies::{Inboxes, Responses};
 use super::wire::{HEAD, OFFSET, Stored};
 use crate::timeout::AdaptiveTimeout;
-use async_nats::{Client, HeaderMap, Message, StatusCode};
+use async_nats::{HeaderMap, Message, StatusCode};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
@@ -90,11 +90,9 @@ pub struct Batch {
 #[derive(Clone, Debug)]
 pub struct Api {
     /// The NATS connection.
-    pub client: Client,
+    pub client: Connection,
     /// A lower bound on the messages that the connection dropped because a subscriber was too slow.
     pub missed: Arc<AtomicU64>,
-    /// Replaces `client` in the simulator.
-    transport: Option<Arc<dyn Transport>>,
     prefix: String,
     stream: String,
     timeout: AdaptiveTimeout,
@@ -193,19 +191,23 @@ fn parse_leader_message(message: &Value) -> Option<Stored> {
 impl Api {
     /// Creates a client for `stream` in the JetStream domain `domain`.
     #[must_use]
-    pub fn new(client: Client, domain: Option<&str>, stream: &str, timeout: AdaptiveTimeout) -> Api {
+    pub fn new(
+        client: impl Into<Connection>,
+        domain: Option<&str>,
+        stream: &str,
+        timeout: AdaptiveTimeout,
+    ) -> Api {
         let prefix = domain.map_or_else(|| "$JS.API".to_owned(), |domain| format!("$JS.{domain}.API"));
-        let (missed, transport, inboxes, link) = Default::default();
-        Api { client, missed, transport, prefix, stream: stream.to_owned(), timeout, inboxes, link }
+        let (missed, inboxes, link) = Default::default();
+        Api { client: client.into(), missed, prefix, stream: stream.to_owned(), timeout, inboxes, link }
     }
 
     pub(super) fn in_memory(transport: Arc<dyn Transport>, stream: &str, timeout: AdaptiveTimeout) -> Api {
-        let api = Api::new(transport.closed_client(), None, stream, timeout);
-        Api { transport: Some(transport), ..api }
+        Api::new(Connection::Transport(transport), None, stream, timeout)
     }
 
-    pub(super) fn connection(&self) -> Connection<'_> {
-        self.transport.as_deref().map_or(Connection::Network(&self.client), Connection::InMemory)
+    pub(super) const fn connection(&self) -> &Connection {
+        &self.client
     }
 
     pub(super) fn over(self, link: Arc<Link>) -> Api {

@@ -6,6 +6,7 @@
 //! NATS message. If either node has a slow link, they go through a [paced channel](super::bus_channels) instead.
 
 mod identity;
+mod paths;
 mod queue;
 
 use super::NatsClient;
@@ -18,6 +19,7 @@ use super::packs::{Pack, Packs, single, unpack};
 use super::peers::Notice;
 use super::shared::Shared;
 use arc_swap::ArcSwap;
+use async_nats::Message;
 use bytes::Bytes;
 use futures_util::StreamExt as _;
 use identity::{Identities, split_header};
@@ -30,6 +32,7 @@ use mast_core::peer::broadcast::Broadcast;
 use mast_core::tenant::registry::Registry;
 use mast_mailbox::{Mailbox, ShardMessage};
 use mast_obs::memory::Pressure;
+use paths::Paths;
 use queue::SendQueue;
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -59,6 +62,7 @@ pub struct Bus {
     out: SendQueue<(Option<NodeId>, wire::NodeMessage)>,
     /// The core nodes do not respond. Messages are then dropped instead of pausing publishers.
     is_cut_off: AtomicBool,
+    paths: Paths,
     channels: Mutex<Channels>,
     /// Notified when the channels may have something to send.
     channels_changed: Notify,
@@ -104,6 +108,7 @@ impl Bus {
             registry,
             out: SendQueue::new(QUEUE_CAPACITY),
             is_cut_off: AtomicBool::new(false),
+            paths: Paths::default(),
             channels: Mutex::new(Channels::new(node, run, connection.max_payload())),
             channels_changed: Notify::new(),
             is_backlogged: AtomicBool::new(false),
@@ -178,19 +183,26 @@ impl Bus {
 
 /// Packs and sends the outgoing queue. A pack takes the messages that are already queued, and waits for no others.
 async fn send_all(bus: Arc<Bus>, client: NatsClient) {
-    let connection = client.shared.api.connection();
+    let shared = &client.shared;
     let mut in_transit_bytes = 0;
     let mut outgoing = VecDeque::new();
     loop {
         bus.out.fill(&mut outgoing).await;
-        for Pack { to, bytes, messages } in bus.pack(&client.shared, &mut outgoing) {
+        for Pack { to, bytes, messages } in bus.pack(shared, &mut outgoing) {
             in_transit_bytes += bytes.len() + MESSAGE_OVERHEAD;
             if in_transit_bytes > MAX_IN_TRANSIT_BYTES {
                 // A round trip confirms that the earlier messages have reached the core nodes.
-                bus.is_cut_off.store(!client.has_crossed().await, Ordering::Relaxed);
+                let shortcuts =
+                    bus.paths.flush(shared.options.leaf.as_deref(), shared.api.timeout().current());
+                let (has_crossed, ()) = tokio::join!(client.has_crossed(), shortcuts);
+                bus.is_cut_off.store(!has_crossed, Ordering::Relaxed);
                 in_transit_bytes = 0;
             }
-            if let Err(error) = connection.publish(bus.subject(to), bytes.into()).await {
+            let sent = match to {
+                Some(node) => bus.paths.publish(shared, node, bus.subject(to), bytes.into()).await,
+                None => shared.api.connection().publish(bus.subject(None), bytes.into()).await,
+            };
+            if let Err(error) = sent {
                 bus.lost.fetch_add(messages, Ordering::Relaxed);
                 mast_base::debug!(%error, "failed to send inter-node messages");
             }
@@ -217,7 +229,7 @@ async fn run_channels(bus: Arc<Bus>, shared: Arc<Shared>) {
         };
         for (to, packet) in packets {
             // The receiver counts what it misses.
-            if let Err(error) = shared.api.connection().publish(bus.subject(Some(to)), packet).await {
+            if let Err(error) = bus.paths.publish(&shared, to, bus.subject(Some(to)), packet).await {
                 mast_base::debug!(%error, "failed to send inter-node messages");
             }
         }
@@ -244,6 +256,12 @@ async fn exchange_interest(shared: Arc<Shared>, mut incoming: Subscription) {
         let needs_channels =
             shared.api.link().is_some_and(|link| !link.stall().is_clear() || link.is_paced());
         lock(&shared.peers).set_paced(needs_channels);
+        if let Some(leaf) = &shared.options.leaf {
+            let home = shared.api.connection().home();
+            let peers = &mut *lock(&shared.peers);
+            home.into_iter().for_each(|home| peers.set_home(home));
+            leaf.keep_shortcuts(peers.shortcuts());
+        }
         let due = tokio::select! {
             _ = repeat.tick() => lock(&shared.peers).due(Instant::now()),
             () = shared.notices_due.notified() => lock(&shared.peers).due(Instant::now()),
@@ -267,7 +285,7 @@ async fn exchange_interest(shared: Arc<Shared>, mut incoming: Subscription) {
 async fn receive_all(bus: Arc<Bus>, shared: Arc<Shared>, mut subscription: Subscription) {
     let mut per_shard: Vec<Vec<ShardMessage>> = bus.shards.iter().map(|_| Vec::new()).collect();
     while let Some(message) = subscription.next().await {
-        bus.receive_message(&shared, &message.payload, &mut per_shard);
+        bus.receive_message(&shared, &message, &mut per_shard);
         for _ in 1..RECEIVE_BATCH {
             if per_shard.iter().any(|node_message| node_message.len() >= RECEIVE_BATCH) {
                 break;
@@ -277,7 +295,7 @@ async fn receive_all(bus: Arc<Bus>, shared: Arc<Shared>, mut subscription: Subsc
             let Some(Some(message)) = futures_util::FutureExt::now_or_never(subscription.next()) else {
                 break;
             };
-            bus.receive_message(&shared, &message.payload, &mut per_shard);
+            bus.receive_message(&shared, &message, &mut per_shard);
         }
         for (node_message, shard) in
             per_shard.iter_mut().zip(&bus.shards).filter(|(node_message, _)| !node_message.is_empty())
@@ -339,8 +357,14 @@ impl Bus {
         packs.finish()
     }
 
-    /// Handles a NATS message: a pack, or a packet of a channel.
-    fn receive_message(&self, shared: &Shared, payload: &Bytes, per_shard: &mut [Vec<ShardMessage>]) {
+    /// Handles a NATS message: a pack, a packet of a channel, or the request with which an edge checks that its path is empty.
+    fn receive_message(&self, shared: &Shared, message: &Message, per_shard: &mut [Vec<ShardMessage>]) {
+        if let Some(reply) = message.reply.as_deref().map(str::to_owned) {
+            let connection = shared.api.connection().clone();
+            task::spawn(async move { drop(connection.publish(reply, Bytes::new()).await) });
+            return;
+        }
+        let payload = &message.payload;
         let identities = Identities::of(shared);
         let mut receive = |pack: &[u8]| self.receive(&lock(&shared.deletions), &identities, pack, per_shard);
         let Some(packet) = Packet::parse(payload) else {
@@ -431,6 +455,7 @@ mod tests {
             registry: Arc::new(ArcSwap::from_pointee(registry)),
             out: SendQueue::new(1),
             is_cut_off: AtomicBool::new(false),
+            paths: Paths::default(),
             channels: Mutex::new(Channels::new(NodeId(1), 1, 1 << 20)),
             channels_changed: Notify::new(),
             is_backlogged: AtomicBool::new(false),

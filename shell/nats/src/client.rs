@@ -142,7 +142,7 @@ impl NatsClient {
 
     /// The NATS connection, for messages that are not stored.
     #[must_use]
-    pub fn connection(&self) -> async_nats::Client {
+    pub fn connection(&self) -> super::Connection {
         self.shared.api.client.clone()
     }
 

@@ -1,21 +1,28 @@
-//! The store's connection to NATS: a client of the NATS library, or an in-memory transport in the simulator.
+//! A connection to NATS: a client of the NATS library, a leaf node, or an in-memory transport in the simulator.
 
 use super::api::ApiError;
 use async_nats::client::{PublishError, PublishErrorKind};
-use async_nats::{Client, HeaderMap, Message, RequestErrorKind, StatusCode, SubscribeError, Subscriber};
+use async_nats::{Client, HeaderMap, Message, RequestErrorKind, ServerInfo, StatusCode, SubscribeError};
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use futures_util::{Stream, StreamExt as _};
 use std::fmt::Debug;
 use std::pin::Pin;
-use std::task::{Context, Poll};
+use std::sync::Arc;
 use std::time::Duration;
-use tokio::sync::mpsc::Receiver;
 
-/// A connection without a socket, so that a simulation controls the timing of every message.
+/// The most messages that one subscription buffers.
+pub(crate) const SUBSCRIPTION_CAPACITY: usize = 1 << 17;
+
+/// A connection that does not use the NATS library: a [leaf node](crate::leaf), or one whose timing a simulation controls.
 pub trait Transport: Debug + Send + Sync {
     /// A subject that nobody else uses.
     fn new_inbox(&self) -> String;
+
+    /// Like [`Transport::new_inbox`], for the response to one request.
+    fn reply_inbox(&self) -> String {
+        self.new_inbox()
+    }
 
     /// The largest message, in bytes.
     fn max_payload(&self) -> usize;
@@ -29,22 +36,34 @@ pub trait Transport: Debug + Send + Sync {
         body: Bytes,
     ) -> BoxFuture<'_, ()>;
 
-    /// Dropping the receiver ends the subscription.
-    fn subscribe(&self, subject: String) -> Receiver<Message>;
+    fn subscribe(&self, subject: String) -> Subscription;
+
+    /// Waits until everything sent so far has left this process.
+    fn flush(&self) -> BoxFuture<'_, ()> {
+        Box::pin(std::future::ready(()))
+    }
+
+    fn is_connected(&self) -> bool {
+        true
+    }
 
     /// The name of the edge's own core node, which should host its feeds. It can change, and is polled ten times a second.
     fn home(&self) -> Option<String> {
         None
     }
-
-    /// A closed client. It only fills the public field [`super::api::Api::client`].
-    fn closed_client(&self) -> Client;
 }
 
-#[derive(Clone, Copy)]
-pub(super) enum Connection<'a> {
-    Network(&'a Client),
-    InMemory(&'a dyn Transport),
+/// Clones share the connection.
+#[derive(Clone, Debug)]
+pub enum Connection {
+    Client(Client),
+    Transport(Arc<dyn Transport>),
+}
+
+impl From<Client> for Connection {
+    fn from(client: Client) -> Connection {
+        Connection::Client(client)
+    }
 }
 
 /// A message to publish.
@@ -56,87 +75,90 @@ pub(super) fn message(subject: String, reply: Option<String>, headers: HeaderMap
 }
 
 /// The messages of a subject. Dropping it unsubscribes.
-pub(super) enum Subscription {
-    Network(Subscriber),
-    InMemory(Receiver<Message>),
-}
+pub type Subscription = Pin<Box<dyn Stream<Item = Message> + Send + Sync>>;
 
-impl Stream for Subscription {
-    type Item = Message;
-
-    fn poll_next(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Message>> {
-        match self.get_mut() {
-            Subscription::Network(subscriber) => subscriber.poll_next_unpin(cx),
-            Subscription::InMemory(receiver) => receiver.poll_recv(cx),
+impl Connection {
+    /// The description of a client's server. Empty for a transport.
+    pub fn server_info(&self) -> ServerInfo {
+        match self {
+            Connection::Client(client) => client.server_info(),
+            Connection::Transport(_) => ServerInfo::default(),
         }
     }
-}
 
-impl Connection<'_> {
-    pub fn new_inbox(self) -> String {
+    pub fn is_connected(&self) -> bool {
         match self {
-            Connection::Network(client) => client.new_inbox(),
-            Connection::InMemory(transport) => transport.new_inbox(),
+            Connection::Client(client) => {
+                client.connection_state() == async_nats::connection::State::Connected
+            }
+            Connection::Transport(transport) => transport.is_connected(),
+        }
+    }
+
+    pub fn new_inbox(&self) -> String {
+        match self {
+            Connection::Client(client) => client.new_inbox(),
+            Connection::Transport(transport) => transport.new_inbox(),
         }
     }
 
     /// A subject token that no other process uses.
-    pub fn unique_id(self) -> String {
+    pub fn unique_id(&self) -> String {
         self.new_inbox().rsplit('.').next().unwrap_or_default().to_owned()
     }
 
-    pub fn max_payload(self) -> usize {
+    pub fn max_payload(&self) -> usize {
         match self {
-            Connection::Network(client) => client.max_payload(),
-            Connection::InMemory(transport) => transport.max_payload(),
+            Connection::Client(client) => client.max_payload(),
+            Connection::Transport(transport) => transport.max_payload(),
         }
     }
 
     /// See [`Transport::home`].
-    pub fn home(self) -> Option<String> {
+    pub fn home(&self) -> Option<String> {
         match self {
-            Connection::Network(client) => {
+            Connection::Client(client) => {
                 let server = client.server_info();
                 // A server that mast runs always has a domain.
                 let is_core = server.jetstream && (server.domain.is_some() || server.cluster.is_some());
                 is_core.then_some(server.server_name)
             }
-            Connection::InMemory(transport) => transport.home(),
+            Connection::Transport(transport) => transport.home(),
         }
     }
 
-    pub async fn subscribe(self, subject: String) -> Result<Subscription, SubscribeError> {
+    pub async fn subscribe(&self, subject: String) -> Result<Subscription, SubscribeError> {
         match self {
-            Connection::Network(client) => client.subscribe(subject).await.map(Subscription::Network),
-            Connection::InMemory(transport) => Ok(Subscription::InMemory(transport.subscribe(subject))),
+            Connection::Client(client) => Ok(Box::pin(client.subscribe(subject).await?)),
+            Connection::Transport(transport) => Ok(transport.subscribe(subject)),
         }
     }
 
     /// Publishes a message without headers or a reply subject.
-    pub async fn publish(self, subject: String, body: Bytes) -> Result<(), PublishError> {
+    pub async fn publish(&self, subject: String, body: Bytes) -> Result<(), PublishError> {
         self.send(subject, None, HeaderMap::new(), body).await
     }
 
     pub async fn send(
-        self,
+        &self,
         subject: String,
         reply: Option<String>,
         headers: HeaderMap,
         body: Bytes,
     ) -> Result<(), PublishError> {
         match (self, reply) {
-            (Connection::Network(client), None) if headers.is_empty() => client.publish(subject, body).await,
-            (Connection::Network(client), None) => client.publish_with_headers(subject, headers, body).await,
-            (Connection::Network(client), Some(reply)) if headers.is_empty() => {
+            (Connection::Client(client), None) if headers.is_empty() => client.publish(subject, body).await,
+            (Connection::Client(client), None) => client.publish_with_headers(subject, headers, body).await,
+            (Connection::Client(client), Some(reply)) if headers.is_empty() => {
                 client.publish_with_reply(subject, reply, body).await
             }
-            (Connection::Network(client), Some(reply)) => {
+            (Connection::Client(client), Some(reply)) => {
                 client.publish_with_reply_and_headers(subject, reply, headers, body).await
             }
-            (Connection::InMemory(transport), _) if body.len() > transport.max_payload() => {
+            (Connection::Transport(transport), _) if body.len() > transport.max_payload() => {
                 Err(PublishErrorKind::MaxPayloadExceeded.into())
             }
-            (Connection::InMemory(transport), reply) => {
+            (Connection::Transport(transport), reply) => {
                 transport.publish(subject, reply, headers, body).await;
                 Ok(())
             }
@@ -145,20 +167,23 @@ impl Connection<'_> {
 
     /// Sends a request once and waits for its response.
     pub async fn request(
-        self,
+        &self,
         subject: String,
         headers: HeaderMap,
         body: Bytes,
         timeout: Duration,
     ) -> Result<Message, ApiError> {
-        if let Connection::Network(client) = self {
-            let request = async_nats::Request::new().headers(headers).payload(body).timeout(Some(timeout));
-            return client.send_request(subject, request).await.map_err(|error| match error.kind() {
-                RequestErrorKind::NoResponders => ApiError::Nobody,
-                _ => ApiError::Silence,
-            });
-        }
-        let inbox = self.new_inbox();
+        let inbox = match self {
+            Connection::Client(client) => {
+                let request =
+                    async_nats::Request::new().headers(headers).payload(body).timeout(Some(timeout));
+                return client.send_request(subject, request).await.map_err(|error| match error.kind() {
+                    RequestErrorKind::NoResponders => ApiError::Nobody,
+                    _ => ApiError::Silence,
+                });
+            }
+            Connection::Transport(transport) => transport.reply_inbox(),
+        };
         let mut responses = self.subscribe(inbox.clone()).await.map_err(|_| ApiError::Silence)?;
         self.send(subject, Some(inbox), headers, body).await.map_err(|_| ApiError::Silence)?;
         match tokio::time::timeout(timeout, responses.next()).await {
@@ -169,10 +194,13 @@ impl Connection<'_> {
     }
 
     /// Waits until everything sent so far has been written to the socket.
-    pub async fn flush(self) -> Result<(), async_nats::client::FlushError> {
+    pub async fn flush(&self) -> Result<(), async_nats::client::FlushError> {
         match self {
-            Connection::Network(client) => client.flush().await,
-            Connection::InMemory(_) => Ok(()),
+            Connection::Client(client) => client.flush().await,
+            Connection::Transport(transport) => {
+                transport.flush().await;
+                Ok(())
+            }
         }
     }
 }

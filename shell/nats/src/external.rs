@@ -133,12 +133,7 @@ async fn probe(api: &Api, subject: &str) -> Option<ApiError> {
             headers.insert("Nats-Batch-Commit", "1");
         }
         api.client
-            .publish_with_reply_and_headers(
-                api.address(subject.to_owned()),
-                inbox.clone(),
-                headers,
-                Bytes::new(),
-            )
+            .send(api.address(subject.to_owned()), Some(inbox.clone()), headers, Bytes::new())
             .await
             .ok()?;
     }

@@ -35,6 +35,7 @@ mod fault;
 pub mod feed;
 mod incoming;
 pub mod lane;
+pub mod leaf;
 mod link;
 pub mod log;
 mod missed_groups;
@@ -60,7 +61,7 @@ pub mod version;
 pub mod wire;
 
 pub use client::NatsClient;
-pub use connection::Transport;
+pub use connection::{Connection, Subscription, Transport};
 pub use error::NatsError;
 pub use link::relay::serve_relay_in_memory;
 pub use link::{LinkFigures, relay::serve_relay};

@@ -2,7 +2,9 @@
 //! transit. It then writes a fence and reads the shared records up to it. The feed starts after that fence.
 
 use super::api::{Api, Backoff};
+use super::connection::{Connection, SUBSCRIPTION_CAPACITY};
 use super::error::NatsError;
+use super::leaf::{Leaf, Purpose};
 use super::link::Link;
 use super::log::{LogSettings, is_transient};
 use super::options::NatsOptions;
@@ -28,8 +30,6 @@ use std::time::Duration;
 
 /// The most messages taken from the consumer at once while loading the stored state.
 const LOAD_BATCH: usize = 1000;
-/// The most messages that one NATS subscription buffers.
-const SUBSCRIPTION_CAPACITY: usize = 1 << 17;
 
 /// The connections and the stored state that the store starts with.
 pub struct InitialState {
@@ -102,7 +102,7 @@ async fn leave_lame_ducks(client: Client, notice: Arc<tokio::sync::Notify>) {
         let server = client.server_info().server_name;
         mast_base::info!(server, "store: the NATS server is in lame duck mode; reconnecting");
         if client.flush().await.is_ok() && client.force_reconnect().await.is_ok() {
-            super::ordered::evacuate(&client, &server).await;
+            super::ordered::evacuate(&client.clone().into(), &server).await;
         }
     }
 }
@@ -128,10 +128,31 @@ async fn write_marker(api: &Api, subject: String, options: &NatsOptions) -> Resu
     }
 }
 
-/// Opens two connections: one for writes, and one for the feed and reads.
+async fn connect_as_leaf(
+    leaf: &Arc<Leaf>,
+    options: &NatsOptions,
+    timeout: AdaptiveTimeout,
+) -> Result<Api, NatsError> {
+    let connected = tokio::time::timeout(options.start_timeout(), leaf.connected()).await;
+    connected
+        .map_err(|_| NatsError::Connect(leaf.hint().unwrap_or_else(|| "no core node responds".to_owned())))?;
+    let connection = Connection::Transport(Arc::clone(leaf) as _);
+    let mut api = Api::new(connection, options.domain.as_deref(), &options.stream(), timeout);
+    api.missed = leaf.missed();
+    Ok(api)
+}
+
+/// Opens two connections: one for writes, and one for the feed and reads. A leaf node has one for both.
 pub(super) async fn connect_both(options: &NatsOptions) -> Result<(Api, Api), NatsError> {
     options.check().map_err(NatsError::Options)?;
     let timeout = AdaptiveTimeout::new(options.request_timeout());
+    if let Some(leaf) = &options.leaf {
+        leaf.move_to_current_runtime();
+        if leaf.settings().purpose == Purpose::Everything {
+            let api = connect_as_leaf(leaf, options, timeout).await?;
+            return Ok((api.clone(), api));
+        }
+    }
     let open = async |purpose| {
         let missed = Arc::default();
         let client = connect(options, purpose, &missed).await?;

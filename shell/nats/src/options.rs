@@ -1,7 +1,9 @@
 //! Settings of a store on JetStream.
 
+use crate::leaf::Leaf;
 use mast_store::Clock;
 use std::fmt;
+use std::sync::Arc;
 use std::time::Duration;
 
 /// How [`NatsOptions::max_bytes`] applies to a stream that already exists.
@@ -20,11 +22,13 @@ pub enum Resize {
 pub struct NatsOptions {
     /// Addresses of the servers, as `nats://host:port` or `tls://host:port`.
     pub servers: Vec<String>,
+    /// Provides shortcuts, and replaces `servers` if it is meant for all traffic.
+    pub leaf: Option<Arc<Leaf>>,
     /// The user name and password, if the servers require them.
     pub login: Option<(String, String)>,
     /// Credentials and TLS settings for servers that mast does not run. If set, opening also checks their limits.
     pub external: Option<async_nats::ConnectOptions>,
-    /// JetStream domain of the servers that hold the stream, if this node is connected to a leaf.
+    /// JetStream domain of the servers that hold the stream, if this node is a leaf node or is connected to one.
     pub domain: Option<String>,
     /// This node's name: letters, digits, `-` and `_`. It must be unique among the running processes that share the store.
     pub node: String,
@@ -79,6 +83,7 @@ impl NatsOptions {
     pub fn new(servers: &[&str], node: &str, clock: Clock) -> NatsOptions {
         NatsOptions {
             servers: servers.iter().map(|s| (*s).to_owned()).collect(),
+            leaf: None,
             login: None,
             external: None,
             domain: None,

@@ -35,7 +35,7 @@ const STOPPING_PREFIX: &str = "mast.core.stopping.";
 
 /// Asks the consumers that `server` hosts to move, so that they need not wait for missed heartbeats. The notice is
 /// repeated because JetStream may place the new consumer on the same server.
-pub async fn evacuate(client: &async_nats::Client, server: &str) {
+pub async fn evacuate(client: &crate::Connection, server: &str) {
     for _ in 0..10 {
         if client.publish(format!("{STOPPING_PREFIX}{server}"), Bytes::new()).await.is_err() {
             return;
@@ -436,7 +436,7 @@ mod tests {
     use super::*;
     use crate::connection::{Transport, message};
     use crate::timeout::AdaptiveTimeout;
-    use async_nats::{Client, ConnectOptions, HeaderMap};
+    use async_nats::HeaderMap;
     use futures_util::FutureExt as _;
     use futures_util::future::BoxFuture;
     use mast_base::sync::lock;
@@ -482,22 +482,10 @@ mod tests {
             async {}.boxed()
         }
 
-        fn subscribe(&self, subject: String) -> mpsc::Receiver<Message> {
-            let (sender, receiver) = mpsc::channel(1);
+        fn subscribe(&self, subject: String) -> Subscription {
+            let (sender, mut receiver) = mpsc::channel(1);
             lock(&self.subscriptions).insert(subject, sender);
-            receiver
-        }
-
-        fn closed_client(&self) -> Client {
-            // The runtime ends before the client can connect.
-            let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
-            let connect = ConnectOptions::new().retry_on_initial_connect().connect("nats://127.0.0.1:0");
-            let client = {
-                let _context = runtime.enter();
-                connect.now_or_never().unwrap().unwrap()
-            };
-            runtime.shutdown_background();
-            client
+            Box::pin(futures_util::stream::poll_fn(move |cx| receiver.poll_recv(cx)))
         }
     }
 

@@ -8,7 +8,8 @@ use mast_core::ids::NodeId;
 use mast_core::store::key::{Key, Space};
 use mast_core::topic::{ListId, Subscriber, TopicIndex};
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -30,7 +31,11 @@ pub(super) struct Notice {
     paced: bool,
     /// What the sender knows of the receiver's link.
     known_paced: Option<bool>,
-    /// The receiver has not confirmed `paced` yet.
+    /// The server on which the sender subscribes, if others can have a shortcut to it.
+    home: Option<String>,
+    /// What the sender knows of the receiver's home.
+    known_home: Option<String>,
+    /// The receiver has not confirmed `paced` or `home` yet.
     wants_response: bool,
     /// Always true. It is part of format level 7, whose edges otherwise omit the tenant's identity header.
     identity: bool,
@@ -52,11 +57,17 @@ struct Peer {
     paced: Option<bool>,
     /// What it knows of this edge's link.
     known_paced: Option<bool>,
+    home: Option<Arc<str>>,
+    /// What it knows of this edge's home.
+    known_home: Option<String>,
 }
 
 impl Peer {
-    fn has_outdated(&self, paced: bool) -> bool {
-        self.paced.is_some() && self.known_paced != Some(paced)
+    /// A peer that names no home has no use for this edge's.
+    fn has_outdated(&self, paced: bool, home: Option<&str>) -> bool {
+        let has_outdated_pace = self.paced.is_some() && self.known_paced != Some(paced);
+        let has_outdated_home = self.home.is_some() && self.known_home.as_deref() != home;
+        has_outdated_pace || has_outdated_home
     }
 }
 
@@ -79,6 +90,7 @@ pub(super) struct Peers {
     filters: Vec<String>,
     /// Whether this edge's link is paced.
     paced: bool,
+    home: Option<String>,
     peers: BTreeMap<NodeId, Peer>,
     /// The peers' filters, with the tenant as their first level.
     index: TopicIndex<Route>,
@@ -94,6 +106,7 @@ impl Peers {
             version: 1,
             filters: vec!["#".to_owned()],
             paced: false,
+            home: None,
             peers,
             index: TopicIndex::new(seed),
             scratch,
@@ -153,6 +166,25 @@ impl Peers {
         self.peers.get(&node).and_then(|peer| peer.paced).is_some_and(|paced| paced || self.paced)
     }
 
+    pub fn set_home(&mut self, home: String) {
+        self.home = Some(home);
+    }
+
+    pub fn contains(&self, node: NodeId) -> bool {
+        self.peers.contains_key(&node)
+    }
+
+    /// A peer's home, unless that is this edge's too.
+    pub fn other_home(&self, node: NodeId) -> Option<&Arc<str>> {
+        self.peers.get(&node)?.home.as_ref().filter(|home| self.home.as_deref() != Some(home))
+    }
+
+    /// The servers to which this edge should have a shortcut.
+    pub fn shortcuts(&self) -> BTreeSet<String> {
+        let direct = self.peers.keys().filter(|node| !self.needs_channel(**node));
+        direct.filter_map(|node| Some(self.other_home(*node)?.to_string())).collect()
+    }
+
     fn notice(&mut self, to: NodeId, now: Instant) -> Option<(NodeId, Notice)> {
         let peer = self.peers.get_mut(&to)?;
         let filters = (peer.acknowledged < self.version).then(|| {
@@ -166,7 +198,9 @@ impl Peers {
             applied: peer.version,
             paced: self.paced,
             known_paced: peer.paced,
-            wants_response: peer.has_outdated(self.paced),
+            home: self.home.clone(),
+            known_home: peer.home.as_deref().map(str::to_owned),
+            wants_response: peer.has_outdated(self.paced, self.home.as_deref()),
             identity: true,
         };
         Some((to, notice))
@@ -179,7 +213,10 @@ impl Peers {
             let peer = &self.peers[&node];
             if !peer.leased && peer.last_notice.is_none_or(|at| now - at > UNLEASED_TIMEOUT) {
                 self.remove(node);
-            } else if peer.version == 0 || peer.acknowledged < self.version || peer.has_outdated(self.paced) {
+            } else if peer.version == 0
+                || peer.acknowledged < self.version
+                || peer.has_outdated(self.paced, self.home.as_deref())
+            {
                 due.extend(self.notice(node, now));
             }
         }
@@ -193,6 +230,8 @@ impl Peers {
         let peer = self.peer(node);
         peer.paced = Some(notice.paced);
         peer.known_paced = notice.known_paced;
+        peer.home = notice.home.map(Arc::from);
+        peer.known_home = notice.known_home;
         peer.last_notice = Some(now);
         peer.acknowledged = notice.applied;
         peer.waiting_since = None;
@@ -266,6 +305,24 @@ mod tests {
             for exists in [version % 3 > 0, true] {
                 edges[version as usize % 2].record_seen(&node_key(NodeId(1 - version % 2)), exists);
             }
+        }
+    }
+
+    #[test]
+    fn an_edge_wants_a_shortcut_to_the_current_home_of_another_while_both_links_are_fast() {
+        let (mut edges, now) = (edges(), Instant::now());
+        edges[0].set_home("a".to_owned());
+        for (home, paced, wanted) in
+            [("b", false, Some("b")), ("c", false, Some("c")), ("c", true, None), ("a", false, None)]
+        {
+            edges[1].set_home(home.to_owned());
+            edges[1].set_paced(paced);
+            let mut network: Vec<_> = edges.iter_mut().flat_map(|edge| edge.due(now)).collect();
+            while let Some((to, notice)) = network.pop() {
+                network.extend(edges[to.0 as usize].receive(notice, now));
+            }
+            assert_eq!(edges[0].shortcuts(), wanted.iter().map(|home| home.to_string()).collect());
+            assert!(edges.iter_mut().all(|edge| edge.due(now).is_empty()));
         }
     }
 

@@ -39,7 +39,7 @@ pub(super) struct Responses {
 }
 
 impl Inboxes {
-    pub async fn take(self: &Arc<Inboxes>, connection: Connection<'_>) -> Result<Responses, SubscribeError> {
+    pub async fn take(self: &Arc<Inboxes>, connection: &Connection) -> Result<Responses, SubscribeError> {
         let idle = lock(&self.0).pop();
         let mut inbox = match idle {
             Some(inbox) => inbox,

@@ -3,28 +3,17 @@
 use super::link::LinkId;
 use super::message::Message;
 use super::server::{ClientId, Inbox, Server};
-use async_nats::{Client, ConnectOptions, HeaderMap, StatusCode};
+use async_nats::{HeaderMap, StatusCode};
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use mast_nats::Transport;
-use std::sync::{Arc, LazyLock, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use tokio::sync::{Notify, mpsc};
 use tokio::time::Instant;
 
 /// The messages that a subscription buffers, as in the store's real client. Further ones are dropped.
 const SUBSCRIPTION_CAPACITY: usize = 1 << 17;
-
-/// A client whose runtime ended before it could connect, so it never opens a socket.
-static CLOSED_CLIENT: LazyLock<Client> = LazyLock::new(|| {
-    let create = || {
-        let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build().expect("a runtime");
-        let _context = runtime.enter();
-        let connect = ConnectOptions::new().retry_on_initial_connect().connect("nats://127.0.0.1:0");
-        futures_util::FutureExt::now_or_never(connect).expect("it connects later").expect("a valid address")
-    };
-    std::thread::spawn(create).join().expect("a client")
-});
 
 /// A running [`Server`]. Clones share it.
 #[derive(Clone)]
@@ -123,18 +112,14 @@ impl Transport for Connection {
         Box::pin(std::future::ready(()))
     }
 
-    fn subscribe(&self, subject: String) -> mpsc::Receiver<async_nats::Message> {
-        let (sender, receiver) = mpsc::channel(SUBSCRIPTION_CAPACITY);
+    fn subscribe(&self, subject: String) -> mast_nats::Subscription {
+        let (sender, mut receiver) = mpsc::channel(SUBSCRIPTION_CAPACITY);
         self.model.edit().subscribe(self.client, subject, Arc::new(sender));
-        receiver
+        Box::pin(futures_util::stream::poll_fn(move |cx| receiver.poll_recv(cx)))
     }
 
     fn home(&self) -> Option<String> {
         self.model.read().home_of(self.client).map(str::to_owned)
-    }
-
-    fn closed_client(&self) -> Client {
-        CLOSED_CLIENT.clone()
     }
 }
 

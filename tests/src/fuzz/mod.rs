@@ -6,6 +6,7 @@ mod config;
 mod import;
 mod import_emqx;
 mod journal;
+mod leaf;
 mod preamble;
 mod records;
 mod subjects;
@@ -16,6 +17,7 @@ pub use config::config;
 pub use import::import;
 pub use import_emqx::import_emqx;
 pub use journal::journal;
+pub use leaf::leaf;
 pub use preamble::preamble;
 pub use records::records;
 pub use subjects::subjects;
@@ -25,12 +27,13 @@ pub use token::token;
 pub type Target = (&'static str, fn(&[u8]));
 
 /// All targets of this crate.
-pub const TARGETS: [Target; 9] = [
+pub const TARGETS: [Target; 10] = [
     ("auth_files", auth_files),
     ("config", config),
     ("import", import),
     ("import_emqx", import_emqx),
     ("journal", journal),
+    ("leaf", leaf),
     ("preamble", preamble),
     ("records", records),
     ("subjects", subjects),

@@ -32,7 +32,7 @@ fn an_expired_certificate_is_named_and_a_renewed_one_needs_no_restart() {
     core.spawn();
     edge.spawn();
     until_readyz_has(&core, "cluster.tls_cert expired at");
-    until_readyz_has(&edge, "certificate has expired");
+    until_readyz_has(&edge, "certificate expired");
 
     install(&mut core, &authority, &authority.member_for_days(ip.into(), 2));
     edge.wait_ready();

@@ -1,6 +1,6 @@
 //! The partitioned store when the server stores a different batch than the one sent, or keeps rejecting requests.
 
-use async_nats::{Client, HeaderMap};
+use async_nats::HeaderMap;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use mast_core::ids::{OpId, ShardIx};
@@ -15,7 +15,6 @@ use std::assert_matches;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
-use tokio::sync::mpsc::Receiver;
 use tokio::time::{Instant, sleep, timeout};
 
 /// In simulated time.
@@ -89,12 +88,8 @@ impl Transport for FaultyConnection {
         self.inner.max_payload()
     }
 
-    fn subscribe(&self, subject: String) -> Receiver<async_nats::Message> {
+    fn subscribe(&self, subject: String) -> mast_nats::Subscription {
         self.inner.subscribe(subject)
-    }
-
-    fn closed_client(&self) -> Client {
-        self.inner.closed_client()
     }
 }
 

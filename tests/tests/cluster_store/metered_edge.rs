@@ -1,7 +1,8 @@
 //! One edge's store on the in-memory model of JetStream, with counts of the bytes that it writes and receives.
 
-use async_nats::{Client, HeaderMap, Message};
+use async_nats::HeaderMap;
 use bytes::Bytes;
+use futures_util::StreamExt as _;
 use futures_util::future::BoxFuture;
 use mast_core::ids::{OpId, ShardIx};
 use mast_core::store::key::{Key, Space};
@@ -9,7 +10,7 @@ use mast_core::store::port::{CommitResult, Durability, Expect, Write};
 use mast_core::store::position::{Position, Seq};
 use mast_core::store::read::{BacklogScope, LogPage, LogRead, Measured, Measurement, Read, ReadResult};
 use mast_core::time::Wall;
-use mast_nats::{LogSettings, NatsClient, NatsOptions, Transport, open_in_memory};
+use mast_nats::{LogSettings, NatsClient, NatsOptions, Subscription, Transport, open_in_memory};
 use mast_sim::jetstream::{Change, Model};
 use mast_tests::contract::{ACME, StoreEvent, TENANTS, log_read, logged, message};
 use mast_tests::store::{EventCollector, registry};
@@ -17,7 +18,7 @@ use std::assert_matches;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::time::Duration;
-use tokio::sync::mpsc::{Receiver, channel};
+use tokio::sync::mpsc::channel;
 use tokio::time::sleep;
 
 const TRIM_INTERVAL: Duration = Duration::from_secs(60);
@@ -46,22 +47,18 @@ impl Transport for Metered {
         self.0.publish(subject, reply, headers, body)
     }
 
-    fn subscribe(&self, subject: String) -> Receiver<Message> {
-        let (mut inner, received, (sender, receiver)) =
+    fn subscribe(&self, subject: String) -> Subscription {
+        let (mut inner, received, (sender, mut receiver)) =
             (self.0.subscribe(subject), self.1.clone(), channel(1));
         tokio::spawn(async move {
             while let Some(Some(message)) =
-                tokio::select! { biased; () = sender.closed() => None, next = inner.recv() => Some(next) }
+                tokio::select! { biased; () = sender.closed() => None, next = inner.next() => Some(next) }
             {
                 received.fetch_add(message.payload.len(), Relaxed);
                 drop(sender.send(message).await);
             }
         });
-        receiver
-    }
-
-    fn closed_client(&self) -> Client {
-        self.0.closed_client()
+        Box::pin(futures_util::stream::poll_fn(move |cx| receiver.poll_recv(cx)))
     }
 }
 

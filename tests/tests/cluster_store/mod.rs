@@ -8,6 +8,7 @@ mod failures;
 mod feed_home;
 mod filtered_feed;
 mod janitor;
+mod leaf_protocol;
 mod metered_edge;
 mod model_cluster;
 mod queue_costs;

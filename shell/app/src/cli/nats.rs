@@ -54,6 +54,9 @@ fn login(config: &Config, user: User) -> Result<(), Failure> {
     if cluster.nats.is_some() {
         return Err(Failure::new("this edge uses external NATS; log in with that server's own credentials"));
     }
+    if !cluster.role.is_core() {
+        return Err(Failure::new("an edge has no NATS server; run this on a core node"));
+    }
     let (name, password) = Credentials::of(cluster).map_err(Failure::new)?.login(user);
     let url = conf::own_url(cluster);
     print(format!("export NATS_URL='{url}' NATS_USER={name} NATS_PASSWORD={password}\n").as_bytes())

@@ -36,6 +36,7 @@ fn fit_packets(config: &Arc<Config>, max_packet: u32) -> Arc<Config> {
 pub(super) fn stream_options(config: &Config, name: &str, link: Link) -> Result<NatsOptions, String> {
     let mut stream = NatsOptions::new(&[], name, Arc::new(Clock::wall));
     stream.servers = link.servers;
+    stream.leaf = link.leaf;
     stream.login = link.login;
     if config.cluster.nats.is_some() {
         stream.external = Some(mast_nats::external::access(&config.cluster).map_err(|e| e.to_string())?);

@@ -11,8 +11,8 @@ use mast_admin::state::{State, UNFINISHED_RESTORE};
 use mast_base::clock::Clock;
 use mast_base::entropy::entropy;
 use mast_base::model::records::kind_of;
-use mast_cluster::{Guard, start_link};
-use mast_config::{Cluster, Config, Role};
+use mast_cluster::{Guard, conf, start_link};
+use mast_config::{Config, Role};
 use mast_core::store::port::Restored;
 use mast_core::tenant::registry::Registry;
 use mast_nats::{LogSettings, NatsStore};
@@ -23,7 +23,6 @@ use mast_runtime::platform::{Machine, Platform};
 use mast_runtime::store_handle::StoreHandle;
 use mast_store::AdminRecord;
 use std::io;
-use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpListener};
 use std::time::Duration;
 use tempfile::TempDir;
 use tokio::runtime::{Handle, Runtime};
@@ -33,7 +32,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// After this many intervals, an edge that has crashed no longer counts as running.
 const EDGE_POLLS: u32 = 100;
 
-/// The connection to a cluster. Dropping it stops the NATS server that it started.
+/// The connection to a cluster. Dropping it stops any NATS server that it started.
 struct Link {
     runtime: Runtime,
     guard: Guard,
@@ -71,24 +70,7 @@ fn if_in_use(error: io::Error, config: &Config, advice: &str) -> io::Error {
     )
 }
 
-/// The addresses at which the core nodes of a core node's configuration accept edges. Each one's leaf port is assumed to be as
-/// far from its route port as this one's.
-fn leaf_addresses(cluster: &Cluster) -> Vec<String> {
-    if cluster.cores.is_empty() {
-        let bind = cluster.members_bind().parse::<IpAddr>().ok().filter(|bind| !bind.is_unspecified());
-        return vec![
-            SocketAddr::new(bind.unwrap_or(Ipv4Addr::LOCALHOST.into()), cluster.leaf_port).to_string(),
-        ];
-    }
-    let of_route = |route: &String| {
-        let (host, port) = route.rsplit_once(':')?;
-        let port = port.parse::<u16>().ok()?.wrapping_add(cluster.leaf_port).wrapping_sub(cluster.route_port);
-        Some(format!("{host}:{port}"))
-    };
-    cluster.routes().iter().filter_map(of_route).collect()
-}
-
-/// Turns a node's configuration into that of an edge with a free port and a temporary directory, so that it can run beside the
+/// Turns a node's configuration into that of an edge with a temporary directory, so that it can run beside the
 /// machine's own nodes, and never counts as a core node.
 fn isolate_server(config: &mut Config) -> io::Result<Option<TempDir>> {
     if identity::restores_own_core(config) {
@@ -96,13 +78,11 @@ fn isolate_server(config: &mut Config) -> io::Result<Option<TempDir>> {
         return Ok(None);
     }
     if config.cluster.role.is_core() {
-        config.cluster.join = leaf_addresses(&config.cluster);
+        config.cluster.join = conf::leaf_ports_of_cores(&config.cluster);
         config.cluster.role = Role::Edge;
     }
     let scratch = tempfile::Builder::new().prefix("restore-").tempdir_in(&config.data_dir)?;
     config.data_dir = scratch.path().to_owned();
-    config.cluster.client_bind = Ipv4Addr::LOCALHOST.to_string();
-    config.cluster.client_port = TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?.local_addr()?.port();
     Ok(Some(scratch))
 }
 

@@ -6,12 +6,12 @@ mod agreement;
 
 use crate::gather::gather;
 use agreement::{Agreement, Verdict, Vote};
-use async_nats::Client;
 use futures_util::StreamExt;
 use mast_base::clock::{MAX_SKEW_MS, set_agreed_origin, skew_ms, system_time, uptime_ms};
 use mast_base::sync::lock;
 use mast_base::task;
 use mast_core::time::Wall;
+use mast_nats::Connection;
 use mast_nats::api::{Api, ApiError};
 use mast_obs::health::{Component, Health};
 use serde::{Deserialize, Serialize};
@@ -93,7 +93,7 @@ async fn may_start_unconfirmed(state: &Api) -> bool {
 }
 
 pub(crate) struct Clocks {
-    client: Client,
+    client: Connection,
     subject: String,
     node: String,
     voter: Voter,
@@ -106,7 +106,7 @@ pub(crate) struct Clocks {
 }
 
 impl Clocks {
-    pub fn new(client: Client, root: &str, voter: Voter, health: &Health) -> Clocks {
+    pub fn new(client: Connection, root: &str, voter: Voter, health: &Health) -> Clocks {
         let health = health.register("clock");
         health.ready();
         let stored = match &voter {
@@ -262,7 +262,7 @@ impl Clocks {
         loop {
             if let Some(reply) = requests.next().await?.reply {
                 let reading = self.own_reading();
-                self.client.publish(reply, json!(reading).to_string().into()).await.ok()?;
+                self.client.publish(reply.to_string(), json!(reading).to_string().into()).await.ok()?;
             }
         }
     }

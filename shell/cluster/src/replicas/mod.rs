@@ -576,11 +576,15 @@ impl Replicas {
     }
 
     async fn serve_requests(&self, name: &str) -> Option<()> {
-        let mut requests = self.account.client.subscribe(VERIFY_SUBJECT).await.ok()?;
+        let mut requests = self.account.client.subscribe(VERIFY_SUBJECT.to_owned()).await.ok()?;
         loop {
             let Some(reply) = requests.next().await?.reply else { continue };
             lock(&self.progress).requests += 1;
-            self.account.client.publish(reply, serde_json::json!(name).to_string().into()).await.ok()?;
+            self.account
+                .client
+                .publish(reply.to_string(), serde_json::json!(name).to_string().into())
+                .await
+                .ok()?;
         }
     }
 

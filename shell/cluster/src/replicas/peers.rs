@@ -7,7 +7,6 @@ use super::verdict::{Duty, Intact, META, Verdict};
 use crate::gather::gather;
 use crate::members::token_of;
 use crate::monitor::Monitor;
-use async_nats::Request;
 use futures_util::StreamExt;
 use futures_util::future::join_all;
 use mast_base::sync::lock;
@@ -237,8 +236,9 @@ impl Peers {
     ) -> Result<Option<Differences>, String> {
         let comparison =
             json!(Comparison { node: self.monitor.name.clone(), contents: contents.clone(), priority });
-        let request = Request::new().payload(comparison.to_string().into()).timeout(Some(timeout));
-        let response = self.account.client.send_request(compare_subject(node), request).await;
+        let body = comparison.to_string().into();
+        let response =
+            self.account.client.request(compare_subject(node), Default::default(), body, timeout).await;
         serde_json::from_slice(&response.map_err(|error| format!("{node}: {error}"))?.payload)
             .map_err(|error| format!("{node}: {error}"))
     }
@@ -303,12 +303,12 @@ impl Peers {
             let request = requests.next().await?;
             let Some(reply) = request.reply else { continue };
             let response = json!(self.differences(&request.payload).await);
-            self.account.client.publish(reply, response.to_string().into()).await.ok()?;
+            self.account.client.publish(reply.to_string(), response.to_string().into()).await.ok()?;
         }
     }
 
     pub async fn serve_reports(&self, verdict: &Mutex<Verdict>) -> Option<()> {
-        let mut requests = self.account.client.subscribe(REPORT_SUBJECT).await.ok()?;
+        let mut requests = self.account.client.subscribe(REPORT_SUBJECT.to_owned()).await.ok()?;
         loop {
             let Some(reply) = requests.next().await?.reply else { continue };
             let mut report = self.own_report().await;
@@ -317,7 +317,7 @@ impl Peers {
             report.is_held = known.is_held();
             report.awaits_leader = known.awaits_leader();
             let response = json!(report);
-            self.account.client.publish(reply, response.to_string().into()).await.ok()?;
+            self.account.client.publish(reply.to_string(), response.to_string().into()).await.ok()?;
         }
     }
 }

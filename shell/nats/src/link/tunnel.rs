@@ -163,7 +163,7 @@ impl Tunnel {
     /// Exchanges packets with the subject `peer` until the tunnel ends. `packets` are those sent to the subject `own`.
     pub async fn run(
         &self,
-        connection: Connection<'_>,
+        connection: &Connection,
         own: &str,
         peer: &str,
         packets: impl Stream<Item = Message> + Unpin,
@@ -176,7 +176,7 @@ impl Tunnel {
 
     async fn exchange(
         &self,
-        connection: Connection<'_>,
+        connection: &Connection,
         own: &str,
         peer: &str,
         mut packets: impl Stream<Item = Message> + Unpin,

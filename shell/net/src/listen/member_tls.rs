@@ -1,12 +1,14 @@
-//! Inspects the TLS files of a cluster member. nats-server does the handshakes.
+//! The TLS files of a cluster member. A core node's nats-server reads them itself.
 
+use super::outbound::{Exceptions, HostCheck, tls_config_with};
 use super::tls::TlsError;
 use super::x509_v1;
 use mast_base::user_file::pki::Pem;
 use mast_base::validity::Validity;
 use mast_config::Cluster;
-use rustls::InconsistentKeys;
-use rustls::pki_types::CertificateDer;
+use rustls::client::Resumption;
+use rustls::pki_types::{CertificateDer, ServerName};
+use rustls::{ClientConfig, InconsistentKeys, RootCertStore};
 use std::path::{Path, PathBuf};
 use x509_parser::prelude::X509Certificate;
 
@@ -47,7 +49,7 @@ fn parse<'a>(certificates: &'a [CertificateDer<'static>]) -> Vec<X509Certificate
 }
 
 impl MemberTls {
-    /// `None` unless this node runs a nats-server with TLS.
+    /// `None` unless this node uses TLS with other members.
     pub fn of(cluster: &Cluster) -> Option<MemberTls> {
         if cluster.role == mast_config::Role::AllInOne || cluster.nats.is_some() {
             return None;
@@ -61,6 +63,26 @@ impl MemberTls {
 
     pub fn revision(&self) -> Revision {
         Revision([&self.cert, &self.key, &self.ca].map(|path| super::rotation::stamp(path)))
+    }
+
+    /// The settings for dialling a core node. One that is dialled by an IP address may have the certificate of any of `cores`.
+    pub fn client_config(&self, cores: Vec<ServerName<'static>>) -> Result<ClientConfig, TlsError> {
+        let chain = read(&self.cert)?.certificates().map_err(|error| unusable(&self.cert, error))?;
+        let key = read(&self.key)?.private_key().map_err(|error| unusable(&self.key, error))?;
+        let authorities = read(&self.ca)?.certificates().map_err(|error| unusable(&self.ca, error))?;
+        let mut roots = RootCertStore::empty();
+        roots.add_parsable_certificates(authorities.iter().cloned());
+        if roots.is_empty() {
+            return Err(unusable(&self.ca, "no certificate can be parsed"));
+        }
+        // Like nats-server, it accepts a self-signed certificate that the CA file lists.
+        let checks =
+            (HostCheck::DialledOr(cores), Exceptions { authorities, pinned: true, ..Exceptions::default() });
+        let mut config = tls_config_with(roots, checks, Some((chain, key))).map_err(|error| {
+            TlsError::Pair { cert: self.cert.clone(), key: self.key.clone(), problem: error.to_string() }
+        })?;
+        config.resumption = Resumption::disabled();
+        Ok(config)
     }
 
     /// Checks the files, and returns the validity of this member's chain and of the CA that signed it. Other CAs do not

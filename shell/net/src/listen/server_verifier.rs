@@ -15,6 +15,8 @@ use x509_parser::prelude::{GeneralName, X509Certificate, parse_x509_certificate}
 pub enum HostCheck {
     /// The host that the client connects to.
     Dialled,
+    /// That host or, if it is an IP address, one of these.
+    DialledOr(Vec<ServerName<'static>>),
     Off,
 }
 
@@ -97,6 +99,11 @@ impl Verifier {
             return Ok(());
         }
         let parsed = ParsedCertificate::try_from(der).map_err(|_| CertificateError::NotValidForName)?;
+        if let (HostCheck::DialledOr(others), ServerName::IpAddress(_)) = (&self.check, dialled)
+            && others.iter().any(|name| rustls::client::verify_server_name(&parsed, name).is_ok())
+        {
+            return Ok(());
+        }
         rustls::client::verify_server_name(&parsed, dialled)
     }
 }
