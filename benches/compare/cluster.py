@@ -3,8 +3,10 @@
 import contextlib
 import http.client
 import json
+import os
 import re
 import resource
+import signal
 import socket
 import subprocess
 import tempfile
@@ -85,7 +87,7 @@ class Cluster:
         """The core nodes among which an edge chooses at random."""
         return [(edge + offset) % CORES for offset in range(self.JOINED_CORES)]
 
-    def _configuration(self, node: int) -> str:
+    def _values(self, node: int) -> dict[str, object]:
         values: dict[str, object] = {
             "node.name": f"n{node}",
             "node.data_dir": str(self._directory / f"n{node}"),
@@ -102,7 +104,10 @@ class Cluster:
             values["cluster.join"] = [f"127.0.0.1:{self._port('leaf', core)}" for core in self._joined(node - CORES)]
             values["listener.main.bind"] = ["127.0.0.1"]
             values["listener.main.port"] = self._port("mqtt", node)
-        lines = [f"{key} = {json.dumps(value)}" for key, value in values.items()]
+        return values
+
+    def _configuration(self, node: int) -> str:
+        lines = [f"{key} = {json.dumps(value)}" for key, value in self._values(node).items()]
         return "\n".join(lines if node < CORES else lines + self._settings)
 
     def start(self, nodes: range) -> None:
@@ -138,6 +143,11 @@ class Cluster:
             process.kill()
             process.wait()
 
+    def crash(self, node: int) -> None:
+        """Kills a node and its nats-server at once."""
+        for pid in self.pids_of(node):
+            os.kill(pid, signal.SIGKILL)
+
     def _server_configuration(self, core: int) -> str:
         return (self._directory / f"n{core}/nats/nats-server.conf").read_text()
 
@@ -158,19 +168,23 @@ class Cluster:
     def cpu(self, nodes: range) -> float:
         return sum(cpu_seconds(self._processes[node].pid) for node in nodes)
 
-    def pids(self) -> list[int]:
-        """The nodes' processes and their children."""
-        pids = []
-        for process in self._processes.values():
-            pids.append(process.pid)
-            for children in Path(f"/proc/{process.pid}/task").glob("*/children"):
-                with contextlib.suppress(FileNotFoundError, ProcessLookupError):
-                    pids += map(int, children.read_text().split())
+    def pids_of(self, node: int) -> list[int]:
+        """The node's process and its children."""
+        pids = [self.pid(node)]
+        for children in Path(f"/proc/{self.pid(node)}/task").glob("*/children"):
+            with contextlib.suppress(FileNotFoundError, ProcessLookupError):
+                pids += map(int, children.read_text().split())
         return pids
+
+    def pids(self) -> list[int]:
+        return [pid for node in self._processes for pid in self.pids_of(node)]
 
     def log_start(self) -> int:
         """Rises with each trim."""
         return int(self._request(0, "MAST", "$JS.API.STREAM.INFO.MAST_LOG_1")["state"]["first_seq"])
+
+    def log_end(self) -> int:
+        return int(self._request(0, "MAST", "$JS.API.STREAM.INFO.MAST_LOG_1")["state"]["last_seq"])
 
     def move_log_leader(self, core: int) -> None:
         """Makes a core node the leader of the first partition."""
@@ -205,6 +219,23 @@ class Cluster:
             core_cpu_s=self.cpu(range(CORES)),
             edge_cpu_s=self.cpu(range(CORES, CORES + EDGES)),
         )
+
+
+class CombinedCluster(Cluster):
+    """Three nodes of the role `core,edge`. Each is the edge with its own number."""
+
+    def _values(self, node: int) -> dict[str, object]:
+        listener = {"listener.main.bind": ["127.0.0.1"], "listener.main.port": self.mqtt_port(node)}
+        return super()._values(node) | {"cluster.role": "core,edge"} | listener
+
+    def _configuration(self, node: int) -> str:
+        return "\n".join([super()._configuration(node), *self._settings])
+
+    def admin_address(self, edge: int) -> str:
+        return f"127.0.0.1:{self._port('admin', edge)}"
+
+    def start(self, nodes: range) -> None:
+        super().start(range(nodes.start, min(nodes.stop, CORES)))
 
 
 class NatsCluster(Cluster):
