@@ -185,15 +185,18 @@ def check_recovery_layout() -> None:
 
 
 def check_memory_limits() -> None:
-    """nats-server's share of the limit, in any notation."""
+    """nats-server's share of a core pod's limit, in any notation. An edge has no nats-server."""
 
-    def limits(core: str, edge: str) -> str:
-        return f"--set-json=core.resources.limits.memory={core},edge.resources.limits.memory={edge}"
+    def limit(core: str) -> str:
+        return f"--set-json=core.resources.limits.memory={core}"
 
     for argument, expected in {
-        limits('"2Gi"', '"1.5G"'): (["1638MiB"], ["357MiB"]),
-        limits("1073741824", '"1e9"'): (["819MiB"], ["238MiB"]),
-        limits('"1048576Ki"', '"1073741824000m"'): (["819MiB"], ["256MiB"]),
+        limit('"2Gi"'): (["1638MiB"], []),
+        limit('"1.5G"'): (["1144MiB"], []),
+        limit("1073741824"): (["819MiB"], []),
+        limit('"1e9"'): (["762MiB"], []),
+        limit('"1048576Ki"'): (["819MiB"], []),
+        limit('"1073741824000m"'): (["819MiB"], []),
         "--set=core.resources=null,edge.resources.limits=null": ([], []),
         "--set=extraEnv[0].name=GOMEMLIMIT,extraEnv[0].value=1GiB": (["1638MiB"], ["1GiB"]),
     }.items():

@@ -161,10 +161,15 @@ class LocalPod:
             greeting = json.loads(connection.makefile().readline().removeprefix("INFO"))
         expect(greeting.get("tls_required") and greeting.get("tls_verify"), f"{self.name} lacks mutual TLS: {greeting}")
 
-    def check_nats_memory_limit(self) -> None:
+    def check_nats_server(self) -> None:
+        """A core pod's server has a memory limit, and an edge has no child process."""
         assert self._process
         threads = Path(f"/proc/{self._process.pid}/task")
-        (child,) = (pid for children in threads.glob("*/children") for pid in children.read_text().split())
+        children = [pid for file in threads.glob("*/children") for pid in file.read_text().split()]
+        if self.role == "edge":
+            expect(not children, f"{self.name} has the child processes {children}")
+            return
+        (child,) = children
         variables = Path(f"/proc/{child}/environ").read_text().split("\0")
         expect(f"GOMEMLIMIT={self._env.get('GOMEMLIMIT')}" in variables, f"nats-server of {self.name} lacks GOMEMLIMIT")
 

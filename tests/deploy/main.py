@@ -46,7 +46,7 @@ def check_all_features(directory: Path, releases: dict[str, list[Manifest]], qui
         first, second = (pod for pod in cluster if pod.role == "edge")
         local_pods.check_delivery(first, second)
         for pod in cluster:
-            pod.check_nats_memory_limit()
+            pod.check_nats_server()
 
         step("every metric in the dashboard and the rules exists")
         monitoring.provoke_drop(single)
@@ -78,7 +78,7 @@ def check_defaults(directory: Path, name: str, manifests: list[Manifest]) -> Non
         for pod in pods:
             if pod.role == "core":
                 pod.check_mutual_tls()
-                pod.check_nats_memory_limit()
+                pod.check_nats_server()
 
 
 def check_combined(directory: Path, manifests: list[Manifest]) -> None:

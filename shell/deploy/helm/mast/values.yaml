@@ -90,7 +90,7 @@ podSecurityContext:
 # standalone, core and edge also take podAnnotations, podLabels, nodeSelector, tolerations, affinity,
 # topologySpreadConstraints, priorityClassName, extraVolumes and extraVolumeMounts.
 # mast sheds load as it approaches the memory limit.
-# nats-server gets a share of that limit as GOMEMLIMIT: 50%, or with separate edges 80% on a core node and 25% on an edge.
+# A core node's nats-server gets a share of that limit as GOMEMLIMIT: 50%, or 80% with separate edges.
 standalone:
   # An empty storageClass selects the default class.
   storage: {size: 10Gi, storageClass: ""}

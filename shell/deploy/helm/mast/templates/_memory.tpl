@@ -8,14 +8,14 @@
 {{- end }}
 
 {{/*
-GOMEMLIMIT for the nats-server of a core or edge pod, which inherits mast's environment. Go does not read the
+GOMEMLIMIT for the nats-server of a core pod, which inherits mast's environment. Go does not read the
 container's limit, and would let its heap grow to twice the live data. A pod that serves clients needs more for mast itself.
-Empty if there is no limit, or if extraEnv sets the variable. Takes root and role.
+Empty for other pods, if there is no limit, or if extraEnv sets the variable. Takes root and role.
 */}}
 {{- define "mast.goMemoryLimit" -}}
 {{- $limits := ((get .root.Values .role).resources | default dict).limits | default dict -}}
 {{- $servesClients := eq .role (include "mast.clientRole" .root) -}}
-{{- $percent := get (dict "core" ($servesClients | ternary 50 80) "edge" 25) .role | default 0 -}}
+{{- $percent := eq .role "core" | ternary ($servesClients | ternary 50 80) 0 -}}
 {{- if $servesClients -}}
   {{- range .root.Values.extraEnv }}{{ if eq .name "GOMEMLIMIT" }}{{ $percent = 0 }}{{ end }}{{ end -}}
 {{- end -}}

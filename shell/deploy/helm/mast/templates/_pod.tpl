@@ -65,7 +65,7 @@ spec:
   automountServiceAccountToken: false
   # A Service named mast would otherwise add MAST_* variables to the environment.
   enableServiceLinks: false
-  # The last 15 seconds are for releasing the lease and stopping nats-server.
+  # The last 15 seconds are for releasing the lease and stopping a core node's nats-server.
   terminationGracePeriodSeconds: {{ add $delay $values.shutdown.drainSeconds 15 }}
   securityContext:
     {{- toYaml $values.podSecurityContext | nindent 4 }}
