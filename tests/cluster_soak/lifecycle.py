@@ -44,7 +44,7 @@ def output(node: Node, *arguments: str, stdin: str = "", admin_token: str = "") 
 
 
 def certificate_expiry(node: Node) -> bytes:
-    """Of the certificate that nats-server has loaded."""
+    """Of the certificate that the node has loaded."""
     found = re.search(rb"\nmast_certificate_expiry_timestamp_seconds\S*tls_cert\S* (\S+)", node.get("/metrics"))
     if not found:
         raise SoakError(f"{node.name} reports no certificate")

@@ -112,7 +112,7 @@ class Node:
             self._process.wait()
 
     def _pids(self) -> list[int]:
-        """mast and its nats-server."""
+        """mast, and a core node's nats-server."""
         assert self._process
         pids = [self._process.pid]
         for entry in filter(str.isdigit, os.listdir("/proc")):

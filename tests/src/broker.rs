@@ -438,13 +438,6 @@ impl Broker {
 
     /// Sends `signal` (STOP or CONT) to the broker and its child processes.
     pub fn freeze(&self, signal: Signal) {
-        self.freeze_children(signal);
-        self.signal(signal);
-    }
-
-    /// Sends `signal` (STOP or CONT) only to the child processes. Stopping an edge's nats-server cuts it off from the
-    /// cluster.
-    pub fn freeze_children(&self, signal: Signal) {
         let tasks =
             std::fs::read_dir(format!("/proc/{}/task", self.id())).expect("the broker runs").flatten();
         let children = tasks.filter_map(|task| std::fs::read_to_string(task.path().join("children")).ok());
@@ -453,6 +446,7 @@ impl Broker {
                 kill_process(child, signal).expect("the child process runs");
             }
         }
+        self.signal(signal);
     }
 
     /// Sends SIGTERM and waits for the broker to exit.

@@ -1,7 +1,8 @@
-//! A minimal NATS text protocol client for a node's own nats-server. Tests use it for JetStream API requests, and
+//! A minimal NATS text protocol client for a core node's nats-server. Tests use it for JetStream API requests, and
 //! benchmarks for raw NATS traffic.
 
 use crate::Broker;
+use serde_json::Value;
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::TcpStream;
 use std::time::{Duration, Instant};
@@ -24,27 +25,40 @@ pub struct Message {
 }
 
 impl NatsClient {
-    /// Connects to a core's or edge's server. Returns `None` if the server is not running.
+    /// Connects to a core node's server. Returns `None` if the server is not running.
     pub fn to(member: &Broker) -> Option<NatsClient> {
-        NatsClient::open(member, false)
+        NatsClient::open(member, "mast", false)
     }
 
     /// Like [`NatsClient::to`], for publishing messages with headers. It cannot receive them.
     pub fn with_headers(member: &Broker) -> Option<NatsClient> {
-        NatsClient::open(member, true)
+        NatsClient::open(member, "mast", true)
     }
 
-    fn open(member: &Broker, headers: bool) -> Option<NatsClient> {
+    /// Returns a monitoring report of a core node's server, such as `LEAFZ`.
+    pub fn monitor(member: &Broker, report: &str) -> Option<Value> {
+        let mut client = NatsClient::open(member, "system", false)?;
+        let mut greeting = String::new();
+        client.reader.read_line(&mut greeting).ok()?;
+        let info: Value = serde_json::from_str(greeting.strip_prefix("INFO")?).ok()?;
+        let subject = format!("$SYS.REQ.SERVER.{}.{report}", info["server_id"].as_str()?);
+        let response: Value = serde_json::from_str(&client.request(&subject, "")?).ok()?;
+        response.get("data").cloned()
+    }
+
+    fn open(member: &Broker, user: &str, headers: bool) -> Option<NatsClient> {
         let conf = std::fs::read_to_string(member.data_dir().join("nats/nats-server.conf")).ok()?;
         let between = |before: &str| Some(conf.split_once(before)?.1.split_once('"')?.0.to_owned());
-        let (address, password) = (between("\nlisten: \"")?, between("user: mast, password: \"")?);
+        let address = between("\nlisten: \"")?;
+        let password = between(&format!("user: {user}, password: \""))?;
         let writer = TcpStream::connect(address).ok()?;
         writer.set_nodelay(true).ok()?;
         let (reader, timeout) = (BufReader::new(writer.try_clone().ok()?), Duration::from_secs(10));
         let mut client = NatsClient { reader, writer, timeout };
         client.set_timeout(timeout);
-        let login =
-            format!("{{\"verbose\":false,\"headers\":{headers},\"user\":\"mast\",\"pass\":\"{password}\"}}");
+        let login = format!(
+            "{{\"verbose\":false,\"headers\":{headers},\"user\":\"{user}\",\"pass\":\"{password}\"}}"
+        );
         client.send(format!("CONNECT {login}\r\n").as_bytes());
         Some(client)
     }

@@ -37,7 +37,7 @@ pub struct Shape {
 }
 
 impl Shape {
-    const UNLIMITED: Shape = Shape {
+    pub(crate) const UNLIMITED: Shape = Shape {
         bytes_per_second: f64::INFINITY,
         delay: Duration::ZERO,
         buffer: Duration::ZERO,

@@ -3,10 +3,10 @@
 use super::{Setup, Store};
 use crate::broker::{Broker, DEADLINE, PORT, fresh_ip};
 use crate::cluster::{core_config, member, servers};
+use crate::edge_link::announce_closed_port;
 use crate::shaper::{Counters, Shape, Shaper};
-use crate::{Api, Client, Connect, nats};
+use crate::{Api, Client, Connect};
 use std::net::{Ipv4Addr, SocketAddr, TcpStream};
-use std::os::unix::fs::PermissionsExt;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
@@ -47,31 +47,17 @@ pub struct Testbed {
     failed: AtomicBool,
 }
 
-fn edge(name: &str, client_port: u16, join: &[SocketAddr], more: &str, ip: Ipv4Addr) -> Broker {
+fn edge(name: &str, join: &[SocketAddr], more: &str, ip: Ipv4Addr) -> Broker {
     let join: Vec<String> = join.iter().map(SocketAddr::to_string).collect();
     let config = format!(
         "[node]\nname = '{name}'\nshards = 8\n\
          [listener.main]\nport = {}\ntenant = 'a'\n[listener.b]\nbind = ['{{ip}}']\nport = {}\ntenant = 'b'\n\
          [tenant.a]\n[tenant.b]\n[offline]\napplication_clients = ['application-*']\n\
-         [cluster]\nrole = \"edge\"\njoin = {join:?}\nclient_port = {client_port}\n{more}",
+         [cluster]\nrole = \"edge\"\njoin = {join:?}\n{more}",
         Tenant::A as u16,
         Tenant::B as u16,
     );
     member(&config, ip)
-}
-
-/// Cores advertise their own leaf addresses, with which a server would bypass the shaper when it reconnects. This
-/// starts the edge's server through a script that tells it to ignore them.
-fn ignore_advertised_addresses(edge: &mut Broker) {
-    let script = format!(
-        "#!/bin/sh\n\
-         if [ \"$1\" = -c ] && ! grep -q ignore_discovered_servers \"$2\"; then\n\
-         sed -i 's/urls:/ignore_discovered_servers: true, urls:/g' \"$2\"\nfi\nexec '{}' \"$@\"\n",
-        nats::binary().display()
-    );
-    let path = edge.write("start-server", &script);
-    std::fs::set_permissions(&path, std::fs::Permissions::from_mode(0o700)).expect("the script is ours");
-    edge.env("MAST__CLUSTER__SERVER", &path.display().to_string());
 }
 
 /// Returns the number after `key` in a file of `/proc/<pid>`.
@@ -113,16 +99,15 @@ impl Testbed {
         };
         let mut cores: Vec<_> =
             (1..=3).map(|n| member(&format!("{}\n{limit}", core_config(n, 3, ip)), ip)).collect();
+        cores.iter_mut().for_each(|core| announce_closed_port(core, ip));
         let leaf_ports = [7421, 7422, 7423].map(|port| SocketAddr::from((ip, port)));
         let shaper = Shaper::start(&leaf_ports, shape);
         let mut more = format!("partitions = {}\n", setup.partitions);
         if store == Store::SmallWithLogLimit {
             more += "[tenant.a.limits]\nlog_bytes = '8MiB'\n";
         }
-        let mut slow = edge("a-slow", 4320, shaper.addresses(), &more, ip);
-        ignore_advertised_addresses(&mut slow);
-        let fast =
-            (1..=fast_edges as u16).map(|n| edge(&format!("fast{n}"), 4320 + n, &leaf_ports, &more, ip));
+        let mut slow = edge("a-slow", shaper.addresses(), &more, ip);
+        let fast = (1..=fast_edges).map(|n| edge(&format!("fast{n}"), &leaf_ports, &more, ip));
         let mut edges: Vec<_> = fast.collect();
         cores.iter_mut().chain(&mut edges).for_each(Broker::spawn);
         cores.iter_mut().chain(&mut edges).for_each(Broker::wait_ready);
@@ -264,7 +249,7 @@ impl Testbed {
 
     /// Returns the highest resident memory that any nats-server has had, in MiB.
     pub(super) fn peak_server_mib(&self) -> f64 {
-        let pids = self.cores.iter().chain(&self.edges).flat_map(servers);
+        let pids = self.cores.iter().flat_map(servers);
         pids.map(|pid| proc_number(pid, "status", "VmHWM:")).max().expect("a server") as f64 / 1024.0
     }
 }

@@ -341,9 +341,8 @@ fn an_edge_stays_out_of_a_trial_restore_but_joins_one_that_replaces_its_cluster(
     let backup = edge.broker.dir().join("all.backup");
     sh(&edge.broker, "mast backup all.backup");
     edge.stop();
-    let server = mast_tests::nats::binary();
     let restore_into = |core: &Node| {
-        let target = format!("--role edge --join {} --data-dir helper --nats-server {server:?}", core.ip);
+        let target = format!("--role edge --join {} --data-dir helper --nats-server /nowhere", core.ip);
         sh(&core.broker, &format!("mast restore {backup:?} {target}"));
     };
 

@@ -1,15 +1,16 @@
 //! An edge receives only the topics that its clients need, and misses none of those.
 
 use crate::support::{publish, publish_many, rounds};
-use mast_tests::Connect;
 use mast_tests::client::Out;
 use mast_tests::cluster::Cluster;
 use mast_tests::nats_client::NatsClient;
+use mast_tests::paths::{assert_qos_0_crosses_no_route, is_home};
+use mast_tests::{Broker, Connect};
 
 /// Subscribes to everything that NATS delivers to edges: inter-node messages and the feeds' inboxes.
 fn tap(cluster: &Cluster) -> [NatsClient; 2] {
     ["mast.node.*", "_INBOX.*"].map(|subject| {
-        let mut tap = NatsClient::to(&cluster.edges[1]).expect("the leaf server");
+        let mut tap = NatsClient::to(&cluster.cores[0]).expect("a server");
         tap.subscribe(subject);
         tap.flush();
         tap
@@ -45,7 +46,18 @@ fn an_edge_with_5000_command_subscriptions_receives_no_telemetry() {
 
 #[test]
 fn a_new_filter_is_active_at_suback_and_after_the_session_moves_to_another_edge() {
-    let cluster = Cluster::start();
+    let mut cluster = Cluster::prepared("");
+    for (edge, port) in cluster.edges.iter_mut().zip([7421, 7422]) {
+        edge.env("MAST__CLUSTER__JOIN", &format!("{}:{port}", cluster.ip));
+    }
+    // An edge whose core node is late would make another one its home.
+    cluster.cores.iter_mut().for_each(Broker::spawn);
+    cluster.cores.iter_mut().for_each(Broker::wait_ready);
+    cluster.edges.iter_mut().for_each(Broker::spawn);
+    cluster.edges.iter_mut().for_each(Broker::wait_ready);
+    assert!(is_home(&cluster.cores[0], "edge1") && is_home(&cluster.cores[1], "edge2"));
+    assert_qos_0_crosses_no_route(&cluster.cores, &cluster.edges[0], &cluster.edges[1]);
+
     for round in 0..rounds("MAST_NEW_FILTERS", 20) {
         let topic = format!("a{round}/b{round}");
         let connect = Connect::v5(&topic).persistent();

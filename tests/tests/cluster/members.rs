@@ -67,7 +67,6 @@ fn an_edge_waits_while_another_running_edge_has_the_same_name() {
     const NAME_CONFLICT: &str = "another edge is called edge1 and is running";
     let mut cluster = Cluster::start();
     let mut duplicate = member(&example("edge2.toml").replace("\"edge2\"", "\"edge1\""), cluster.ip);
-    duplicate.env("MAST__CLUSTER__CLIENT_PORT", "4399");
     duplicate.spawn();
     duplicate.until("/readyz to report the name conflict", || {
         duplicate.http("/readyz").is_some_and(|(status, text)| status == 503 && text.contains(NAME_CONFLICT))

@@ -24,6 +24,9 @@ fn the_printed_login_opens_the_chosen_account() {
         assert_contains(&sh(&core, &script), &[account]);
     }
     assert_contains(&sh_fails(&core, "mast nats resize 1GiB -c core.toml"), &["cluster.max_bytes"]);
+    core.write("edge.toml", "[cluster]\nrole = 'edge'");
+    let refusal = sh_fails(&core, "mast nats login -c edge.toml");
+    assert_contains(&refusal, &["an edge has no NATS server; run this on a core node"]);
 }
 
 #[test]

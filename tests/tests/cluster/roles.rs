@@ -2,7 +2,7 @@
 
 use mast_tests::Broker;
 use mast_tests::broker::fresh_ip;
-use mast_tests::cluster::{Cluster, example, is_running_server, member, servers};
+use mast_tests::cluster::{example, is_running_server, member, servers};
 use mast_tests::nats_client::NatsClient;
 use rustix::process::Signal;
 use std::net::TcpListener;
@@ -158,22 +158,19 @@ fn core_startup_errors_name_the_cause_and_the_fix() {
 
 /// Only root may read the timer slack of another process.
 #[test]
-fn as_root_only_a_small_edges_server_runs_on_one_thread_unless_the_operator_has_chosen() {
-    let mut cluster = Cluster::prepared("");
-    cluster.edges[1].env("GOMAXPROCS", "3");
-    let cluster = cluster.launched();
+fn as_root_only_a_small_core_nodes_server_runs_on_one_thread_unless_the_operator_has_chosen() {
+    let mut core = member("[cluster]\nrole = 'core'", fresh_ip());
     let settings = |node: &Broker| {
         let server = servers(node)[0];
         let read = |file| std::fs::read_to_string(format!("/proc/{server}/{file}")).expect("the server runs");
         let threads =
             read("environ").split('\0').find_map(|pair| pair.strip_prefix("GOMAXPROCS=")?.parse().ok());
-        (threads, read("timerslack_ns").trim() == "5000000")
+        (threads, read("timerslack_ns").trim() == "1000000")
     };
-    let is_small = std::thread::available_parallelism().expect("the number of CPUs").get() <= 4;
-    assert_eq!(settings(&cluster.edges[0]), (is_small.then_some(1), is_small));
-    assert_eq!(settings(&cluster.edges[1]), (Some(3), false));
-    let is_small_core = std::thread::available_parallelism().expect("the number of CPUs").get() <= 2;
-    assert_eq!(settings(&cluster.cores[0]), (is_small_core.then_some(1), false));
-    let slack = std::fs::read_to_string(format!("/proc/{}/timerslack_ns", servers(&cluster.cores[0])[0]));
-    assert_eq!(slack.expect("the server runs").trim() == "1000000", is_small_core);
+    let is_small = std::thread::available_parallelism().expect("the number of CPUs").get() <= 2;
+    core.launch();
+    assert_eq!(settings(&core), (is_small.then_some(1), is_small));
+    core.env("GOMAXPROCS", "3");
+    core.restart();
+    assert_eq!(settings(&core), (Some(3), false));
 }

@@ -43,7 +43,7 @@ fn a_new_cluster_forms_with_two_secrets_and_admits_an_edge_of_the_previous_step(
         core.spawn();
     }
     cores.iter_mut().for_each(Broker::wait_ready);
-    let mut edge = member("[cluster]\nrole = 'edge'\nclient_port = 4224\njoin = ['127.0.0.1:7421']", ip);
+    let mut edge = member("[cluster]\nrole = 'edge'\njoin = ['127.0.0.1:7421']", ip);
     set_secret(&mut edge, OLD);
     edge.spawn();
     edge.until("the refusal", || edge.log().contains("has a different secret"));

@@ -6,36 +6,8 @@ use mast_tests::broker::{fresh_ip, target_dir};
 use mast_tests::cluster::member;
 use mast_tests::nats_client::NatsClient;
 use serde_json::Value;
-use std::io::{BufRead, BufReader, Write};
-use std::net::{TcpListener, TcpStream};
-use std::time::Duration;
 
 const CORE: &str = "[cluster]\nrole = 'core'";
-
-#[test]
-fn an_edge_dials_again_if_a_core_node_dies_while_it_sets_up_its_link() {
-    const DEATHS: usize = 10;
-    let ip = fresh_ip();
-    let mut core = member(CORE, ip);
-    core.launch();
-    let mut greeting = String::new();
-    BufReader::new(TcpStream::connect((ip, 7422)).unwrap()).read_line(&mut greeting).unwrap();
-    core.terminate();
-
-    // It greets like the core node, and resets the connection before the edge can respond.
-    let dying = TcpListener::bind((ip, 7422)).unwrap();
-    let deaths = std::thread::spawn(move || {
-        for mut stream in dying.incoming().take(DEATHS).flatten() {
-            rustix::net::sockopt::set_socket_linger(&stream, Some(Duration::ZERO)).unwrap();
-            stream.write_all(greeting.as_bytes()).unwrap();
-        }
-    });
-    let mut edge = member("[cluster]\nrole = 'edge'\njoin = ['127.0.0.1']\nclient_port = 4223", ip);
-    edge.spawn();
-    edge.until("a dial after each death", || deaths.is_finished());
-    core.launch();
-    edge.wait_ready();
-}
 
 fn request(core: &Broker, subject: &str, body: &str) -> Value {
     let response = NatsClient::to(core).and_then(|mut client| client.request(subject, body));

@@ -13,11 +13,11 @@ fn server(age: &str) -> PathBuf {
 #[test]
 fn a_rolling_upgrade_to_the_newest_nats_server_loses_nothing() {
     let mut cluster = Cluster::prepared("");
-    for node in cluster.cores.iter_mut().chain(&mut cluster.edges) {
+    for node in &mut cluster.cores {
         node.env("MAST__CLUSTER__SERVER", &server("oldest").to_string_lossy());
     }
     let report = under_load(cluster.launched(), |cluster, wait_for_progress| {
-        for node in cluster.cores.iter_mut().chain(&mut cluster.edges) {
+        for node in &mut cluster.cores {
             node.env("MAST__CLUSTER__SERVER", &server("newest").to_string_lossy());
             node.restart();
             let running = std::fs::read_link(format!("/proc/{}/exe", servers(node)[0])).expect("a process");

@@ -6,6 +6,7 @@ use mast_tests::broker::fresh_ip;
 use mast_tests::chaos::disk::Disk;
 use mast_tests::cluster::{Cluster, core_config, member};
 use mast_tests::net::{Direction, inside};
+use mast_tests::paths::is_home;
 use mast_tests::{Broker, Connect};
 use std::time::Instant;
 
@@ -29,13 +30,16 @@ fn as_root_an_edge_leaves_a_core_node_that_is_cut_off() {
         .take(rounds("MAST_CUT_ROUNDS", 1))
     {
         let network = cluster.network.as_ref().expect("a network");
-        let sockets = inside(&network.members()[3].namespace, || {
-            std::process::Command::new("ss").args(["-tn", "state", "established"]).output()
+        let is_used = |core: &usize| {
+            let node = &cluster.cores[*core];
+            inside(&network.members()[*core].namespace, || is_home(node, "member3"))
+        };
+        let mut home = None;
+        cluster.edges[0].until("the edge's one home", || {
+            home = <[usize; 1]>::try_from(Vec::from_iter((0..3).filter(is_used))).ok();
+            home.is_some()
         });
-        let sockets = String::from_utf8(sockets.expect("ss runs").stdout).expect("text");
-        let used = (0..3)
-            .find(|core| sockets.contains(&format!("{}:7422", network.members()[*core].inner)))
-            .expect("a leaf connection");
+        let [used] = home.expect("just seen");
         let others = [(used + 1) % 3, (used + 2) % 3, 3, 4];
         match fault {
             "both peers" => network.cut_from(used, &others[..2]),

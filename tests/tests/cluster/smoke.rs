@@ -1,11 +1,19 @@
 //! The short test of a real cluster, for the quick tests.
 
 use mast_tests::Connect;
-use mast_tests::cluster::Cluster;
+use mast_tests::cluster::{Cluster, servers};
+use std::net::TcpStream;
 
 #[test]
 fn acknowledged_messages_survive_the_loss_of_the_leader_and_of_an_edge() {
-    let mut cluster = Cluster::start();
+    let mut cluster = Cluster::prepared("client_port = 4321");
+    cluster.edges.iter_mut().for_each(|edge| edge.env("MAST__CLUSTER__SERVER", "/nowhere/nats-server"));
+    let mut cluster = cluster.launched();
+    for edge in &cluster.edges {
+        assert!(servers(edge).is_empty() && !edge.data_dir().join("nats/nats-server.conf").exists());
+    }
+    assert!(TcpStream::connect((cluster.ip, 4321)).is_err(), "an edge listens for NATS clients");
+
     let device = Connect::v5("device").persistent();
     let mut reader = device.open(&cluster.edges[0]);
     reader.subscribe("commands", 2);

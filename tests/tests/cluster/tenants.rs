@@ -4,6 +4,7 @@
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use mast_tests::cluster::Cluster;
+use mast_tests::edge_link::EdgeLink;
 use mast_tests::nats::Servers;
 use mast_tests::nats_client::NatsClient;
 use mast_tests::{Api, Broker, Client, Connect, Property, Reason};
@@ -151,7 +152,7 @@ fn a_tenant_is_deleted_on_all_edges_and_its_name_can_be_reused() {
 /// One edge is partitioned while the other deletes the tenant and creates a new one with the same name.
 #[test]
 fn a_tenant_recreated_while_an_edge_is_partitioned_shares_no_data_with_the_old_one() {
-    let (cluster, apis) = cluster_with_acme();
+    let (cluster, apis, link) = cluster_with_acme();
     let edges = &cluster.edges;
     let mut former = login(&edges[0], "ann", "former");
     assert!(former.subscribe("#", 1) < 0x80 && former.retain("r/old", "kept", 1) < 0x80);
@@ -161,8 +162,8 @@ fn a_tenant_recreated_while_an_edge_is_partitioned_shares_no_data_with_the_old_o
     let mut neighbour = login(&edges[1], "ann", "neighbour");
     neighbour.subscribe("late", 0);
     let mut late = login(&edges[0], "ann", "late");
-    edges[0].freeze_children(Signal::STOP);
-    // Some of these are in the frozen server's socket, and the rest wait in the edge.
+    link.cut();
+    // Some of these are on the link, and the rest wait in the edge.
     for (qos, retain) in [(0, false), (1, false), (1, true)] {
         late.send_publish(&mast_tests::client::Out {
             topic: "late",
@@ -180,7 +181,7 @@ fn a_tenant_recreated_while_an_edge_is_partitioned_shares_no_data_with_the_old_o
     let mut new = login(&edges[1], "eve", "new");
     assert!(new.subscribe("#", 1) < 0x80 && new.publish("secret", "new", 1) < 0x80);
     assert_eq!(new.message().text(), "new");
-    edges[0].freeze_children(Signal::CONT);
+    link.restore();
 
     // The old tenant's last messages may arrive until the connection closes.
     let mut seen = former.expect_closed();
@@ -200,16 +201,18 @@ fn a_tenant_recreated_while_an_edge_is_partitioned_shares_no_data_with_the_old_o
 
 #[test]
 fn a_change_does_not_conflict_with_an_action_that_has_finished_on_another_edge() {
-    let cluster = Cluster::start();
+    let mut cluster = Cluster::prepared("");
+    let link = EdgeLink::of_first_edge(&mut cluster);
+    let cluster = cluster.launched();
     let [first, second] = cluster.apis();
     let _device = cluster.edges[1].client("device");
     // The first edge cannot learn of the action before its own request begins.
-    cluster.edges[0].freeze_children(Signal::STOP);
+    link.cut();
     second.post("/api/v1/tenants/default/sessions/device/disconnect", &json!({})).ok();
     std::thread::scope(|scope| {
         let change = scope.spawn(|| first.post("/api/v1/tenants", &json!({ "name": "acme" })));
         std::thread::sleep(std::time::Duration::from_millis(200));
-        cluster.edges[0].freeze_children(Signal::CONT);
+        link.restore();
         change.join().expect("a response").ok();
     });
 }
@@ -224,34 +227,35 @@ fn state_request(core: &Broker, operation: &str, request: &Value) -> Value {
 
 const ACME: &str = "/api/v1/tenants/acme";
 
-fn cluster_with_acme() -> (Cluster, [Api; 2]) {
+fn cluster_with_acme() -> (Cluster, [Api; 2], EdgeLink) {
     let mut cluster = Cluster::prepared("lease = \"5s\"\ngrace = \"2s\"");
     for edge in &mut cluster.edges {
         edge.env("MAST__LISTENER__MAIN__ALLOW_ANONYMOUS", "false");
         edge.env("MAST__LIMITS__LOGIN_RATE_PER_SOURCE", "0");
         edge.env("MAST__LIMITS__LOGIN_RATE_PER_USER", "0");
     }
+    let link = EdgeLink::of_first_edge(&mut cluster);
     let cluster = cluster.launched();
     let apis = cluster.apis();
     create_tenant(&cluster.edges, &apis, "acme", "ann");
-    (cluster, apis)
+    (cluster, apis, link)
 }
 
 /// Deletes the tenant and runs `then` while the first edge is cut off. That edge reads only the last write of each key,
-/// because it loses what was sent to its server.
-fn delete_acme_during_outage(edges: &[Broker], apis: &[Api; 2], then: impl FnOnce()) {
-    edges[0].freeze_children(Signal::STOP);
+/// because it loses what was sent to it meanwhile.
+fn delete_acme_during_outage(edges: &[Broker], apis: &[Api; 2], link: &EdgeLink, then: impl FnOnce()) {
+    link.cut();
     assert_eq!(apis[1].delete(ACME).status, 202);
     wait_until_deleted(&edges[1], &apis[1], "acme");
     then();
-    edges[0].freeze_children(Signal::KILL);
+    link.reset();
 }
 
 #[test]
 fn a_cut_off_edge_applies_the_settings_that_precede_the_record_of_a_recreated_tenant() {
-    let (cluster, apis) = cluster_with_acme();
+    let (cluster, apis, link) = cluster_with_acme();
     let edges = &cluster.edges;
-    delete_acme_during_outage(edges, &apis, || {
+    delete_acme_during_outage(edges, &apis, &link, || {
         apis[1].post("/api/v1/tenants", &json!({ "name": "acme" })).ok();
         apis[1].put(&format!("{ACME}/presence"), &json!({ "enabled": true })).ok();
         apis[1].patch(ACME, &json!({ "description": "new" })).ok();
@@ -266,14 +270,14 @@ fn a_cut_off_edge_applies_the_settings_that_precede_the_record_of_a_recreated_te
 
 #[test]
 fn a_recreated_tenant_does_not_inherit_the_drops_of_a_cut_off_edge() {
-    let (cluster, apis) = cluster_with_acme();
+    let (cluster, apis, link) = cluster_with_acme();
     let edges = &cluster.edges;
     let deny_all = json!({ "rules": [{ "name": "all", "effect": "deny", "action": "all" }] });
     apis[0].put(&format!("{ACME}/rules"), &deny_all).ok();
     let mut former = Connect::v5("former").login("ann", "pw").open(&edges[0]);
-    edges[0].freeze_children(Signal::STOP);
+    link.cut();
     assert_eq!(former.publish("private", "x", 1), 0x87);
-    delete_acme_during_outage(edges, &apis, || {
+    delete_acme_during_outage(edges, &apis, &link, || {
         apis[1].post("/api/v1/tenants", &json!({ "name": "acme" })).ok();
     });
     // This change follows the edge's pending write of its statistics.
@@ -287,12 +291,12 @@ fn a_recreated_tenant_does_not_inherit_the_drops_of_a_cut_off_edge() {
 
 #[test]
 fn a_cut_off_edge_drops_a_deleted_tenant_and_its_tokens_without_reading_their_records() {
-    let (cluster, apis) = cluster_with_acme();
+    let (cluster, apis, link) = cluster_with_acme();
     let edges = &cluster.edges;
     let former_api = apis[0].for_tenant("acme");
     let token = former_api.get("/api/v1/tokens").items("id").remove(0);
     let mut former = Connect::v5("former").login("ann", "pw").open(&edges[0]);
-    delete_acme_during_outage(edges, &apis, || {
+    delete_acme_during_outage(edges, &apis, &link, || {
         // As if the tombstones had expired, or a successor had overwritten them further on in the stream.
         for key in ["tenant.admin.acme".to_owned(), format!("token.admin.{token}")] {
             let request = json!({ "filter": format!("$KV.mast_state.meta._sys.{key}") });

@@ -16,7 +16,7 @@ fn core(number: u8, ip: Ipv4Addr) -> Broker {
 
 fn edge(number: u8, ip: Ipv4Addr) -> Broker {
     let settings = "[offline]\nmax_messages = 1000000";
-    member(&format!("[node]\nname = 'edge{number}'\n[cluster]\nclient_port = 423{number}\n{settings}"), ip)
+    member(&format!("[node]\nname = 'edge{number}'\n{settings}"), ip)
 }
 
 /// Runs `mast cluster` for this node, and returns its standard output.

@@ -1,6 +1,6 @@
 //! A raw NATS baseline for mast's traffic between two edges.
 //!
-//! It runs publisher and subscriber pairs, each with its own connection, on the cluster's own servers. Stored messages
+//! It runs publisher and subscriber pairs, each with its own connection, on the cluster's core nodes. Stored messages
 //! have the same durability as mast's: three synced replicas.
 
 use mast_tests::cluster::Cluster;
@@ -40,7 +40,7 @@ impl Measurement {
     }
 }
 
-/// Sends the traffic from the first edge's server to the second's.
+/// Sends the traffic from the first core node to the second.
 ///
 /// # Panics
 ///
@@ -54,7 +54,7 @@ pub fn run(cluster: &Cluster, plan: &Plan) -> Measurement {
     let mut latencies: Vec<u64> = std::thread::scope(|scope| {
         let subscribers: Vec<_> = (0..plan.pairs)
             .map(|n| {
-                let mut client = NatsClient::to(&cluster.edges[1]).expect("the second edge");
+                let mut client = NatsClient::to(&cluster.cores[1]).expect("the second core node");
                 client.subscribe(&if plan.stored { format!("to.{n}") } else { format!("raw.{n}") });
                 client.set_timeout(RECEIVE_TIMEOUT);
                 scope.spawn(move || {
@@ -72,7 +72,7 @@ pub fn run(cluster: &Cluster, plan: &Plan) -> Measurement {
                 })
             })
             .collect();
-        // Give the subscriptions time to reach the other edge.
+        // Give the subscriptions time to reach the other node.
         std::thread::sleep(Duration::from_millis(500));
         let publishers: Vec<_> =
             (0..plan.pairs).map(|n| scope.spawn(move || publish(cluster, plan, n, start))).collect();
@@ -85,7 +85,7 @@ pub fn run(cluster: &Cluster, plan: &Plan) -> Measurement {
 }
 
 fn publish(cluster: &Cluster, plan: &Plan, n: u32, start: Instant) {
-    let mut client = NatsClient::to(&cluster.edges[0]).expect("the first edge");
+    let mut client = NatsClient::to(&cluster.cores[0]).expect("the first core node");
     let mut writer = client.writer();
     let reply = if plan.stored { format!("acks.{n} ") } else { String::new() };
     client.subscribe(&format!("acks.{n}"));

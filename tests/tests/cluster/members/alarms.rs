@@ -6,6 +6,7 @@ use mast_tests::broker::fresh_ip;
 use mast_tests::cluster::{core_config, member};
 use mast_tests::http::{Response, Server};
 use mast_tests::nats_client::NatsClient;
+use mast_tests::paths::assert_qos_0_crosses_no_route;
 use mast_tests::{Api, Broker};
 use serde_json::{Value, json};
 
@@ -58,6 +59,8 @@ fn are_feeds_at_home(nodes: &[Broker], stream: &str) -> bool {
 #[test]
 fn a_drain_is_not_a_problem_of_the_nodes_core() {
     let (nodes, api) = three_hosts();
+    assert_qos_0_crosses_no_route(&nodes, &nodes[0], &nodes[2]);
+
     api.run(&["drain", "core2", "--wait"]);
     let mut status = Value::Null;
     nodes[0].until("both roles to respond", || {

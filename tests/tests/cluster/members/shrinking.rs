@@ -58,8 +58,7 @@ fn five_replicas_on_five_core_nodes_shrink_to_three() {
         )
     };
     let cores = (1..=5).map(|number| member(&core(number, if number == 1 { 5 } else { 0 }), ip)).collect();
-    let mut edges = vec![member(&edge(5), ip)];
-    edges[0].env("MAST__CLUSTER__CLIENT_PORT", "4321");
+    let edges = vec![member(&edge(5), ip)];
     let Cluster { mut cores, mut edges, .. } = Cluster { cores, edges, ip, network: None }.launched();
     let api = Api::bootstrap(&edges[0]);
     let mut fleet = Fleet::with_commands(&edges[0]);

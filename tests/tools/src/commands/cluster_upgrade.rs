@@ -18,6 +18,10 @@ fn device(number: usize) -> Connect {
 pub fn execute(former: &Path) -> ExitCode {
     let mut cluster = Cluster::prepared("partitions = 4\ntrim_interval = '10s'");
     cluster.cores.iter_mut().chain(&mut cluster.edges).for_each(|node| node.use_binary(former));
+    // The edges of earlier releases each run a nats-server.
+    for (edge, port) in cluster.edges.iter_mut().zip(["4321", "4322"]) {
+        edge.env("MAST__CLUSTER__CLIENT_PORT", port);
+    }
     let report = under_load(cluster.launched(), |cluster, wait_for_progress| {
         for number in 0..OFFLINE_DEVICES {
             let mut client = device(number).open(&cluster.edges[number % 2]);
