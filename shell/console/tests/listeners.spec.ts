@@ -44,12 +44,17 @@ test("changes only the TLS settings and authenticators that are edited", async (
   await ui.expectFieldError("Revocation list file", /missing\.pem/);
   await ui.dialog.getByLabel("Require a client certificate").uncheck();
   await expect(ui.dialog).toContainText("Clients without a certificate can still connect.");
-  await ui.save({ "Revocation list file": "" });
+  await ui.submit({ "Revocation list file": "" });
+  await expect.poll(stored).toMatchObject({ warnings: [expect.any(String)] });
+  const [warning] = (await stored()).warnings;
+  await ui.dismiss(warning);
+  await expect(ui.row("devices")).toContainText(warning);
   expect((await stored()).tls).toEqual({ ...renewed, crl: null, require_client_cert: false });
 
   // No authenticator of this chain is on, and an empty chain would mean all of them.
   await ui.open("Authenticators");
   await ui.press("Reorder", ui.row("devices").filter({ hasText: "Reorder" }));
-  await ui.save();
+  await ui.submit();
+  await ui.dismiss(warning);
   expect((await stored()).configured_authenticators).toEqual(["jwt"]);
 });

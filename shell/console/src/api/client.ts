@@ -3,6 +3,7 @@ import createClient from "openapi-fetch";
 import { askConsent } from "./consent";
 import { credentials } from "./credentials";
 import type { components, paths } from "./schema";
+import { reportWarningsOf } from "./warnings";
 
 export type Schemas = components["schemas"];
 export type Routes = { [Path in keyof paths as Path extends `/api/v1${infer Rest}` ? Rest : never]: paths[Path] };
@@ -55,7 +56,8 @@ api.use({
     if (bearer && !request.headers.has("Authorization")) request.headers.set("Authorization", `Bearer ${bearer}`);
     if (csrfToken && request.method !== "GET") request.headers.set("X-CSRF-Token", csrfToken);
   },
-  async onResponse({ response }) {
+  async onResponse({ request, response }) {
+    if (response.ok && request.method !== "GET") await reportWarningsOf(response.clone());
     if (response.ok) return;
     const problem = await problemOf(response);
     if (problem?.consequences) {

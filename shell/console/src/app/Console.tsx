@@ -1,10 +1,11 @@
+import { Fragment } from "react";
 import type { Schemas } from "../api/client";
 import { useSuspendedTenants, useTenantNames } from "../api/tenants";
 import { FirstAccount } from "../pages/accounts/FirstAccount";
 import { Profile } from "../pages/accounts/Profile";
 import { SuspensionNotice } from "../pages/tenants/suspension";
 import { ConsentDialog } from "../ui/ConsentDialog";
-import { DialogHost } from "../ui/dialog";
+import { DialogHost } from "../ui/DialogHost";
 import { Loading, Page } from "../ui/Page";
 import { Frame } from "./Frame";
 import { findPage, MENU, needsTenant } from "./pages";
@@ -30,10 +31,12 @@ export function Console({ caller }: { caller: Schemas["Scope"] }) {
   return (
     <ScopeContext value={{ tenant, tenantChosen: Boolean(chosen), selectedTenant, isGlobal, role, caller }}>
       <Frame menu={menu} tenants={names} suspended={suspended}>
-        <DialogHost key={route.visit}>
-          {suspended.has(selectedTenant) && <SuspensionNotice tenant={selectedTenant} />}
-          {caller.bootstrap && ["overview", "accounts", "profile"].includes(route.page) && <FirstAccount />}
-          <View />
+        <DialogHost>
+          <Fragment key={route.visit}>
+            {suspended.has(selectedTenant) && <SuspensionNotice tenant={selectedTenant} />}
+            {caller.bootstrap && ["overview", "accounts", "profile"].includes(route.page) && <FirstAccount />}
+            <View />
+          </Fragment>
         </DialogHost>
         <ConsentDialog />
       </Frame>

@@ -6,7 +6,7 @@ export type Role = Schemas["Role"];
 /** Each role includes those before it. */
 const ROLES: Role[] = ["viewer", "operator", "admin"];
 
-interface Scope {
+export interface Scope {
   /** The tenant on screen. */
   tenant: string;
   /** Whether `tenant` comes from the route or the login instead of being the default. */

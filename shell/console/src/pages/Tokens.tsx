@@ -15,7 +15,7 @@ import { CodeBlock, Literal, Status, Time } from "../ui/values";
 
 function Secret({ created }: { created: Schemas["CreatedToken"] }) {
   return (
-    <Dialog title="Token created">
+    <Dialog hasSecret title="Token created">
       Save this token now. It cannot be shown again.
       <CodeBlock>{created.token}</CodeBlock>
       {created.bootstrap_revoked && <Warning>This token replaces the bootstrap token, which is now revoked.</Warning>}

@@ -1,8 +1,8 @@
 import { Group, Paper, Switch } from "@mantine/core";
-import { useMutation, type QueryKey } from "@tanstack/react-query";
-import { cache } from "../api/cache";
+import type { QueryKey } from "@tanstack/react-query";
 import { useHasRole } from "../app/scope";
 import { ErrorAlert } from "./alerts";
+import { useChange } from "./dialog";
 import { lockOf } from "./values";
 
 interface Props {
@@ -18,7 +18,7 @@ interface Props {
 /** A switch that saves at once. */
 export function SettingSwitch({ label, description, enabled, owner, save, queryKey }: Props) {
   const mayChange = useHasRole("admin");
-  const change = useMutation({ mutationFn: save, onSettled: () => cache.invalidateQueries({ queryKey }) });
+  const change = useChange(save, { queryKey });
   const lock = lockOf(owner);
   return (
     <>
@@ -30,7 +30,7 @@ export function SettingSwitch({ label, description, enabled, owner, save, queryK
             description={description}
             checked={change.isPending ? change.variables : enabled}
             disabled={!mayChange || Boolean(lock)}
-            onChange={(event) => change.isPending || change.mutate(event.target.checked)}
+            onChange={(event) => change.submit(event.target.checked)}
           />
           {lock}
         </Group>

@@ -1,7 +1,8 @@
-import { Alert } from "@mantine/core";
+import { Alert, Text } from "@mantine/core";
 import { CircleAlert, Lock, TriangleAlert } from "lucide-react";
 import type { ReactNode } from "react";
 import { ApiError, hasCode } from "../api/client";
+import { Status } from "./values";
 
 export function ErrorAlert({ error }: { error: Error | null }) {
   if (!error) return null;
@@ -26,6 +27,15 @@ export const Warning = ({ children }: { children: ReactNode }) => (
     {children}
   </Alert>
 );
+
+/** The broker's warnings about the object in a table row. */
+export function RowWarnings({ warnings = [] }: { warnings?: string[] }) {
+  return warnings.map((warning) => (
+    <Text key={warning} component="div" size="xs" maw={320} className="last-error">
+      <Status color="yellow">Warning</Status> {warning}
+    </Text>
+  ));
+}
 
 export function MissingEdges({ edges }: { edges?: string[] | null }) {
   return edges?.length ? <Warning>This view is incomplete: no response from {edges.join(", ")}.</Warning> : null;

@@ -1,44 +1,17 @@
 import { Button, Group, Modal, Stack, type ButtonProps } from "@mantine/core";
-import { useMutation } from "@tanstack/react-query";
-import {
-  createContext,
-  isValidElement,
-  useContext,
-  useRef,
-  useState,
-  useSyncExternalStore,
-  type ReactNode,
-} from "react";
+import type { QueryKey } from "@tanstack/react-query";
+import { isValidElement, useSyncExternalStore, type ReactNode } from "react";
 import { cache } from "../api/cache";
 import { currentQuestion, watchQuestion } from "../api/consent";
 import type { Operation } from "../api/nodeRules";
+import { collectWarnings } from "../api/warnings";
 import { useHasRole, type Role } from "../app/scope";
 import { Warning } from "./alerts";
+import { useDialogHost, useHold } from "./DialogHost";
 import type { FormValues } from "./form";
 import { Form, FormError, SubmitButton } from "./inputs";
 import { printable } from "./printable";
-
-const ShowDialog = createContext<(dialog: ReactNode) => void>(() => undefined);
-
-/**
- * Holds the open dialog. Its props stay as they were when it opened, so polling cannot advance the revision that a
- * form sends in `If-Match`.
- */
-export function DialogHost({ children }: { children: ReactNode }) {
-  const [dialog, setDialog] = useState<ReactNode>(null);
-  const opener = useRef<Element>(null);
-  function show(next: ReactNode) {
-    if (!dialog) opener.current = document.activeElement;
-    setDialog(next);
-    if (!next && opener.current instanceof HTMLElement) opener.current.focus();
-  }
-  return (
-    <ShowDialog value={show}>
-      {children}
-      {dialog}
-    </ShowDialog>
-  );
-}
+import { useSubmit } from "./useSubmit";
 
 type OpenerProps = Omit<ButtonProps, "children"> & {
   label: string;
@@ -50,7 +23,7 @@ type OpenerProps = Omit<ButtonProps, "children"> & {
 
 /** A button that opens its child dialog. It is hidden from roles below `needs`. */
 export function DialogButton({ label, needs = "admin", unavailable, children, ...props }: OpenerProps) {
-  const show = useContext(ShowDialog);
+  const { show } = useDialogHost();
   if (!useHasRole(needs)) return null;
   return (
     <Button {...props} disabled={Boolean(unavailable)} title={unavailable || undefined} onClick={() => show(children)}>
@@ -63,8 +36,19 @@ export const RowButton = (props: OpenerProps) => (
   <DialogButton variant="subtle" size="compact-sm" fw={500} {...props} />
 );
 
-export function Dialog({ title, children }: { title: string; children: ReactNode }) {
-  const show = useContext(ShowDialog);
+interface DialogProps {
+  title: string;
+  /** A change is running. The dialog cannot be closed, because that would hide the result without stopping it. */
+  busy?: boolean;
+  /** It shows something that cannot be read again, so only its Close button closes it. */
+  hasSecret?: boolean;
+  children?: ReactNode;
+}
+
+export function Dialog({ title, busy = false, hasSecret = false, children }: DialogProps) {
+  const { show, warnings } = useDialogHost();
+  const isHeld = busy || hasSecret;
+  useHold(isHeld);
   // Escape reaches every open modal, but must close only a list of consequences above this one.
   const isCovered = useSyncExternalStore(watchQuestion, currentQuestion) !== null;
   // The scroll lock would inject a <style> element.
@@ -77,25 +61,41 @@ export function Dialog({ title, children }: { title: string; children: ReactNode
       lockScroll={false}
       returnFocus={false}
       closeOnClickOutside={false}
-      closeOnEscape={!isCovered}
-      closeButtonProps={{ "aria-label": "Close" }}
+      closeOnEscape={!isCovered && !isHeld}
+      closeButtonProps={{ "aria-label": "Close", disabled: busy }}
       onClose={() => show(null)}
     >
-      <Stack fz="sm">{children}</Stack>
+      {/* With the focus on Close, a second Enter that was meant for the form would discard the secret. */}
+      <Stack fz="sm" {...(hasSecret && { tabIndex: -1, "data-autofocus": true, className: "secret" })}>
+        {warnings.map((warning) => (
+          <Warning key={warning}>{warning}</Warning>
+        ))}
+        {children}
+      </Stack>
     </Modal>
   );
 }
 
-/** The dialog that follows a saved form, or null if there are no warnings. */
-export function warningsDialog(warnings: string[] = []): ReactNode {
-  if (warnings.length === 0) return null;
-  return (
-    <Dialog title="Saved with warnings">
-      {warnings.map((warning) => (
-        <Warning key={warning}>{warning}</Warning>
-      ))}
-    </Dialog>
-  );
+interface ChangeOptions {
+  /** The queries that the change affects. Default: all. */
+  queryKey?: QueryKey;
+  /** Called after a change that has no result or warning to show. */
+  onDone?: () => void;
+}
+
+/** Sends a change once. Then it opens the dialog that `send` resolves to, if any, with the broker's warnings. */
+export function useChange<Input>(send: (input: Input) => Promise<unknown>, { queryKey, onDone }: ChangeOptions = {}) {
+  const { show } = useDialogHost();
+  const change = useSubmit({
+    mutationFn: (input: Input) => collectWarnings(() => send(input)),
+    onSettled: () => cache.invalidateQueries({ queryKey }),
+  });
+  function finish({ result, warnings }: { result: unknown; warnings: string[] }) {
+    if (isValidElement(result)) show(result, warnings);
+    else if (warnings.length > 0) show(<Dialog title="Saved with warnings" />, warnings);
+    else onDone?.();
+  }
+  return { ...change, submit: (input: Input) => change.submit(input, { onSuccess: finish }) };
 }
 
 interface FormProps {
@@ -104,6 +104,8 @@ interface FormProps {
   danger?: boolean;
   /** Shown while a slow change is running. */
   progress?: string;
+  /** `submit` stops its work when the dialog closes (see `useCloseSignal`), so Cancel stays available. */
+  stoppable?: boolean;
   /** Sends the change. If it resolves to an element, that dialog opens next. If it fails, the input stays. */
   submit: (form: FormValues) => Promise<unknown>;
   /** See `Form`. */
@@ -111,20 +113,29 @@ interface FormProps {
   children: ReactNode;
 }
 
-export function FormDialog({ title, verb = "Save", danger, progress, submit, operations, children }: FormProps) {
-  const show = useContext(ShowDialog);
-  const change = useMutation({ mutationFn: submit, onSettled: () => cache.invalidateQueries() });
-  const send = (form: FormValues) =>
-    change.mutate(form, { onSuccess: (next) => show(isValidElement(next) ? next : null) });
+export function FormDialog({
+  title,
+  verb = "Save",
+  danger,
+  progress,
+  stoppable,
+  submit,
+  operations,
+  children,
+}: FormProps) {
+  const { show } = useDialogHost();
+  const close = () => show(null);
+  const change = useChange(submit, { onDone: close });
+  const busy = change.isPending && !stoppable;
   return (
-    <Dialog title={title}>
-      <Form submit={send} error={change.error} operations={operations}>
+    <Dialog title={title} busy={busy}>
+      <Form submit={change.submit} error={change.error} operations={operations}>
         {children}
         <Stack className="form-footer">
           <FormError />
           {progress && change.isPending && <div role="status">{progress}</div>}
           <Group justify="end" gap="xs">
-            <Button variant="default" onClick={() => show(null)}>
+            <Button variant="default" disabled={busy} onClick={close}>
               Cancel
             </Button>
             <SubmitButton color={danger ? "red" : undefined} loading={change.isPending}>

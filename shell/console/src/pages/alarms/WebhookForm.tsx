@@ -2,7 +2,6 @@ import { useState } from "react";
 import { connectorSubscription } from "../../api/nodeRules";
 import { useTenantNames } from "../../api/tenants";
 import { useScope } from "../../app/scope";
-import { Warning } from "../../ui/alerts";
 import { Dialog, DialogButton, FormDialog } from "../../ui/dialog";
 import type { FormValues } from "../../ui/form";
 import { NativeSelect, TextInput } from "../../ui/inputs";
@@ -37,9 +36,6 @@ export function WebhookForm() {
     const connector = await createConnector({ tenant, name }, { url, format, topics: [ALARM_TOPIC] });
     return (
       <Dialog title="Webhook created">
-        {connector.warnings?.map((warning) => (
-          <Warning key={warning}>{warning}</Warning>
-        ))}
         <span>
           Connector <Literal>{name}</Literal> sends the alarms that are raised or cleared from now on. Test or change it
           under{" "}

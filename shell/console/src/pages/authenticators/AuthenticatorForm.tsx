@@ -1,6 +1,6 @@
 import { Checkbox } from "@mantine/core";
-import { api, bodyOf, fieldError, ifMatch, type Schemas } from "../../api/client";
-import { FormDialog, warningsDialog } from "../../ui/dialog";
+import { api, fieldError, ifMatch, type Schemas } from "../../api/client";
+import { FormDialog } from "../../ui/dialog";
 import type { FormValues } from "../../ui/form";
 import { Textarea } from "../../ui/inputs";
 
@@ -41,10 +41,7 @@ export function AuthenticatorForm({ authenticator }: { authenticator: Schemas["A
       enabled: form.checked("enabled"),
       settings: readChange(form.text("settings"), authenticator.settings),
     };
-    const { warnings } = await bodyOf(
-      api.PATCH("/authenticators/{name}", { params: { path: { name } }, headers: ifMatch(authenticator), body }),
-    );
-    return warningsDialog(warnings);
+    await api.PATCH("/authenticators/{name}", { params: { path: { name } }, headers: ifMatch(authenticator), body });
   }
   return (
     <FormDialog title={`Configure ${name}`} submit={save}>

@@ -53,7 +53,7 @@ export function ExportForm({ load }: { load: PageLoader<Client> }) {
   }
 
   return (
-    <FormDialog title="Export clients" verb="Download" submit={download}>
+    <FormDialog stoppable title="Export clients" verb="Download" submit={download}>
       The file lists every client that matches the filters, by client ID. Text that a spreadsheet would run as a formula
       gets a leading apostrophe.
       {loaded > 0 && <div role="status">{formatCount(loaded)} loaded</div>}

@@ -4,19 +4,15 @@ import { useState } from "react";
 import { ON_DEMAND } from "../../api/cache";
 import { api, ApiError, bodyOf, hasCode, type Schemas } from "../../api/client";
 import { loadPage } from "../../api/paging";
-import { Warning } from "../../ui/alerts";
 import { Dialog, FormDialog } from "../../ui/dialog";
 import type { FormValues } from "../../ui/form";
 import { TextInput } from "../../ui/inputs";
 import { PageLink } from "../../ui/PageLink";
 import { Literal } from "../../ui/values";
 
-function Revoked({ tenant, result: { user, warnings } }: { tenant: string; result: Schemas["Revoked"] }) {
+function Revoked({ tenant, result: { user } }: { tenant: string; result: Schemas["Revoked"] }) {
   return (
     <Dialog title="Device revoked">
-      {warnings.map((warning) => (
-        <Warning key={warning}>{warning}</Warning>
-      ))}
       <span>
         {user && (
           <>

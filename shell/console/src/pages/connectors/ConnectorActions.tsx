@@ -1,6 +1,5 @@
-import type { ReactNode } from "react";
 import { useDenial } from "../../api/nodeRules";
-import { ConfirmButton, FormDialog, RowButton, warningsDialog } from "../../ui/dialog";
+import { ConfirmButton, FormDialog, RowButton } from "../../ui/dialog";
 import { Locked } from "../../ui/values";
 import { ConnectorForm } from "./ConnectorForm";
 import { ConnectionTest } from "./dialogs";
@@ -21,10 +20,7 @@ function Changes({ tenant, connector, onDeleted }: Props) {
   const verb = enabled ? "Disable" : "Enable";
   const backlog = tenant ? "its backlog" : "each tenant's backlog";
   const denial = useDenial(enabled ? [] : subscriptionsOf(tenant, name, connector.settings));
-  async function toggle(): Promise<ReactNode> {
-    const { warnings } = await changeConnector(tenant, connector, { enabled: !enabled });
-    return enabled ? null : warningsDialog(warnings);
-  }
+  const toggle = () => changeConnector(tenant, connector, { enabled: !enabled });
   return (
     <>
       <RowButton label="Edit">

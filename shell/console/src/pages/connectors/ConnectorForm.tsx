@@ -1,7 +1,7 @@
 import { Box, Divider, Stack } from "@mantine/core";
 import { Fragment, useState } from "react";
 import { fieldError } from "../../api/client";
-import { FormDialog, warningsDialog } from "../../ui/dialog";
+import { FormDialog } from "../../ui/dialog";
 import type { FormValues } from "../../ui/form";
 import { NativeSelect, TextInput } from "../../ui/inputs";
 import { Note } from "../../ui/Page";
@@ -46,10 +46,9 @@ export function ConnectorForm({ tenant, connector }: Props) {
 
   async function save(form: FormValues) {
     const settings = readChanges(form);
-    const saved = await (connector
+    await (connector
       ? changeConnector(tenant, connector, settings)
       : createConnector({ tenant, name: form.text("name") }, settings));
-    return warningsDialog(saved.warnings);
   }
 
   function operations(form: FormValues) {

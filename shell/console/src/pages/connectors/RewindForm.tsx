@@ -19,6 +19,7 @@ function RewindForm({ name }: { name: string }) {
   async function rewind(form: FormValues) {
     const [signal, to] = [closeSignal(), form.text("to").trim()];
     let added = 0;
+    let withheld = 0;
     let hasGap = false;
     let after: string | undefined;
     setProgress(undefined);
@@ -26,6 +27,7 @@ function RewindForm({ name }: { name: string }) {
       const params = { path, query: { to, after } };
       const step = await bodyOf(api.POST("/tenants/{tenant}/connectors/{name}/rewind", { params }));
       added += step.count;
+      withheld += step.withheld;
       hasGap ||= step.incomplete;
       after = step.next ?? undefined;
       setProgress({ added, isWaiting: step.count === 0 });
@@ -33,13 +35,14 @@ function RewindForm({ name }: { name: string }) {
     return (
       <Dialog title="Rewind complete">
         Messages added to the backlog: {formatCount(added)}
+        {withheld > 0 && <Warning>Messages left out because a node rule denies them: {formatCount(withheld)}</Warning>}
         {hasGap && <Warning>Some messages were evicted from their stream before they could be sent.</Warning>}
       </Dialog>
     );
   }
 
   return (
-    <FormDialog title={`Rewind ${name}`} verb="Rewind" submit={rewind}>
+    <FormDialog stoppable title={`Rewind ${name}`} verb="Rewind" submit={rewind}>
       The messages since this time are added to the end of the backlog, as far as streams hold them. Cancel stops the
       rewind; messages that were already added stay.
       <RewindField />

@@ -35,7 +35,7 @@ function AssignForm({ name }: { name: string }) {
     }
   }
   return (
-    <FormDialog title={`Assign serial numbers of ${name}`} verb="Assign" submit={assign}>
+    <FormDialog stoppable title={`Assign serial numbers of ${name}`} verb="Assign" submit={assign}>
       <Textarea
         name="serials"
         label="Serial numbers"

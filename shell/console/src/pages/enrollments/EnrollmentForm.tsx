@@ -10,7 +10,7 @@ import { createEnrollment } from "./enrollment";
 
 function Code({ created: { code, login, tenant } }: { created: Schemas["CreatedEnrollment"] }) {
   return (
-    <Dialog title="Code created">
+    <Dialog hasSecret title="Code created">
       Save this code now. It cannot be shown again.
       <CodeBlock>{code}</CodeBlock>
       <CopyButton value={code} />

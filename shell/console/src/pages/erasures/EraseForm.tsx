@@ -1,10 +1,9 @@
 import { Button, Checkbox, Group, List } from "@mantine/core";
 import { useMutation } from "@tanstack/react-query";
 import { useEffect, useState } from "react";
-import { cache } from "../../api/cache";
 import { api, bodyOf, type Schemas } from "../../api/client";
 import { ErrorAlert } from "../../ui/alerts";
-import { Dialog } from "../../ui/dialog";
+import { Dialog, useChange } from "../../ui/dialog";
 import type { FormValues } from "../../ui/form";
 import { formatCount, yesNo } from "../../ui/format";
 import { Form, FormError, TextInput } from "../../ui/inputs";
@@ -55,7 +54,7 @@ export function EraseForm({ tenant, client }: { tenant: string; client?: string 
   const send = (body: Selector) =>
     bodyOf(api.POST("/tenants/{tenant}/erasures", { params: { path: { tenant } }, body }));
   const preview = useMutation({ mutationFn: (selector: Selector) => send({ ...selector, dry_run: true }) });
-  const erase = useMutation({ mutationFn: send, onSettled: () => cache.invalidateQueries() });
+  const erase = useChange(async (selector: Selector) => <Erased tenant={tenant} result={await send(selector)} />);
   const startPreview = preview.mutate;
   useEffect(() => {
     if (client) startPreview({ client });
@@ -67,9 +66,8 @@ export function EraseForm({ tenant, client }: { tenant: string; client?: string 
       everything: form.checked("everything"),
     });
 
-  if (erase.data) return <Erased tenant={tenant} result={erase.data} />;
   return (
-    <Dialog title={client ? `Erase ${client} in ${tenant}?` : `New erasure in ${tenant}`}>
+    <Dialog busy={erase.isPending} title={client ? `Erase ${client} in ${tenant}?` : `New erasure in ${tenant}`}>
       <Form submit={submit} error={preview.error} onChange={preview.reset}>
         {client ? (
           <span>
@@ -111,7 +109,7 @@ export function EraseForm({ tenant, client }: { tenant: string; client?: string 
             unless you revoke it first.
           </Note>
           <Group justify="end">
-            <Button color="red" loading={erase.isPending} onClick={() => erase.mutate(preview.variables)}>
+            <Button color="red" loading={erase.isPending} onClick={() => erase.submit(preview.variables)}>
               Erase permanently
             </Button>
           </Group>

@@ -1,9 +1,8 @@
-import { Text } from "@mantine/core";
 import { useQuery } from "@tanstack/react-query";
 import type { ReactNode } from "react";
 import { api, bodyOf, ifMatch } from "../../api/client";
 import { useIsLockedOut, useScope } from "../../app/scope";
-import { ErrorAlert } from "../../ui/alerts";
+import { ErrorAlert, RowWarnings } from "../../ui/alerts";
 import { DataTable } from "../../ui/DataTable";
 import { ConfirmButton, RowButton } from "../../ui/dialog";
 import { Loading, Note, Page } from "../../ui/Page";
@@ -30,11 +29,7 @@ function Summary({ part, view }: Row) {
   return (
     <div>
       {typeof subject === "string" ? <Literal>{subject}</Literal> : `${crl ? "With" : "Without"} a revocation list`}
-      {view.warnings.map((warning) => (
-        <Text key={warning} size="xs" c="dimmed">
-          Warning: {warning}.
-        </Text>
-      ))}
+      <RowWarnings warnings={view.warnings} />
     </div>
   );
 }

@@ -1,5 +1,6 @@
 import type { ReactNode } from "react";
 import { api, ifMatch, type Schemas } from "../../api/client";
+import { RowWarnings } from "../../ui/alerts";
 import { ConfirmButton, DialogButton, RowButton } from "../../ui/dialog";
 import { formatCount, formatDuration } from "../../ui/format";
 import { Page } from "../../ui/Page";
@@ -78,6 +79,7 @@ export function Listeners() {
             <>
               <Literals values={listener.addresses} />
               {listener.max_connections ? <Detail>Up to {formatCount(listener.max_connections)} clients</Detail> : null}
+              <RowWarnings warnings={listener.warnings} />
             </>
           ),
           Tenant: (listener) => listener.tenant ?? "All",

@@ -1,5 +1,4 @@
 import { Checkbox, Group, Stack } from "@mantine/core";
-import { useMutation } from "@tanstack/react-query";
 import { api, bodyOf } from "../../api/client";
 import { useConsoleClient, type Operation } from "../../api/nodeRules";
 import { useScope } from "../../app/scope";
@@ -8,12 +7,13 @@ import type { FormValues } from "../../ui/form";
 import { Form, FormError, SubmitButton, Textarea, TextInput } from "../../ui/inputs";
 import { Note } from "../../ui/Page";
 import { fromBase64, Payload } from "../../ui/Payload";
+import { useSubmit } from "../../ui/useSubmit";
 import { Literal } from "../../ui/values";
 
 /** Stays open after a reply, so that the command can be changed and sent again. */
 export function CommandForm() {
   const { tenant } = useScope();
-  const request = useMutation({
+  const request = useSubmit({
     mutationFn(form: FormValues) {
       const query = { timeout: form.number("timeout"), uncorrelated: form.checked("uncorrelated") };
       const body = {
@@ -36,7 +36,7 @@ export function CommandForm() {
   const reply = request.data;
   return (
     <Dialog title="Send a command">
-      <Form submit={request.mutate} error={request.error} operations={operations}>
+      <Form submit={request.submit} error={request.error} operations={operations}>
         <TextInput name="topic" label="Command topic" placeholder="dev/sensor-1/cmd" required data-autofocus />
         <Textarea
           name="payload"

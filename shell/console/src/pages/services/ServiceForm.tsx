@@ -1,8 +1,7 @@
 import { Box } from "@mantine/core";
 import { api, bodyOf, fieldError, hasCode, ifMatch, type Schemas } from "../../api/client";
-import { Warning } from "../../ui/alerts";
 import { CopyButton } from "../../ui/CopyButton";
-import { Dialog, FormDialog, warningsDialog } from "../../ui/dialog";
+import { Dialog, FormDialog } from "../../ui/dialog";
 import { toLines, type FormValues } from "../../ui/form";
 import { Textarea, TextInput } from "../../ui/inputs";
 import { Note } from "../../ui/Page";
@@ -19,18 +18,15 @@ const GRANTS = [
   { name: "subscribe", label: "May also subscribe to", description: "These subscriptions end with the connection." },
 ] as const;
 
-export function Secret({ title, service: { name, secret, warnings } }: { title: string; service: Service }) {
+export function Secret({ title, service: { name, secret } }: { title: string; service: Service }) {
   return (
-    <Dialog title={title}>
+    <Dialog hasSecret title={title}>
       Save this secret now. It cannot be shown again.
       <CodeBlock>{secret ?? ""}</CodeBlock>
       <CopyButton value={secret ?? ""} />
       <span>
         It is the password of the user <Literal>{`_global:${name}`}</Literal>, and a token for publishing over HTTP.
       </span>
-      {warnings?.map((warning) => (
-        <Warning key={warning}>{warning}</Warning>
-      ))}
     </Dialog>
   );
 }
@@ -52,7 +48,7 @@ export function ServiceForm({ service }: { service?: Service }) {
     const headers = ifMatch(service ?? { revision: 0 });
     try {
       const saved = await bodyOf(api.PUT("/services/{name}", { params, headers, body }));
-      return service ? warningsDialog(saved.warnings) : <Secret title="Service created" service={saved} />;
+      return service ? null : <Secret title="Service created" service={saved} />;
     } catch (error) {
       const isTaken = !service && (hasCode(error, "changed_meanwhile") || hasCode(error, "owned_by_file"));
       throw isTaken ? fieldError("name", "A service with this name already exists.") : error;

@@ -1,10 +1,11 @@
 import { Text } from "@mantine/core";
 import { api, bodyOf, ifMatch } from "../../api/client";
+import { RowWarnings } from "../../ui/alerts";
 import { ConfirmButton, DialogButton, FormDialog, RowButton } from "../../ui/dialog";
 import { formatCount } from "../../ui/format";
 import { Note, Page } from "../../ui/Page";
 import { PagedTable } from "../../ui/PagedTable";
-import { Literal, Literals, Locked, Status } from "../../ui/values";
+import { Literal, Literals, Locked } from "../../ui/values";
 import { Secret, ServiceForm, type Service } from "./ServiceForm";
 
 function Actions({ service }: { service: Service }) {
@@ -62,11 +63,7 @@ export function Services() {
           Name: ({ name, warnings }) => (
             <>
               <Literal>{name}</Literal>
-              {warnings?.map((warning) => (
-                <Text key={warning} component="div" size="xs" className="last-error">
-                  <Status color="yellow">Warning</Status> {warning}
-                </Text>
-              ))}
+              <RowWarnings warnings={warnings} />
             </>
           ),
           Tenants: tenantsOf,

@@ -28,7 +28,7 @@ export function BackupForm() {
   }
 
   return (
-    <FormDialog title="Download a backup" verb="Download" submit={download}>
+    <FormDialog stoppable title="Download a backup" verb="Download" submit={download}>
       <TenantField initial={selectedTenant} />
       <Warning>The file is not encrypted. It holds messages, password hashes, keys and connector credentials.</Warning>
       {received > 0 && <div role="status">{formatBytes(received)} received</div>}

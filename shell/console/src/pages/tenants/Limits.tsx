@@ -1,6 +1,6 @@
-import { Text } from "@mantine/core";
 import { api, ifMatch } from "../../api/client";
 import { useScope } from "../../app/scope";
+import { RowWarnings } from "../../ui/alerts";
 import { ConfirmButton, RowButton } from "../../ui/dialog";
 import { formatCount } from "../../ui/format";
 import { Page } from "../../ui/Page";
@@ -22,11 +22,7 @@ function LimitValue({ limit }: { limit: Limit }) {
     <>
       {value == null ? "None" : formatAmount(limit, value)}{" "}
       {limit.observe && <Status color="yellow">Observe only</Status>}
-      {limit.warnings?.map((warning) => (
-        <Text key={warning} component="div" size="xs" c="dimmed" maw={320} className="wrap">
-          <Status color="yellow">Warning</Status> {warning}
-        </Text>
-      ))}
+      <RowWarnings warnings={limit.warnings} />
     </>
   );
 }

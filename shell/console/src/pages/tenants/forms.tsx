@@ -3,8 +3,9 @@ import { useState } from "react";
 import { ON_DEMAND } from "../../api/cache";
 import { api, ApiError, ifMatch, type Schemas } from "../../api/client";
 import { loadPage } from "../../api/paging";
+import { reportWarning } from "../../api/warnings";
 import { ErrorAlert } from "../../ui/alerts";
-import { FormDialog, warningsDialog } from "../../ui/dialog";
+import { FormDialog } from "../../ui/dialog";
 import type { FormValues } from "../../ui/form";
 import { NativeSelect, TextInput } from "../../ui/inputs";
 import { Note } from "../../ui/Page";
@@ -38,7 +39,7 @@ function PlanField({ initial = "" }: { initial?: string }) {
 /** `not_started` means that the tenant is stored, so the form must not stay open for another attempt. */
 function warnIfStarting(error: unknown) {
   if (!(error instanceof ApiError) || error.code !== "not_started") throw error;
-  return warningsDialog([[error.message, error.hint].filter(Boolean).join("; ")]);
+  reportWarning([error.message, error.hint].filter(Boolean).join("; "));
 }
 
 export function CreateTenant() {
@@ -64,7 +65,6 @@ export function EditTenant({ tenant }: { tenant: Schemas["TenantView"] }) {
     const body = ofFile ? { plan } : { description, plan };
     return api
       .PATCH("/tenants/{tenant}", { params: { path: { tenant: tenant.name } }, headers: ifMatch(tenant), body })
-      .then(({ data }) => warningsDialog(data?.warnings))
       .catch(warnIfStarting);
   }
   return (

@@ -40,6 +40,7 @@ function BulkForm({ action, verb, effect, names, onChanged }: FormProps) {
   const total = formatCount(names.length);
   return (
     <FormDialog
+      stoppable
       danger={action !== "enable"}
       title={`${verb} ${total} ${names.length === 1 ? "user" : "users"}?`}
       verb={verb}

@@ -2,7 +2,6 @@ import { TextInput } from "@mantine/core";
 import { useState } from "react";
 import { api, bodyOf, fieldError } from "../../api/client";
 import { useScope } from "../../app/scope";
-import { Warning } from "../../ui/alerts";
 import { Dialog, FormDialog } from "../../ui/dialog";
 import { Note } from "../../ui/Page";
 import { CsvFields, IgnoredColumns } from "./CsvFields";
@@ -14,7 +13,7 @@ export function ImportForm() {
 
   async function send() {
     if (!csv) throw fieldError("csv", "Choose a file or paste its rows.");
-    const { imported, corrected, ignored_columns, warning } = await bodyOf(
+    const { imported, corrected, ignored_columns } = await bodyOf(
       api.POST("/tenants/{tenant}/user-import", {
         params: { path: { tenant } },
         body: { csv, hash_format: hashFormat.trim() || undefined },
@@ -24,7 +23,6 @@ export function ImportForm() {
       <Dialog title="Import complete">
         Created {imported} {imported === 1 ? "user" : "users"}.
         {corrected ? ` Corrected the hash format of ${corrected}.` : null}
-        {warning && <Warning>{warning}</Warning>}
         <IgnoredColumns names={ignored_columns} />
       </Dialog>
     );

@@ -23,10 +23,9 @@ function downloadPasswords(tenant: string, credentials: string): void {
 }
 
 function Outcome({ tenant, result }: { tenant: string; result: Schemas["Imported"] }) {
-  const { imported, skipped, credentials, incomplete, warning } = result;
+  const { imported, skipped, credentials, incomplete } = result;
   return (
-    <Dialog title={incomplete ? "Onboarding is incomplete" : "Onboarding complete"}>
-      {warning && <Warning>{warning}</Warning>}
+    <Dialog hasSecret={Boolean(credentials)} title={incomplete ? "Onboarding is incomplete" : "Onboarding complete"}>
       {incomplete ? (
         <Warning>Some users in the file may not exist yet: {incomplete}. Keep this file either way.</Warning>
       ) : (
@@ -67,7 +66,6 @@ export function OnboardForm() {
       skip_existing: form.checked("skip_existing"),
     };
     const result = await bodyOf(api.POST("/tenants/{tenant}/user-import", { params: { path: { tenant } }, body }));
-    // Downloading here saves the passwords even if the dialog was closed during the request.
     if (result.credentials) downloadPasswords(tenant, result.credentials);
     return <Outcome tenant={tenant} result={result} />;
   }
