@@ -58,6 +58,10 @@ test("builds a plan, gives it to tenants and shows what it owns", async ({ page,
   await ui.open("Limits");
   await expect(limit("Connections")).toContainText("Plan pro");
   await expect(limit("Subscriptions")).toContainText("This tenant");
+  // Setting the inherited value pins it.
+  await ui.press("Set", limit("Connections"));
+  await ui.save({ Value: "500" });
+  await expect(limit("Connections")).toContainText("This tenant");
   await ui.expectAccessible();
   await ui.open("Rules");
   await expect(page.locator("[data-label=Name]")).toHaveText(["own", "meters-only"]);

@@ -64,13 +64,7 @@ function LimitActions({ limit }: { limit: Limit }) {
         </ConfirmButton>
       )}
       <RowButton label="Set">
-        <LimitForm
-          limit={limit}
-          save={(change) =>
-            // With its source, an unchanged value stays inherited.
-            api.PUT("/tenants/{tenant}/limits/{name}", { ...target, body: { ...change, source: limit.source } })
-          }
-        />
+        <LimitForm limit={limit} save={(body) => api.PUT("/tenants/{tenant}/limits/{name}", { ...target, body })} />
       </RowButton>
     </>
   );
