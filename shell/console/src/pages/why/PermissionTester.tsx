@@ -4,8 +4,10 @@ import { api, bodyOf, type Schemas } from "../../api/client";
 import { useScope } from "../../app/scope";
 import type { FormValues } from "../../ui/form";
 import { Form, FormError, NativeSelect, Textarea, TextInput } from "../../ui/inputs";
+import { findRefusal } from "./loginCheck";
+import { findMissingFields } from "./missingFields";
 
-function explain(tenant: string, form: FormValues) {
+async function explain(tenant: string, isGlobal: boolean, form: FormValues) {
   // Clients log in as TENANT:NAME, but rules see only the name.
   const user = form.optional("user");
   const prefix = `${tenant}:`;
@@ -20,12 +22,33 @@ function explain(tenant: string, form: FormValues) {
     groups: form.text("groups") ? form.lines("groups") : undefined,
     attributes: form.text("attributes") ? form.pairs("attributes") : undefined,
   };
-  return bodyOf(api.POST("/tenants/{tenant}/explain", { params: { path: { tenant } }, body }));
+  const verdict = await bodyOf(api.POST("/tenants/{tenant}/explain", { params: { path: { tenant } }, body }));
+  const [refusal, missing] = await Promise.all([findRefusal(tenant, body), findMissingFields(tenant, isGlobal, body)]);
+  return { ...verdict, refusal, missing };
+}
+
+function Verdict({ allowed, why, refusal, missing }: Awaited<ReturnType<typeof explain>>) {
+  const decision = allowed ? "Allowed" : "Denied";
+  const isCertain = missing.length === 0;
+  const color = isCertain ? (allowed ? "green" : "red") : "yellow";
+  return (
+    <Alert className="wrap" color={refusal ? "red" : color} title={refusal ? "The login would fail" : decision}>
+      <div>{refusal}</div>
+      {refusal ? `After a login, this would be ${decision.toLowerCase()}: ${why}` : why}
+      {missing.map((label) => (
+        <div key={label}>
+          <b>{label}</b> is empty, but a rule depends on it. Fill it in, because the result may differ.
+        </div>
+      ))}
+    </Alert>
+  );
 }
 
 export function PermissionTester() {
-  const { tenant } = useScope();
-  const { data, error, mutate, reset } = useMutation({ mutationFn: (form: FormValues) => explain(tenant, form) });
+  const { tenant, isGlobal } = useScope();
+  const { data, error, mutate, reset } = useMutation({
+    mutationFn: (form: FormValues) => explain(tenant, isGlobal, form),
+  });
   return (
     <Paper withBorder p="lg" maw={780}>
       <Form submit={mutate} error={error} onChange={reset}>
@@ -44,11 +67,7 @@ export function PermissionTester() {
           Test
         </Button>
         <FormError />
-        {data && (
-          <Alert color={data.allowed ? "green" : "red"} title={data.allowed ? "Allowed" : "Denied"}>
-            {data.why}
-          </Alert>
-        )}
+        {data && <Verdict {...data} />}
       </Form>
     </Paper>
   );
