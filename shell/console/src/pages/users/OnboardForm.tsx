@@ -39,7 +39,8 @@ function Outcome({ tenant, result }: { tenant: string; result: Schemas["Imported
         <>
           <div>
             The passwords were downloaded as a CSV file. Check that you have it: they cannot be read again after you
-            close this dialog. Devices log in as {tenant}:NAME.
+            close this dialog. Each device logs in with the name exactly as the file has it. If that starts with{" "}
+            {tenant}:, the prefix is not part of the client ID.
           </div>
           <Button variant="default" onClick={() => downloadPasswords(tenant, credentials)}>
             Download again
