@@ -1,6 +1,8 @@
 import { expect } from "@playwright/test";
 import { test } from "./fixtures";
 
+test.use({ timezoneId: "Asia/Kolkata" });
+
 test("finds why a clean-session device of any tenant is offline in three steps", async ({ page, ui, broker }) => {
   await broker.api("POST", "/tenants", { name: "acme" });
   await broker.api("POST", "/tenants/acme/users", { name: "pump", password: "correct" });
@@ -21,6 +23,8 @@ test("finds why a clean-session device of any tenant is offline in three steps",
   await expect(page.getByRole("note")).toContainText("Offline: connection lost");
   await expect(page.getByRole("definition").first()).toHaveText("2");
   await expect(page.locator('[data-label="Event"]')).toHaveText(["Disconnected", "Connected"]);
+  const disconnected = await ui.row("Disconnected").locator("time").innerText();
+  await expect(page.getByRole("region", { name: "Why do its messages" })).toContainText(`since ${disconnected}`);
 
   await expect(broker.connect({ ...login, password: "mistyped" })).rejects.toThrow();
   await expect.poll(lastEvent).toBe("refused");
@@ -68,6 +72,23 @@ test("the topic tree pages through live and retained topics together", async ({ 
   await ui.press("Show more");
   await expect(leaves).toHaveCount(70);
   await expect(page.getByRole("button", { name: "View" })).toHaveCount(10);
+
+  // Back and a reload keep the open branches, the tab and the page of a table.
+  await leaves.first().click();
+  await ui.tab("Retained messages");
+  await page.reload();
+  await expect(page.getByRole("tab", { selected: true })).toHaveText("Retained messages");
+  await page.goBack();
+  await expect(leaves.first()).toBeVisible();
+  await ui.open("Clients");
+  await ui.press("Next");
+  await expect(page.getByText("Page 2")).toBeVisible();
+  await page.reload();
+  await page.getByRole("table").getByRole("link").first().click();
+  await page.goBack();
+  await expect(page.getByText("Page 2")).toBeVisible();
+  await page.getByLabel("State").selectOption("Connected");
+  await expect(page.getByText("Page 1")).toBeVisible();
 });
 
 test("an operator sends a command and sees its reply or a timeout", async ({ page, ui, broker }) => {

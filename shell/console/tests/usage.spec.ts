@@ -20,6 +20,13 @@ test("usage is listed by tenant and by hour, and downloads as CSV", async ({ pag
   await expect(page.getByRole("columnheader", { name: "Hour" })).toBeVisible();
   await page.getByLabel("Last day").fill("2001-01-01");
   await expect(page.getByText("is not before to")).toBeVisible();
+
+  await page.getByLabel("First day").fill("2000-12-24");
+  await page.getByLabel("Current tenant").selectOption("default");
+  await page.reload();
+  await expect(page.getByLabel("First day")).toHaveValue("2000-12-24");
+  await expect(page.getByLabel("Last day")).toHaveValue("2001-01-01");
+  await expect(page.getByLabel("Rows")).toHaveValue("hour");
 });
 
 test("the overview charts a day or a week of usage, for all tenants or one", async ({ page, ui, start }) => {

@@ -20,11 +20,19 @@ import { ErrorAlert } from "../ui/alerts";
 import { Status } from "../ui/values";
 import { Logo } from "./Logo";
 import { findPage, needsTenant, SECTIONS, type MenuEntry } from "./pages";
-import { href, navigate, useRoute } from "./route";
+import { href, navigate, useRoute, withoutCursors } from "./route";
 import { useScope } from "./scope";
 
 /** Each replaces a list with the page of one of its entries. */
 const SUBJECT_PARAMS = ["client", "group", "plan", "code", "shared"];
+
+/** Keeps a page's tab and filters, but not its place among the objects of the former tenant. */
+function paramsForTenant(former: URLSearchParams, tenant: string) {
+  const params = withoutCursors(former);
+  for (const name of [...SUBJECT_PARAMS, "open"]) params.delete(name);
+  params.set("tenant", tenant);
+  return params;
+}
 
 function ThemeSwitch() {
   // Suppressing transitions would inject a <style> element.
@@ -84,7 +92,7 @@ export function Frame({ menu, tenants, suspended, children }: Props) {
             leftSection={<Building2 size={16} />}
             data={[...(offersAll ? [{ value: "", label: "All tenants" }] : []), ...choices]}
             value={selectedTenant}
-            onChange={(event) => navigate(page, { tenant: event.target.value })}
+            onChange={(event) => navigate(page, paramsForTenant(params, event.target.value))}
           />
         ) : (
           <Status color="blue">{tenant}</Status>

@@ -30,17 +30,34 @@ export function useRoute() {
   return { ...parse(hash), visit };
 }
 
-export const href = (page: string, params: Record<string, string>) => `#/${page}?${new URLSearchParams(params)}`;
+type Params = Record<string, string> | URLSearchParams;
 
-export const navigate = (page: string, params: Record<string, string>) => location.assign(href(page, params));
+export const href = (page: string, params: Params) => `#/${page}?${new URLSearchParams(params)}`;
 
-/** Stores a page's inputs in its history entry, so that Back and a reload restore them. An empty value removes one. */
-export function replaceParams(changes: Record<string, string | undefined>) {
-  const { page, params } = parse(location.hash);
-  for (const [name, value] of Object.entries(changes)) {
-    if (value) params.set(name, value);
-    else params.delete(name);
+export const navigate = (page: string, params: Params) => location.assign(href(page, params));
+
+const CURSORS_PREFIX = "after.";
+
+/** The parameter with the cursor of each page that a table has turned to. */
+export const cursorsParam = (table: string) => CURSORS_PREFIX + table.toLowerCase().replaceAll(" ", "-");
+
+const isCursors = (name: string) => name.startsWith(CURSORS_PREFIX);
+
+/** The same inputs with every table on its first page. */
+export const withoutCursors = (params: URLSearchParams) =>
+  new URLSearchParams([...params].filter(([name]) => !isCursors(name)));
+
+/**
+ * Stores a page's inputs in its history entry, so that Back and a reload restore them. An empty text or list removes
+ * one. A change to anything but cursors returns the tables to their first pages.
+ */
+export function replaceParams(changes: Record<string, string | string[] | undefined>) {
+  const { page, params: former } = parse(location.hash);
+  const params = Object.keys(changes).every(isCursors) ? former : withoutCursors(former);
+  for (const [name, values] of Object.entries(changes)) {
+    params.delete(name);
+    for (const value of [values || []].flat()) params.append(name, value);
   }
-  history.replaceState(null, "", href(page, Object.fromEntries(params)));
+  history.replaceState(null, "", href(page, params));
   update(current.visit);
 }

@@ -1,8 +1,8 @@
 import { Button, Group, Stack, Text } from "@mantine/core";
-import { useSetState } from "@mantine/hooks";
 import { useMutation } from "@tanstack/react-query";
 import { Download } from "lucide-react";
 import { api, bodyOf, type Schemas } from "../api/client";
+import { replaceParams, useRoute } from "../app/route";
 import { useScope } from "../app/scope";
 import { ErrorAlert } from "../ui/alerts";
 import { downloadBlob } from "../ui/download";
@@ -48,7 +48,7 @@ const Pair = ({ lines }: { lines: [string, string] }) => (
 
 export function Usage() {
   const { selectedTenant } = useScope();
-  const [{ first, last, period }, update] = useSetState(initialRange());
+  const { first, last, period } = rangeOf(useRoute().params);
   const query = { tenant: selectedTenant || undefined, from: first || undefined, to: dayAfter(last), period };
   const download = useMutation({
     async mutationFn() {
@@ -76,15 +76,16 @@ export function Usage() {
       }
     >
       <Group gap="xs">
-        <TextInput type="date" label="First day" value={first} onChange={(e) => update({ first: e.target.value })} />
-        <TextInput type="date" label="Last day" value={last} onChange={(e) => update({ last: e.target.value })} />
+        <TextInput type="date" label="First day" value={first} onChange={(e) => setDay("first", e.target.value)} />
+        <TextInput type="date" label="Last day" value={last} onChange={(e) => setDay("last", e.target.value)} />
         <NativeSelect
           label="Rows"
           data={[
             { value: "total", label: "Total per tenant" },
             { value: "hour", label: "Every hour" },
           ]}
-          onChange={(e) => update({ period: e.target.value as Period })}
+          value={period}
+          onChange={(e) => replaceParams({ period: e.target.value })}
         />
       </Group>
       <ErrorAlert error={download.error} />
@@ -122,8 +123,12 @@ export function Usage() {
   );
 }
 
-/** The current month up to today. */
-function initialRange() {
+/** An input is empty while its date is incomplete, and must not jump back to the default then. */
+const setDay = (name: "first" | "last", day: string) => replaceParams({ [name]: [day] });
+
+/** Default: the current month up to today. */
+function rangeOf(params: URLSearchParams) {
   const today = utcDay(Date.now());
-  return { first: `${today.slice(0, 8)}01`, last: today, period: "total" as Period };
+  const period: Period = params.get("period") === "hour" ? "hour" : "total";
+  return { first: params.get("first") ?? `${today.slice(0, 8)}01`, last: params.get("last") ?? today, period };
 }

@@ -1,8 +1,8 @@
 import { Box, Button, Group } from "@mantine/core";
 import { keepPreviousData, useQuery } from "@tanstack/react-query";
-import { useState } from "react";
 import { ON_DEMAND } from "../api/cache";
 import { loadPage, type Page, type PageLoader } from "../api/paging";
+import { cursorsParam, replaceParams, useRoute } from "../app/route";
 import { ErrorAlert, MissingEdges } from "./alerts";
 import { DataTable, type TableProps } from "./DataTable";
 import { formatCount } from "./format";
@@ -13,7 +13,7 @@ const COUNTING_POLL_MS = 2000;
 
 interface Props<Item> extends TableProps<Item> {
   load: PageLoader<Item>;
-  /** Every value that `load` depends on. A change returns to the first page. */
+  /** Every value that `load` depends on. Keep them in the URL, so that a change returns to the first page. */
   inputs?: unknown[];
   /** The list is expensive for the server, so it is polled only while the server reports `counting`. */
   onDemand?: boolean;
@@ -25,7 +25,9 @@ export function PagedTable<Item>(props: Props<Item>) {
 }
 
 function Pages<Item>({ load, inputs, onDemand, ...table }: Props<Item>) {
-  const [cursors, setCursors] = useState<string[]>([]);
+  const param = cursorsParam(table.label);
+  const cursors = useRoute().params.getAll(param);
+  const setCursors = (values: string[]) => replaceParams({ [param]: values });
   const after = cursors.at(-1);
   const { data, error, isPending, isPlaceholderData } = useQuery<Page<Item>>({
     queryKey: ["table", table.label, inputs, after],

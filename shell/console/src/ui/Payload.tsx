@@ -4,7 +4,7 @@ import { Warning } from "./alerts";
 import { Dialog, RowButton } from "./dialog";
 import { formatBytes } from "./format";
 import { OriginFacts } from "./Origin";
-import { TabSet } from "./TabSet";
+import { DialogTabs } from "./tabs";
 import { CodeBlock, Literal } from "./values";
 
 export const MAX_SHOWN_BYTES = 64 * 1024;
@@ -65,7 +65,7 @@ export function Payload({ bytes, size, origin }: Props) {
           Showing the first {formatBytes(bytes.length)} of {formatBytes(size)}.
         </Warning>
       )}
-      <TabSet
+      <DialogTabs
         tabs={{
           Text: <CodeBlock>{text}</CodeBlock>,
           JSON: <Json text={text} />,

@@ -7,7 +7,7 @@ import { ErrorAlert, MissingEdges } from "../../ui/alerts";
 import { DialogButton, FormDialog } from "../../ui/dialog";
 import { Loading, Page } from "../../ui/Page";
 import { PagedTable } from "../../ui/PagedTable";
-import { TabSet } from "../../ui/TabSet";
+import { PageTabs } from "../../ui/tabs";
 import { BanForm } from "../bans/BanForm";
 import { EraseForm } from "../erasures/EraseForm";
 import { SUBSCRIPTION_COLUMNS } from "../subscriptions/SubscriberTable";
@@ -98,7 +98,7 @@ export function ClientDetail({ client }: { client: string }) {
       {session && <SessionFacts session={session} />}
       {device && <TrafficFacts traffic={device.traffic} />}
       {device && (
-        <TabSet
+        <PageTabs
           tabs={{
             Events: <Timeline device={device} />,
             "Published topics": <PublishedTopics device={device} />,

@@ -1,8 +1,15 @@
 import { Alert, Stack } from "@mantine/core";
 import { CircleHelp } from "lucide-react";
 import type { Schemas } from "../../api/client";
+import { Time } from "../../ui/values";
 
 const capitalize = (text: string) => text.charAt(0).toUpperCase() + text.slice(1);
+
+/** Shows the broker's UTC times in the browser's zone, like all others on the page. */
+function withLocalTimes(text: string) {
+  const parts = text.split(/(?<= (?:at|since|until) )(\d{4}-\d\d-\d\dT\d\d:\d\d:\d\dZ)/);
+  return parts.map((part, index) => (index % 2 === 0 ? part : <Time key={index} ms={Date.parse(part)} />));
+}
 
 /** The known causes of a device's lost messages, the most likely first. */
 export function Findings({ device: { findings } }: { device: Schemas["DeviceView"] }) {
@@ -18,7 +25,7 @@ export function Findings({ device: { findings } }: { device: Schemas["DeviceView
       <Stack gap={4}>
         {findings.map(({ text }, index) => (
           <div key={index} className="wrap">
-            {capitalize(text)}.
+            {withLocalTimes(capitalize(text))}.
           </div>
         ))}
       </Stack>

@@ -7,7 +7,7 @@ import { SearchField } from "../../ui/fields";
 import { formatCount } from "../../ui/format";
 import { Loading, Note, Page } from "../../ui/Page";
 import { PagedTable } from "../../ui/PagedTable";
-import { TabSet } from "../../ui/TabSet";
+import { PageTabs } from "../../ui/tabs";
 import { UrlChoice } from "../../ui/UrlChoice";
 import { Facts, Status } from "../../ui/values";
 import { useChosenTenant } from "../plans/PlanLink";
@@ -88,7 +88,6 @@ function Sums({ connector }: { connector: Schemas["SharedConnectorView"] }) {
 
 /** The definition of the shared connector `name`, and its state in each tenant. */
 export function SharedConnector({ name }: { name: string }) {
-  const { params } = useRoute();
   const chosenTenant = useChosenTenant();
   const { data, error, isFetched } = useQuery({
     queryKey: ["shared-connector", name],
@@ -113,11 +112,7 @@ export function SharedConnector({ name }: { name: string }) {
         <>
           <MissingEdges edges={connector.missing} />
           <Sums connector={connector} />
-          <TabSet
-            initial={params.get("tab")}
-            onChange={(tab) => replaceParams({ tab })}
-            tabs={{ Tenants: <Members name={name} />, ...settingTabs(null, connector) }}
-          />
+          <PageTabs tabs={{ Tenants: <Members name={name} />, ...settingTabs(null, connector) }} />
         </>
       )}
     </Page>

@@ -6,7 +6,7 @@ import { ErrorAlert } from "../../ui/alerts";
 import { Dialog } from "../../ui/dialog";
 import { formatCount } from "../../ui/format";
 import { Loading, Note } from "../../ui/Page";
-import { TabSet } from "../../ui/TabSet";
+import { DialogTabs } from "../../ui/tabs";
 import { Facts, Time } from "../../ui/values";
 import { ClientLink } from "../clients/ClientLink";
 import { Preview } from "./Preview";
@@ -67,7 +67,7 @@ export function ConnectorDetails({ connector }: { connector: Connector }) {
           )}
           {connector.locked && <Note>This connector is locked: the tenant sees only its state and counters.</Note>}
           <RewindButton connector={connector} />
-          <TabSet tabs={settingTabs(tenant, connector)} />
+          <DialogTabs tabs={settingTabs(tenant, connector)} />
         </>
       )}
     </Dialog>

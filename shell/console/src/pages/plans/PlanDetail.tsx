@@ -1,14 +1,14 @@
 import { Anchor } from "@mantine/core";
 import { useQuery } from "@tanstack/react-query";
 import { api, bodyOf, hasCode } from "../../api/client";
-import { href, replaceParams, useRoute } from "../../app/route";
+import { href } from "../../app/route";
 import { ErrorAlert, Warning } from "../../ui/alerts";
 import { DialogButton, FormDialog } from "../../ui/dialog";
 import { formatCount } from "../../ui/format";
 import { TextInput } from "../../ui/inputs";
 import { Loading, Note, Page } from "../../ui/Page";
 import { SettingSwitch } from "../../ui/SettingSwitch";
-import { TabSet } from "../../ui/TabSet";
+import { PageTabs } from "../../ui/tabs";
 import { Facts } from "../../ui/values";
 import { PRESENCE_TEXT } from "../Presence";
 import { RECEIPTS_TEXT } from "../Receipts";
@@ -68,7 +68,6 @@ const EditDescription = ({ plan }: { plan: Plan }) => (
 );
 
 export function PlanDetail({ name }: { name: string }) {
-  const { params } = useRoute();
   const chosenTenant = useChosenTenant();
   const { data, error, isFetched } = useQuery({
     queryKey: planKey(name),
@@ -95,9 +94,7 @@ export function PlanDetail({ name }: { name: string }) {
             <Warning key={warning}>{warning}</Warning>
           ))}
           <Facts facts={{ Tenants: formatCount(plan.tenants), Description: plan.description || "–" }} />
-          <TabSet
-            initial={params.get("tab")}
-            onChange={(tab) => replaceParams({ tab })}
+          <PageTabs
             tabs={{
               Limits: <PlanLimits plan={plan} />,
               Rules: <Rules plan={plan} />,

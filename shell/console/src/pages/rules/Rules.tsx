@@ -7,7 +7,7 @@ import { useScope } from "../../app/scope";
 import { ErrorAlert } from "../../ui/alerts";
 import { DataTable } from "../../ui/DataTable";
 import { Heading, Loading, Page } from "../../ui/Page";
-import { TabSet } from "../../ui/TabSet";
+import { PageTabs } from "../../ui/tabs";
 import { Locked } from "../../ui/values";
 import { PlanLink } from "../plans/PlanLink";
 import { RULE_COLUMNS } from "./columns";
@@ -86,7 +86,7 @@ export function Rules() {
       summary="The first matching rule decides. Node rules apply to all tenants and are evaluated first."
     >
       {isGlobal ? (
-        <TabSet tabs={{ [`Tenant ${tenant}`]: tenantRules, "Node rules": <AllRules tenant={null} /> }} />
+        <PageTabs tabs={{ [`Tenant ${tenant}`]: tenantRules, "Node rules": <AllRules tenant={null} /> }} />
       ) : (
         tenantRules
       )}

@@ -1,5 +1,5 @@
 import { Group } from "@mantine/core";
-import { useState } from "react";
+import { replaceParams, useRoute } from "../../app/route";
 import { useScope } from "../../app/scope";
 import { SearchField } from "../../ui/fields";
 import { Note, Page } from "../../ui/Page";
@@ -7,13 +7,18 @@ import { RefreshButton } from "../../ui/RefreshButton";
 import { SubscriberTable } from "./SubscriberTable";
 
 function ByTopic() {
-  const [topic, setTopic] = useState<string>();
-  const [search, setSearch] = useState<string>();
+  const { params } = useRoute();
+  const topic = params.get("topic") ?? undefined;
+  const search = params.get("search") ?? undefined;
   return (
     <>
       <Group gap="xs">
-        <SearchField label="Receivers of this topic" onSearch={setTopic} />
-        <SearchField label="Text in filter or client ID" onSearch={setSearch} />
+        <SearchField label="Receivers of this topic" initial={topic} onSearch={(topic) => replaceParams({ topic })} />
+        <SearchField
+          label="Text in filter or client ID"
+          initial={search}
+          onSearch={(search) => replaceParams({ search })}
+        />
       </Group>
       <SubscriberTable topic={topic} search={search} />
       <Note>Connectors and declared groups also receive messages. They are listed on their own pages.</Note>

@@ -1,6 +1,6 @@
 import { Button, Group, Paper, UnstyledButton } from "@mantine/core";
 import { ChevronDown, ChevronRight, Dot } from "lucide-react";
-import { useState } from "react";
+import { replaceParams, useRoute } from "../../app/route";
 import { ErrorAlert, MissingEdges } from "../../ui/alerts";
 import { Empty } from "../../ui/DataTable";
 import { formatCount } from "../../ui/format";
@@ -12,14 +12,17 @@ import { useTopicLevel, type TopicNode } from "./topicLevel";
 import { TopicLink } from "./TopicLink";
 
 function Branch({ topic, retainedBytes, descendants, published, recentMessages }: TopicNode) {
-  const [open, setOpen] = useState(false);
+  const openTopics = useRoute().params.getAll("open");
+  const open = openTopics.includes(topic);
+  const toggle = () =>
+    replaceParams({ open: open ? openTopics.filter((other) => other !== topic) : [...openTopics, topic] });
   const level = topic.slice(topic.lastIndexOf("/") + 1);
   const name = level ? <Literal>{level}</Literal> : <i>empty level</i>;
   return (
     <li>
       <div className="tree-row">
         {descendants > 0 ? (
-          <UnstyledButton className="tree-label" aria-expanded={open} onClick={() => setOpen(!open)}>
+          <UnstyledButton className="tree-label" aria-expanded={open} onClick={toggle}>
             {open ? <ChevronDown size={16} /> : <ChevronRight size={16} />}
             {name}
             <Status color="gray">{formatCount(descendants)}</Status>

@@ -7,7 +7,7 @@ import { formatBytes } from "../../ui/format";
 import { Note, Page } from "../../ui/Page";
 import { PagedTable } from "../../ui/PagedTable";
 import { RefreshButton } from "../../ui/RefreshButton";
-import { TabSet } from "../../ui/TabSet";
+import { PageTabs } from "../../ui/tabs";
 import { Literal, Time } from "../../ui/values";
 import { MessageActions } from "./MessageActions";
 import { RecentMessages } from "./RecentMessages";
@@ -56,8 +56,7 @@ export function Topics() {
         />
       </Group>
       {filter ? (
-        <TabSet
-          initial={params.get("tab")}
+        <PageTabs
           tabs={{
             "Recent messages": <RecentMessages filter={filter} />,
             "Retained messages": <RetainedMessages filter={filter} />,

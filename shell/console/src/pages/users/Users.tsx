@@ -10,7 +10,7 @@ import { SearchField } from "../../ui/fields";
 import { pairLines } from "../../ui/format";
 import { Page } from "../../ui/Page";
 import { PagedTable } from "../../ui/PagedTable";
-import { TabSet } from "../../ui/TabSet";
+import { PageTabs } from "../../ui/tabs";
 import { Literal, Literals, Locked, Status } from "../../ui/values";
 import { BulkActions } from "./BulkActions";
 import { FileUsers } from "./FileUsers";
@@ -110,7 +110,6 @@ function UserList({ locked }: { locked?: boolean }) {
 
 export function Users() {
   const { tenant } = useScope();
-  const { params } = useRoute();
   const { data: locked } = useQuery({
     queryKey: ["users-locked", tenant],
     queryFn: async () =>
@@ -138,11 +137,7 @@ export function Users() {
         )
       }
     >
-      <TabSet
-        initial={params.get("tab")}
-        onChange={(tab) => replaceParams({ tab })}
-        tabs={{ Users: <UserList locked={locked} />, [ROTATIONS_TAB]: <Rotations locked={locked} /> }}
-      />
+      <PageTabs tabs={{ Users: <UserList locked={locked} />, [ROTATIONS_TAB]: <Rotations locked={locked} /> }} />
     </Page>
   );
 }

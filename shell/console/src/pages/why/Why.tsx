@@ -1,6 +1,6 @@
 import { useScope } from "../../app/scope";
 import { Page } from "../../ui/Page";
-import { TabSet } from "../../ui/TabSet";
+import { PageTabs } from "../../ui/tabs";
 import { Denials } from "./Denials";
 import { Drops } from "./Drops";
 import { PermissionTester } from "./PermissionTester";
@@ -10,7 +10,7 @@ export function Why() {
   const { tenant } = useScope();
   return (
     <Page title="Why" summary={`Find out why a client of tenant ${tenant} was refused or a message did not arrive.`}>
-      <TabSet
+      <PageTabs
         tabs={{
           "Refused logins": <RefusedLogins />,
           "Denied operations": <Denials />,
