@@ -42,11 +42,13 @@ test("a tenant sets up its identity, and the operator approves its host name", a
   });
   await ui.expectFieldError("Revocation lists", /no revocation list/);
   await ui.expectAccessible();
-  await ui.save({ "Revocation lists": fixture("crl.pem") });
+  await ui.submit({ "Revocation lists": fixture("crl.pem") });
+  await ui.dismiss("the CA applies only on this tenant's own listeners");
   expect((await broker.api("GET", "/tenants/acme/identity/ca")).settings.rules).toEqual([{ cn: "*" }]);
 
   await ui.press("Set up", ui.row("Your own name"));
-  await ui.save({ "DNS name": "mqtt.acme.test" });
+  await ui.submit({ "DNS name": "mqtt.acme.test" });
+  await ui.dismiss("until the operator approves it under Access > Identity");
   await expect(ui.row("mqtt.acme.test")).toContainText("Awaiting approval");
   await expect(page.getByRole("button", { name: "Approve" })).toBeHidden();
 

@@ -19,6 +19,7 @@ test("turns receipts on for a tenant and a plan, and shows a command's receipt",
   await receipt;
   await ui.press("Refresh");
   await expect(ui.row("$receipts/door-7")).toContainText(/delivered.*order-1842/);
+  await expect(page.getByRole("figure")).toHaveCount(0);
   await ui.expectAccessible();
 
   await broker.api("POST", "/plans", { name: "pro" });

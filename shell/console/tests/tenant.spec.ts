@@ -27,6 +27,15 @@ test("follows an alarm to its limit, and turns presence on", async ({ page, ui, 
   await ui.polled(expect(ui.row("1 of 1")).toContainText("Connections"));
   await expect(ui.row("Node default").first()).toBeVisible();
 
+  await ui.press("Set", ui.row("Packet size"));
+  await ui.submit({ Value: "1.5 parsecs" });
+  await ui.expectFieldError("Value", /such as 512 B/);
+  await ui.save({ Value: "1.5 MiB" });
+  expect(await broker.api("GET", "/tenants/default/limits/packet_size")).toMatchObject({ value: 1_572_864 });
+  await ui.press("Set", ui.row("Packet size"));
+  await expect(ui.dialog.getByLabel("Value")).toHaveValue("1536 KiB");
+  await ui.press("Cancel");
+
   await ui.open("Presence");
   await page.getByRole("switch", { name: "presence" }).click();
   await expect

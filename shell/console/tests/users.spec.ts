@@ -45,15 +45,21 @@ test("onboards a batch in three steps, then disables and deletes some", async ({
 
 test("onboards the new names of a CSV file", async ({ page, ui, broker }) => {
   await broker.api("POST", "/tenants/default/users", { name: "old", password: "secret" });
+  await broker.api("POST", "/tenants", { name: "acme" });
+  await broker.api("POST", "/tenants/acme/users", { name: "new", password: "secret" });
   await ui.logIn(`${broker.consoleUrl}#/users`, broker.token());
   await ui.press("Onboard devices");
   await ui.dialog.getByLabel("Names from").selectOption("A CSV file");
   await ui.submit({ Rows: "name\nold\nnew" });
-  await ui.expectFieldError("Rows", /row 2: .*already exists/);
+  await ui.expectFieldError("Rows", /row 2: .*already exists.*use "Skip existing users"/);
   await ui.dialog.getByLabel("Skip existing users").check();
   const [download] = await Promise.all([page.waitForEvent("download"), ui.submit()]);
-  await ui.dismiss("Created 1 user. Skipped 1");
-  expect((await rowsOf(download)).map(([name]) => name)).toEqual(["name", "new"]);
+  await expect(ui.dialog).toContainText("Created 1 user. Skipped 1");
+  // Another tenant has this name, so the file's login already has the prefix.
+  await ui.dismiss("logs in with the name exactly as the file has it");
+  const [, [username, password], ...others] = await rowsOf(download);
+  expect([username, others]).toEqual(["default:new", []]);
+  await broker.connect({ username, password });
 });
 
 test("shows the users, rules and presence setting of files as locked", async ({ page, ui, start }, testInfo) => {

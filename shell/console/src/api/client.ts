@@ -4,6 +4,7 @@ import { askConsent } from "./consent";
 import { credentials } from "./credentials";
 import type { components, paths } from "./schema";
 import { reportWarningsOf } from "./warnings";
+import { inConsoleTerms } from "./wording";
 
 export type Schemas = components["schemas"];
 export type Routes = { [Path in keyof paths as Path extends `/api/v1${infer Rest}` ? Rest : never]: paths[Path] };
@@ -65,8 +66,8 @@ api.use({
     }
     throw new ApiError(
       problem?.code ?? "http",
-      problem?.message ?? `The request failed with HTTP status ${response.status}.`,
-      problem?.hint,
+      inConsoleTerms(problem?.message ?? `The request failed with HTTP status ${response.status}.`),
+      problem?.hint && inConsoleTerms(problem.hint),
       problem?.field ?? undefined,
       response.status,
     );

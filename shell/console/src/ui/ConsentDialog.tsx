@@ -1,6 +1,7 @@
 import { Button, Group, Modal, Stack } from "@mantine/core";
 import { useSyncExternalStore } from "react";
 import { currentQuestion, watchQuestion } from "../api/consent";
+import { inConsoleTerms } from "../api/wording";
 import { Warning } from "./alerts";
 import { printable } from "./printable";
 
@@ -24,7 +25,7 @@ export function ConsentDialog() {
     >
       <Stack fz="sm">
         {consequences.items.map(({ message }) => (
-          <Warning key={message}>{printable(message)}</Warning>
+          <Warning key={message}>{printable(inConsoleTerms(message))}</Warning>
         ))}
         {unlisted > 0 && <div>There are {unlisted} more.</div>}
         <Group justify="end" gap="xs" className="form-footer">

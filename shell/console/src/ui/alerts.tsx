@@ -2,6 +2,7 @@ import { Alert, Text } from "@mantine/core";
 import { CircleAlert, Lock, TriangleAlert } from "lucide-react";
 import type { ReactNode } from "react";
 import { ApiError, hasCode } from "../api/client";
+import { inConsoleTerms } from "../api/wording";
 import { Status } from "./values";
 
 export function ErrorAlert({ error }: { error: Error | null }) {
@@ -32,7 +33,7 @@ export const Warning = ({ children }: { children: ReactNode }) => (
 export function RowWarnings({ warnings = [] }: { warnings?: string[] }) {
   return warnings.map((warning) => (
     <Text key={warning} component="div" size="xs" maw={320} className="last-error">
-      <Status color="yellow">Warning</Status> {warning}
+      <Status color="yellow">Warning</Status> {inConsoleTerms(warning)}
     </Text>
   ));
 }

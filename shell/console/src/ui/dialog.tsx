@@ -5,6 +5,7 @@ import { cache } from "../api/cache";
 import { currentQuestion, watchQuestion } from "../api/consent";
 import type { Operation } from "../api/nodeRules";
 import { collectWarnings } from "../api/warnings";
+import { inConsoleTerms } from "../api/wording";
 import { useHasRole, type Role } from "../app/scope";
 import { Warning } from "./alerts";
 import { useDialogHost, useHold } from "./DialogHost";
@@ -68,7 +69,7 @@ export function Dialog({ title, busy = false, hasSecret = false, children }: Dia
       {/* With the focus on Close, a second Enter that was meant for the form would discard the secret. */}
       <Stack fz="sm" {...(hasSecret && { tabIndex: -1, "data-autofocus": true, className: "secret" })}>
         {warnings.map((warning) => (
-          <Warning key={warning}>{warning}</Warning>
+          <Warning key={warning}>{inConsoleTerms(warning)}</Warning>
         ))}
         {children}
       </Stack>

@@ -15,7 +15,7 @@ export function Timeline({ device }: { device: Schemas["DeviceView"] }) {
     <>
       <DataTable
         label="Events"
-        empty="No events recorded."
+        empty="No events since startup."
         items={[...device.events, ...device.drops.map(asEvent)].sort((a, b) => b.at - a.at)}
         columns={{
           Time: (event) => <Time ms={event.at} />,

@@ -7,6 +7,7 @@ import { Dialog, FormDialog } from "../../ui/dialog";
 import type { FormValues } from "../../ui/form";
 import { yesNo } from "../../ui/format";
 import { NativeSelect, Textarea, TextInput } from "../../ui/inputs";
+import { formatQuantity, readQuantity, SIZE } from "../../ui/quantity";
 import { Facts, Literal, Status } from "../../ui/values";
 
 type Tls = Schemas["TlsView"];
@@ -57,12 +58,9 @@ export function TlsFields({ tls }: { tls?: Tls }) {
         />
         <TextInput
           name="max_record_size"
-          label="Maximum record size in bytes"
-          type="number"
-          min={512}
-          max={16384}
-          placeholder="16384"
-          defaultValue={tls?.max_record_size}
+          label="Maximum record size"
+          placeholder="16 KiB"
+          defaultValue={formatQuantity(SIZE, tls?.max_record_size)}
         />
       </div>
       <Checkbox
@@ -97,7 +95,7 @@ export function readTls(form: FormValues): Schemas["ListenerTls"] {
     require_client_cert: form.checked("require_client_cert"),
     username_from: form.text("username_from") as Tls["username_from"],
     alpn: form.checked("alpn"),
-    max_record_size: form.number("max_record_size") ?? null,
+    max_record_size: readQuantity(SIZE, form, "max_record_size") ?? null,
     allow_v1_client_certs: form.checked("allow_v1_client_certs"),
   };
 }
@@ -142,7 +140,7 @@ export function TlsDetails({ listener, tls }: Props) {
           "User name": USER_NAMES[tls.username_from],
           "X.509 v1 client certificates": yesNo(tls.allow_v1_client_certs),
           "Refuses other ALPN protocols": yesNo(tls.alpn),
-          "Maximum record size": `${tls.max_record_size} bytes`,
+          "Maximum record size": formatQuantity(SIZE, tls.max_record_size),
         }}
       />
     </Dialog>

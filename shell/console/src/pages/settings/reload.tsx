@@ -1,6 +1,7 @@
 import { Alert } from "@mantine/core";
 import { api, bodyOf, type Schemas } from "../../api/client";
 import { askConsent, type Consequences } from "../../api/consent";
+import { inConsoleTerms } from "../../api/wording";
 import { MissingEdges } from "../../ui/alerts";
 import { Dialog } from "../../ui/dialog";
 
@@ -32,7 +33,7 @@ export async function reload() {
           color={error ? "red" : warnings.length ? "yellow" : "green"}
           title={`${node} ${error ? "keeps its previous" : "reloaded its"} configuration`}
         >
-          {error ?? warnings.join("\n")}
+          {inConsoleTerms(error ?? warnings.join("\n"))}
         </Alert>
       ))}
     </Dialog>

@@ -57,7 +57,8 @@ function addPage(history: History, page: Schemas["HistoryView"], isFirst: boolea
   for (const message of page.items) {
     const at = timeOf(message);
     if (!at) continue;
-    history.readings.add(at, message.topic, message.payload);
+    // The only numbers in a receipt are times and codes.
+    if (!message.topic.startsWith("$receipts/")) history.readings.add(at, message.topic, message.payload);
     history.reached = at;
   }
   history.messages = newest([...history.messages, ...page.items]);

@@ -1,3 +1,4 @@
+import { Checkbox } from "@mantine/core";
 import { useState } from "react";
 import { Warning } from "../../ui/alerts";
 import { readCsv } from "../../ui/csv";
@@ -62,6 +63,14 @@ export function CsvFields({ csv, setCsv, placeholder }: Props) {
     </>
   );
 }
+
+export const SkipExistingField = () => (
+  <Checkbox
+    name="skip_existing"
+    label="Skip existing users"
+    description="Otherwise an existing name rejects the whole batch."
+  />
+);
 
 export function IgnoredColumns({ names }: { names?: string[] | null }) {
   return names?.length ? <Warning>Ignored columns: {names.join(", ")}</Warning> : null;

@@ -3,25 +3,27 @@ import { useState } from "react";
 import { api, bodyOf, fieldError } from "../../api/client";
 import { useScope } from "../../app/scope";
 import { Dialog, FormDialog } from "../../ui/dialog";
+import type { FormValues } from "../../ui/form";
 import { Note } from "../../ui/Page";
-import { CsvFields, IgnoredColumns } from "./CsvFields";
+import { CsvFields, IgnoredColumns, SkipExistingField } from "./CsvFields";
 
 export function ImportForm() {
   const { tenant } = useScope();
   const [csv, setCsv] = useState("");
   const [hashFormat, setHashFormat] = useState("");
 
-  async function send() {
+  async function send(form: FormValues) {
     if (!csv) throw fieldError("csv", "Choose a file or paste its rows.");
-    const { imported, corrected, ignored_columns } = await bodyOf(
+    const { imported, skipped, corrected, ignored_columns } = await bodyOf(
       api.POST("/tenants/{tenant}/user-import", {
         params: { path: { tenant } },
-        body: { csv, hash_format: hashFormat.trim() || undefined },
+        body: { csv, hash_format: hashFormat.trim() || undefined, skip_existing: form.checked("skip_existing") },
       }),
     );
     return (
       <Dialog title="Import complete">
         Created {imported} {imported === 1 ? "user" : "users"}.
+        {skipped ? ` Skipped ${skipped} that already existed.` : null}
         {corrected ? ` Corrected the hash format of ${corrected}.` : null}
         <IgnoredColumns names={ignored_columns} />
       </Dialog>
@@ -48,6 +50,7 @@ export function ImportForm() {
         value={hashFormat}
         onChange={(event) => setHashFormat(event.target.value)}
       />
+      <SkipExistingField />
     </FormDialog>
   );
 }

@@ -1,6 +1,7 @@
-import { Button, Checkbox } from "@mantine/core";
+import { Button } from "@mantine/core";
 import { useState, type ReactElement } from "react";
 import { api, bodyOf, fieldError, type Schemas } from "../../api/client";
+import { inConsoleTerms } from "../../api/wording";
 import { useScope } from "../../app/scope";
 import { Warning } from "../../ui/alerts";
 import { Dialog, FormDialog } from "../../ui/dialog";
@@ -9,7 +10,7 @@ import type { FormValues } from "../../ui/form";
 import { formatCount } from "../../ui/format";
 import { NativeSelect } from "../../ui/inputs";
 import { Note } from "../../ui/Page";
-import { CsvFields, IgnoredColumns } from "./CsvFields";
+import { CsvFields, IgnoredColumns, SkipExistingField } from "./CsvFields";
 import { numberedCsv, NumberedNames } from "./NumberedNames";
 
 const SOURCES = [
@@ -27,7 +28,9 @@ function Outcome({ tenant, result }: { tenant: string; result: Schemas["Imported
   return (
     <Dialog hasSecret={Boolean(credentials)} title={incomplete ? "Onboarding is incomplete" : "Onboarding complete"}>
       {incomplete ? (
-        <Warning>Some users in the file may not exist yet: {incomplete}. Keep this file either way.</Warning>
+        <Warning>
+          Some users in the file may not exist yet: {inConsoleTerms(incomplete)}. Keep this file either way.
+        </Warning>
       ) : (
         <div>
           Created {formatCount(imported)} {imported === 1 ? "user" : "users"}.{" "}
@@ -90,11 +93,7 @@ export function OnboardForm() {
       ) : (
         <NumberedNames />
       )}
-      <Checkbox
-        name="skip_existing"
-        label="Skip existing users"
-        description="Otherwise an existing name rejects the whole batch."
-      />
+      <SkipExistingField />
     </FormDialog>
   );
 }

@@ -33,7 +33,7 @@ export function DropTable(filters: Filters) {
   return (
     <PagedTable
       label="Dropped messages"
-      empty="No dropped messages found."
+      empty="No dropped messages found since startup."
       inputs={[tenant, filters]}
       load={(page) =>
         api.GET("/tenants/{tenant}/drops", { params: { path: { tenant }, query: { ...page, ...filters } } })

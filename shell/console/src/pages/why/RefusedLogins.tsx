@@ -28,7 +28,7 @@ export function RefusedLogins() {
     <>
       <PagedTable
         label="Refused logins"
-        empty="No login to this tenant was refused."
+        empty="No login to this tenant was refused since startup."
         inputs={[tenant]}
         load={() => api.GET("/tenants/{tenant}/logins/refused", { params: { path: { tenant } } })}
         columns={COLUMNS}
@@ -38,7 +38,7 @@ export function RefusedLogins() {
           <Heading>Unknown tenant</Heading>
           <PagedTable
             label="Refused logins with an unknown tenant"
-            empty="No login was refused before its tenant was known."
+            empty="No login with an unknown tenant was refused since startup."
             load={() => api.GET("/logins/refused")}
             columns={COLUMNS}
           />
