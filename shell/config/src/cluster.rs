@@ -386,8 +386,8 @@ fn check_role(cluster: &Cluster, report: &mut impl FnMut(&str, String)) {
     }
 }
 
-/// If an edge has no cluster configured, makes it join the core on this machine and changes its default ports so that
-/// they do not conflict with that core's. Returns whether it did so.
+/// If an edge has no cluster configured, makes it join the core on this machine and changes its default admin port so
+/// that it does not conflict with that core's. Returns whether it did so.
 pub(super) fn join_local_core(layers: &Layers, cluster: &mut Cluster, admin: &mut super::Admin) -> bool {
     let named = ["join", "nats", "secret", "secret_file"].iter().any(|key| layers.is_set(&["cluster", key]));
     if cluster.role != Role::Edge || named {
