@@ -22,6 +22,7 @@ use arc_swap::ArcSwap;
 use async_nats::Message;
 use bytes::Bytes;
 use futures_util::StreamExt as _;
+use futures_util::future::OptionFuture;
 use identity::{Identities, split_header};
 use mast_base::fair::Flow;
 use mast_base::sync::lock;
@@ -193,13 +194,13 @@ async fn send_all(bus: Arc<Bus>, client: NatsClient) {
             if in_transit_bytes > MAX_IN_TRANSIT_BYTES {
                 // A round trip confirms that the earlier messages have reached the core nodes.
                 let shortcuts =
-                    bus.paths.flush(shared.options.leaf.as_deref(), shared.api.timeout().current());
-                let (has_crossed, ()) = tokio::join!(client.has_crossed(), shortcuts);
+                    OptionFuture::from(shared.options.leaf.as_ref().map(|leaf| leaf.flush_shortcuts()));
+                let (has_crossed, _) = tokio::join!(client.has_crossed(), shortcuts);
                 bus.is_cut_off.store(!has_crossed, Ordering::Relaxed);
                 in_transit_bytes = 0;
             }
             let sent = match to {
-                Some(node) => bus.paths.publish(shared, node, bus.subject(to), bytes.into()).await,
+                Some(node) => bus.paths.publish(shared, node, bus.subject(to), bytes.into(), messages).await,
                 None => shared.api.connection().publish(bus.subject(None), bytes.into()).await,
             };
             if let Err(error) = sent {
@@ -229,7 +230,7 @@ async fn run_channels(bus: Arc<Bus>, shared: Arc<Shared>) {
         };
         for (to, packet) in packets {
             // The receiver counts what it misses.
-            if let Err(error) = bus.paths.publish(&shared, to, bus.subject(Some(to)), packet).await {
+            if let Err(error) = bus.paths.publish(&shared, to, bus.subject(Some(to)), packet, 0).await {
                 mast_base::debug!(%error, "failed to send inter-node messages");
             }
         }

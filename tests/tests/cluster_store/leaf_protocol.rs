@@ -157,6 +157,10 @@ fn a_silent_home_is_replaced_by_an_announced_server_with_the_same_subscriptions(
         let mut messages = connection.subscribe("news".to_owned()).await.unwrap();
         let _service = serve(&servers.urls()[1], "ping").await;
         until(async || request(&connection, "ping").await.is_ok()).await;
+        for port in [4222, 6222] {
+            let (refused, _) = start(SocketAddr::new(address.ip(), port), "secret");
+            until(async || refused.leaf.hint().as_deref() == Some("WrongPort")).await;
+        }
         servers.freeze(0);
         until(async || connection.home().as_deref() == Some("n1")).await;
         connection.flush().await.unwrap();
@@ -172,7 +176,8 @@ fn a_damaged_frame_or_a_newer_operation_costs_one_reconnect() {
         let listener = tokio::net::TcpListener::bind((fresh_ip(), 0)).await.unwrap();
         let (_running, connection) = start(listener.local_addr().unwrap(), "secret");
         let mut messages = connection.subscribe("news".to_owned()).await.unwrap();
-        let info = "INFO {\"server_name\":\"n\",\"max_payload\":100,\"leafnode_urls\":[]}\r\n";
+        let info =
+            "INFO {\"server_name\":\"n\",\"client_id\":1,\"max_payload\":100,\"leafnode_urls\":[]}\r\n";
         for bad in
             ["NEWER\r\n", "LMSG news 1\r\nxy\r\n", "LMSG news 99999999999\r\n", "-ERR 'Stale Connection'\r\n"]
         {

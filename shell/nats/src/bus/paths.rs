@@ -3,15 +3,13 @@
 //! A message on a new path could overtake those on the old one. So a path changes only after a failure, or after a round trip has
 //! shown that the old one is empty.
 
-use crate::leaf::Leaf;
 use crate::shared::Shared;
 use async_nats::HeaderMap;
 use async_nats::client::PublishError;
 use bytes::Bytes;
-use futures_util::future::join_all;
 use mast_base::sync::lock;
 use mast_core::ids::NodeId;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, timeout};
@@ -33,13 +31,14 @@ enum Path {
 pub(super) struct Paths(tokio::sync::Mutex<BTreeMap<NodeId, Path>>);
 
 impl Paths {
-    /// Publishes to `subject`, which is that of the edge `to`.
+    /// Publishes to `subject`, which is that of the edge `to`. If a shortcut loses it, `messages` are counted as lost.
     pub async fn publish(
         &self,
         shared: &Shared,
         to: NodeId,
         subject: String,
         body: Bytes,
+        messages: u64,
     ) -> Result<(), PublishError> {
         let Some(leaf) = &shared.options.leaf else {
             return shared.api.connection().publish(subject, body).await;
@@ -58,7 +57,7 @@ impl Paths {
             if home.as_ref() == Some(server) {
                 if is_slow {
                     drop(timeout(DRAIN_TIMEOUT, leaf.flush_shortcut(server)).await);
-                } else if leaf.send_by_shortcut(server, &subject, &body) {
+                } else if leaf.send_by_shortcut(server, &subject, &body, messages) {
                     return Ok(());
                 }
             }
@@ -76,22 +75,12 @@ impl Paths {
                 Bytes::new(),
                 ROUND_TRIP_TIMEOUT,
             );
-            if round_trip.await.is_ok() && leaf.send_by_shortcut(&server, &subject, &body) {
+            let is_empty = matches!(timeout(ROUND_TRIP_TIMEOUT, round_trip).await, Ok(Ok(_)));
+            if is_empty && leaf.send_by_shortcut(&server, &subject, &body, messages) {
                 *path = Path::Shortcut { server };
                 return Ok(());
             }
         }
         shared.api.connection().publish(subject, body).await
-    }
-
-    /// Waits until the servers have all that was sent by shortcuts, for at most `limit`.
-    pub async fn flush(&self, leaf: Option<&Leaf>, limit: Duration) {
-        let Some(leaf) = leaf else { return };
-        let server_of = |path: &Path| match path {
-            Path::Shortcut { server } => Some(Arc::clone(server)),
-            Path::Home { .. } => None,
-        };
-        let servers = BTreeSet::from_iter(self.0.lock().await.values().filter_map(server_of));
-        drop(timeout(limit, join_all(servers.iter().map(|server| leaf.flush_shortcut(server)))).await);
     }
 }

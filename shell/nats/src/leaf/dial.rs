@@ -127,7 +127,7 @@ impl LeafSettings {
     /// Connects as the leaf node `name`. The server has `limit` to send its INFO.
     pub(super) async fn dial(&self, address: &str, name: &str, limit: Duration) -> Result<Opened, DialError> {
         let (wire, info, took) = greet(address, limit).await?;
-        if info.leafnode_urls.is_none() {
+        if info.client_id == 0 || info.leafnode_urls.is_none() {
             return Err(DialError::Refused(Mismatch::WrongPort));
         }
         let handshake = async {
@@ -159,7 +159,7 @@ impl LeafSettings {
         loop {
             match (wire.reader.next()?, &session) {
                 (None, _) => wire.reader.fill().await?,
-                (Some(Operation::Error("Authorization Violation")), _) => {
+                (Some(Operation::Error(text)), _) if text == "Authorization Violation" => {
                     return Err(DialError::Refused(Mismatch::Secret));
                 }
                 (Some(Operation::Error(text)), _) => return Err(io::Error::other(text).into()),

@@ -8,6 +8,7 @@ use super::wire::{Reader, Writer};
 use mast_base::sync::lock;
 use mast_base::task;
 use std::io;
+use std::mem::discriminant;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -96,7 +97,7 @@ impl Leaf {
         loop {
             if !lock(&self.router).lacks_home() {
                 failed_rounds = 0;
-                *lock(&self.hint) = None;
+                lock(&self.hints).clear();
                 drop(timeout(TLS_REFRESH_INTERVAL, changes.changed()).await);
                 // The files may be unusable by the time that they are needed.
                 self.settings.tls.iter().for_each(|tls| drop(tls()));
@@ -153,16 +154,15 @@ impl Leaf {
         }
     }
 
-    /// Logs a refusal once, and keeps it as the hint.
+    /// Keeps a refusal as the address's hint, and logs it if it is of a new kind. Its text may name the current time.
     fn report(&self, address: &str, error: &DialError) {
         let DialError::Refused(mismatch) = error else {
             return mast_base::debug!(address, %error, "failed to connect to a core node");
         };
-        lock(&self.hint).get_or_insert_with(|| {
-            let hint = (self.settings.explain)(address, mismatch);
-            mast_base::error!("{hint}");
-            hint
-        });
+        let previous = lock(&self.hints).insert(address.to_owned(), mismatch.clone());
+        if previous.is_none_or(|previous| discriminant(&previous) != discriminant(mismatch)) {
+            mast_base::error!("{}", (self.settings.explain)(address, mismatch));
+        }
     }
 
     async fn open(
@@ -223,6 +223,7 @@ impl Registered {
                         peer.add_interest(&interest).map_err(io::Error::other)?
                     }
                     Operation::Unsubscribe(interest) => peer.remove_interest(&interest),
+                    Operation::Irrelevant => {}
                     Operation::Ping => peer.ping_received(),
                     Operation::Pong => peer.pong_received(),
                     Operation::Info(info) => {
@@ -271,6 +272,8 @@ async fn watch(peer: &Peer, has_read: &AtomicBool) -> io::Result<()> {
             silent_intervals = 0;
         } else {
             silent_intervals += 1;
+        }
+        if silent_intervals > 0 || peer.has_unconfirmed() {
             drop(peer.ping());
         }
     }

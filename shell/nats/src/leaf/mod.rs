@@ -21,21 +21,27 @@ use addresses::Addresses;
 use async_nats::{HeaderMap, Message, StatusCode};
 use bytes::Bytes;
 use driver::Turn;
-use futures_util::future::BoxFuture;
+use futures_util::future::{BoxFuture, join_all};
 use futures_util::{FutureExt as _, Stream};
 use mast_base::entropy::entropy;
 use mast_base::sync::lock;
 use mast_base::task;
+use peer::Peer;
 use protocol::{Outgoing, encode_headers, is_word};
 use router::Router;
 use rustls::ClientConfig;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::pin::Pin;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll};
+use std::time::Duration;
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinHandle;
+use tokio::time::{Instant, timeout_at};
+
+/// After this long without a PONG, a shortcut no longer slows the senders.
+const OVERDUE: Duration = Duration::from_secs(1);
 
 /// What an edge connects to the core nodes for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -78,8 +84,8 @@ pub struct Leaf {
     missed: Arc<AtomicU64>,
     router: Arc<Mutex<Router>>,
     addresses: Mutex<Addresses>,
-    /// Why the core nodes refuse this edge, while it has no home.
-    hint: Mutex<Option<String>>,
+    /// Why the core nodes refuse this edge, by address, while it has no home.
+    hints: Mutex<BTreeMap<String, Mismatch>>,
     /// Signals a change of the connections, or of those that are wanted.
     changed: watch::Sender<()>,
     turns: watch::Sender<Vec<u64>>,
@@ -112,7 +118,7 @@ impl Leaf {
         let random = entropy()?;
         let reply_prefix = format!("_INBOX.{random:016x}.");
         let missed = Arc::default();
-        let mut router = Router::new(settings.purpose, Arc::clone(&missed));
+        let mut router = Router::new(settings.purpose, Arc::clone(&missed), random);
         router.announce(&format!("{reply_prefix}*"));
         let leaf = Arc::new(Leaf {
             name: format!("edge-{}-{:08x}", settings.node, random >> 32),
@@ -122,7 +128,7 @@ impl Leaf {
             missed,
             router: Arc::new(Mutex::new(router)),
             addresses: Mutex::new(Addresses::new(&settings.addresses, random)),
-            hint: Mutex::default(),
+            hints: Mutex::default(),
             changed: watch::Sender::new(()),
             turns: watch::Sender::default(),
             settings,
@@ -141,7 +147,9 @@ impl Leaf {
 
     /// Why the core nodes refuse this edge, if they do.
     pub fn hint(&self) -> Option<String> {
-        lock(&self.hint).clone()
+        lock(&self.hints)
+            .first_key_value()
+            .map(|(address, mismatch)| (self.settings.explain)(address, mismatch))
     }
 
     /// Waits until the edge has a home, if it needs one.
@@ -265,7 +273,7 @@ impl Transport for Leaf {
 }
 
 impl Leaf {
-    /// Counts the messages for which a subscriber had no room.
+    /// Counts the messages for which a subscriber had no room, and those that a shortcut may have lost.
     pub(crate) fn missed(&self) -> Arc<AtomicU64> {
         Arc::clone(&self.missed)
     }
@@ -284,12 +292,31 @@ impl Leaf {
         lock(&self.router).shortcut(server).is_some_and(|peer| peer.wants(subject))
     }
 
-    /// Returns whether the message was queued. It never waits, so a frozen server delays no other.
-    pub(crate) fn send_by_shortcut(&self, server: &str, subject: &str, body: &[u8]) -> bool {
-        let message = Outgoing { subject, reply: None, headers: &[], body };
+    /// Sends a body that holds `messages` inter-node messages. Returns false if [`Leaf::has_shortcut`] would. It never waits, so
+    /// that a frozen server delays no other: the messages count as lost if the send buffer is full.
+    pub(crate) fn send_by_shortcut(&self, server: &str, subject: &str, body: &[u8], messages: u64) -> bool {
         let router = lock(&self.router);
-        body.len() <= self.settings.max_payload
-            && router.shortcut(server).is_some_and(|peer| !peer.is_full() && peer.send(message))
+        let Some(peer) = router.shortcut(server) else { return false };
+        if peer.is_full() || body.len() > self.settings.max_payload {
+            self.missed.fetch_add(messages, Ordering::Relaxed);
+            return true;
+        }
+        let is_sent = peer.send(Outgoing { subject, reply: None, headers: &[], body });
+        if is_sent {
+            peer.count_sent(messages);
+        }
+        is_sent
+    }
+
+    /// Waits until the servers have all that was sent by shortcuts. It does not wait for a server that is overdue.
+    pub(crate) async fn flush_shortcuts(&self) {
+        let flush = |peer: &Arc<Peer>| {
+            let pong = peer.ping();
+            timeout_at(peer.waiting_since().unwrap_or_else(Instant::now) + OVERDUE, pong)
+        };
+        let pongs =
+            Vec::from_iter(lock(&self.router).peers().filter(|peer| peer.has_unconfirmed()).map(flush));
+        join_all(pongs).await;
     }
 
     /// Resolves once the server has all that was sent on the shortcut, or that is closed.

@@ -6,6 +6,7 @@ use mast_base::sync::lock;
 use std::collections::VecDeque;
 use std::sync::Mutex;
 use tokio::sync::{Notify, oneshot};
+use tokio::time::Instant;
 
 /// A PONG overtakes all but one chunk.
 const CHUNK_BYTES: usize = 64 << 10;
@@ -20,6 +21,16 @@ const TOKEN_BYTES: usize = 256;
 #[error("the server's subscriptions exceed {MAX_INTEREST_BYTES} bytes")]
 pub(super) struct TooMuchInterest;
 
+/// An unanswered PING.
+#[derive(Debug)]
+struct Ping {
+    at: Instant,
+    /// The value of [`State::sent`] at that time.
+    confirms: u64,
+    /// Dropping it wakes the sender.
+    _waiter: oneshot::Sender<()>,
+}
+
 #[derive(Debug, Default)]
 struct State {
     /// The queue group of each subscription, if it has one.
@@ -29,8 +40,10 @@ struct State {
     chunks: VecDeque<Vec<u8>>,
     queued_bytes: usize,
     owes_pong: bool,
-    /// One for each unanswered PING.
-    pings: VecDeque<oneshot::Sender<()>>,
+    pings: VecDeque<Ping>,
+    /// The totals of the counted messages that were queued, and of those that the server is known to have.
+    sent: u64,
+    confirmed: u64,
     is_closed: bool,
 }
 
@@ -118,7 +131,8 @@ impl Peer {
         let (sender, receiver) = oneshot::channel();
         let mut state = lock(&self.state);
         if !state.is_closed {
-            state.pings.push_back(sender);
+            let confirms = state.sent;
+            state.pings.push_back(Ping { at: Instant::now(), confirms, _waiter: sender });
             state.append(|chunk| chunk.extend(PING));
             self.has_output.notify_one();
         }
@@ -131,7 +145,25 @@ impl Peer {
     }
 
     pub fn pong_received(&self) {
-        lock(&self.state).pings.pop_front();
+        let state = &mut *lock(&self.state);
+        if let Some(ping) = state.pings.pop_front() {
+            state.confirmed = ping.confirms;
+        }
+    }
+
+    /// When the oldest unanswered PING was queued.
+    pub fn waiting_since(&self) -> Option<Instant> {
+        lock(&self.state).pings.front().map(|ping| ping.at)
+    }
+
+    /// Counts messages that were just queued, and are lost if the connection closes before the next PONG.
+    pub fn count_sent(&self, messages: u64) {
+        lock(&self.state).sent += messages;
+    }
+
+    pub fn has_unconfirmed(&self) -> bool {
+        let state = lock(&self.state);
+        state.sent > state.confirmed
     }
 
     pub fn is_full(&self) -> bool {
@@ -172,11 +204,12 @@ impl Peer {
         }
     }
 
-    /// Discards everything, and wakes all who wait.
-    pub fn close(&self) {
-        *lock(&self.state) = State { is_closed: true, ..State::default() };
+    /// Discards everything, and wakes all who wait. Returns the number of counted messages that may be lost.
+    pub fn close(&self) -> u64 {
+        let last = std::mem::replace(&mut *lock(&self.state), State { is_closed: true, ..State::default() });
         self.has_output.notify_one();
         self.has_room.notify_waiters();
+        last.sent - last.confirmed
     }
 }
 
@@ -184,6 +217,17 @@ impl Peer {
 mod tests {
     use super::*;
     use futures_util::FutureExt as _;
+
+    #[test]
+    fn closing_counts_the_messages_that_no_pong_has_confirmed() {
+        let peer = Peer::new(String::new());
+        for messages in [1, 20, 300] {
+            peer.count_sent(messages);
+            drop(peer.ping());
+        }
+        peer.pong_received();
+        assert_eq!([peer.close(), peer.close()], [320, 0]);
+    }
 
     #[test]
     fn a_congested_connection_pauses_senders_and_still_answers_pings() {

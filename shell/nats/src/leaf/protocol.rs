@@ -35,7 +35,9 @@ pub struct Info {
     pub tls_required: bool,
     /// The server's mode, such as `s2_auto` or `off`.
     pub compression: String,
-    /// The addresses at which the cluster accepts leaf nodes. Only a leaf port sends them.
+    /// A route port sends none.
+    pub client_id: u64,
+    /// The addresses at which the cluster accepts leaf nodes. A client port sends none.
     pub leafnode_urls: Option<Vec<String>>,
 }
 
@@ -52,10 +54,12 @@ pub enum Operation<'a> {
     Info(Info),
     Ping,
     Pong,
-    Error(&'a str),
+    Error(String),
     Subscribe(Interest<'a>),
     Unsubscribe(Interest<'a>),
     Message(Message),
+    /// A subscription to a subject that is not UTF-8, so that mast never publishes to it.
+    Irrelevant,
 }
 
 /// Parses the first operation of `input`, and returns it with its length. `None` if it is incomplete.
@@ -67,8 +71,9 @@ pub fn parse(input: &[u8], max_message: usize) -> Result<Option<(Operation<'_>, 
         return if input.len() < MAX_LINE_BYTES { Ok(None) } else { Err(Damage::LongLine) };
     };
     let (line, rest) = input.split_at(end + 1);
-    let text = str::from_utf8(line).map_err(|_| Damage::Malformed("line"))?.trim_ascii_end();
-    let (verb, arguments) = text.split_once(' ').unwrap_or((text, ""));
+    // Servers pass on any bytes that an operator's client uses in a subject or a header.
+    let text = String::from_utf8_lossy(line);
+    let (verb, arguments) = text.trim_ascii_end().split_once(' ').unwrap_or((text.trim_ascii_end(), ""));
     let operation = match verb {
         "LMSG" | "HMSG" => {
             let head = Head::parse(arguments, verb == "HMSG").ok_or(Damage::Malformed("message line"))?;
@@ -81,24 +86,25 @@ pub fn parse(input: &[u8], max_message: usize) -> Result<Option<(Operation<'_>, 
             if [*first, *second] != *b"\r\n" {
                 return Err(Damage::Malformed("end of a message"));
             }
-            let message = head.message(content).ok_or(Damage::Malformed("headers"))?;
+            let message = head.message(content).ok_or(Damage::Malformed("header size"))?;
             return Ok(Some((Operation::Message(message), line.len() + content.len() + 2)));
         }
-        "LS+" => Operation::Subscribe(interest(arguments)?),
-        "LS-" => Operation::Unsubscribe(interest(arguments)?),
+        "LS+" => interest(line)?.map_or(Operation::Irrelevant, Operation::Subscribe),
+        "LS-" => interest(line)?.map_or(Operation::Irrelevant, Operation::Unsubscribe),
         "PING" => Operation::Ping,
         "PONG" => Operation::Pong,
         "INFO" => Operation::Info(serde_json::from_str(arguments).map_err(|_| Damage::Malformed("INFO"))?),
-        "-ERR" => Operation::Error(arguments.trim_matches('\'')),
+        "-ERR" => Operation::Error(arguments.trim_matches('\'').to_owned()),
         _ => return Err(Damage::UnknownOperation),
     };
     Ok(Some((operation, line.len())))
 }
 
-fn interest(arguments: &str) -> Result<Interest<'_>, Damage> {
-    let mut words = arguments.split_ascii_whitespace();
+fn interest(line: &[u8]) -> Result<Option<Interest<'_>>, Damage> {
+    let Ok(line) = str::from_utf8(line) else { return Ok(None) };
+    let mut words = line.split_ascii_whitespace().skip(1);
     let subject = words.next().ok_or(Damage::Malformed("subscription"))?;
-    Ok(Interest { subject, queue: words.next() })
+    Ok(Some(Interest { subject, queue: words.next() }))
 }
 
 /// The line before a message: `subject [reply | + reply queues | "|" queues] [header size] size`.
@@ -136,27 +142,28 @@ impl<'a> Head<'a> {
             length: self.size,
         };
         if !headers.is_empty() {
-            add_headers(&mut message, str::from_utf8(headers).ok()?)?;
+            add_headers(&mut message, &String::from_utf8_lossy(headers));
         }
         Some(message)
     }
 }
 
-fn add_headers(message: &mut Message, block: &str) -> Option<()> {
+/// Skips malformed lines. A stored message that closed the connection would do so after every reconnect.
+fn add_headers(message: &mut Message, block: &str) {
     let mut lines = block.lines();
-    let status = lines.next()?.strip_prefix(HEADER_VERSION)?.trim_ascii();
-    if !status.is_empty() {
-        let (code, description) = status.split_once(' ').unwrap_or((status, ""));
-        message.status = Some(code.parse::<StatusCode>().ok()?);
-        message.description = (!description.is_empty()).then(|| description.trim_ascii().to_owned());
-    }
+    let status =
+        lines.next().and_then(|line| line.strip_prefix(HEADER_VERSION)).unwrap_or_default().trim_ascii();
+    let (code, description) = status.split_once(' ').unwrap_or((status, ""));
+    message.status = code.parse::<StatusCode>().ok();
+    message.description = (!description.is_empty()).then(|| description.trim_ascii().to_owned());
     let mut headers = HeaderMap::new();
-    for line in lines.filter(|line| !line.is_empty()) {
-        let (name, value) = line.split_once(':')?;
-        headers.append(name.parse::<HeaderName>().ok()?, value.trim_ascii().parse::<HeaderValue>().ok()?);
+    for (name, value) in lines.filter_map(|line| line.split_once(':')) {
+        if let (Ok(name), Ok(value)) = (name.parse::<HeaderName>(), value.trim_ascii().parse::<HeaderValue>())
+        {
+            headers.append(name, value);
+        }
     }
     message.headers = Some(headers);
-    Some(())
 }
 
 /// Gives a consumer's delivery its own subject back. Between servers it has the subject of the inbox, and its own follows an `@`
@@ -275,6 +282,12 @@ mod tests {
     }
 
     #[test]
+    fn odd_bytes_from_another_client_are_no_damage() {
+        assert!(matches!(parse(b"LS+ a.\xff\r\n", 100), Ok(Some((Operation::Irrelevant, 9)))));
+        assert_eq!(message(b"HMSG a.\xff 5 6\r\n\xff\r\n\xff\nx\r\n").payload, "x");
+    }
+
+    #[test]
     fn damaged_frames_are_refused_without_waiting_for_more() {
         let long = vec![b'x'; MAX_LINE_BYTES];
         let cases: [(&[u8], Damage); 7] = [
@@ -283,7 +296,7 @@ mod tests {
             (b"NEWER a\r\n", Damage::UnknownOperation),
             (b"LMSG a -1\r\n", Damage::Malformed("message line")),
             (b"LMSG a 1\r\nxy\r\n", Damage::Malformed("end of a message")),
-            (b"HMSG a 2 1\r\nx\r\n", Damage::Malformed("headers")),
+            (b"HMSG a 2 1\r\nx\r\n", Damage::Malformed("header size")),
             (b"INFO {\r\n", Damage::Malformed("INFO")),
         ];
         for (bytes, damage) in cases {

@@ -16,8 +16,10 @@ pub(super) struct Router {
     subscribers: Subjects<mpsc::Sender<Message>>,
     /// The subjects that the home knows of, each with its number of subscribers.
     announced: BTreeMap<String, usize>,
-    /// Counts the messages for which a subscriber had no room.
+    /// Counts lost messages.
     missed: Arc<AtomicU64>,
+    /// Spreads the edges of a failed core node over the others.
+    random: u64,
     /// By server name.
     peers: BTreeMap<String, Arc<Peer>>,
     home: Option<Arc<Peer>>,
@@ -28,12 +30,13 @@ pub(super) struct Router {
 }
 
 impl Router {
-    pub fn new(purpose: Purpose, missed: Arc<AtomicU64>) -> Router {
+    pub fn new(purpose: Purpose, missed: Arc<AtomicU64>, random: u64) -> Router {
         Router {
             purpose,
             subscribers: Subjects::default(),
             announced: BTreeMap::new(),
             missed,
+            random,
             peers: BTreeMap::new(),
             home: None,
             shortcuts: BTreeSet::new(),
@@ -78,9 +81,17 @@ impl Router {
         true
     }
 
+    pub fn peers(&self) -> impl Iterator<Item = &Arc<Peer>> {
+        self.peers.values()
+    }
+
+    fn close(&self, peer: &Peer) {
+        self.missed.fetch_add(peer.close(), Ordering::Relaxed);
+    }
+
     /// Closes a connection. Returns whether it was the home.
     pub fn remove(&mut self, peer: &Arc<Peer>) -> bool {
-        peer.close();
+        self.close(peer);
         self.peers.retain(|_, other| !Arc::ptr_eq(other, peer));
         let was_home = self.home.take_if(|home| Arc::ptr_eq(home, peer)).is_some();
         self.choose_home();
@@ -89,7 +100,7 @@ impl Router {
 
     pub fn close_all(&mut self) {
         self.home = None;
-        std::mem::take(&mut self.peers).values().for_each(|peer| peer.close());
+        std::mem::take(&mut self.peers).values().for_each(|peer| self.close(peer));
     }
 
     pub fn set_next_home(&mut self, server: Option<String>) {
@@ -99,12 +110,16 @@ impl Router {
 
     fn choose_home(&mut self) {
         let next = self.next_home.as_ref().and_then(|server| self.peers.get(server));
-        let any = if self.lacks_home() { self.peers.values().next() } else { None };
+        let any = if self.lacks_home() {
+            self.peers.values().nth(self.random as usize % self.peers.len().max(1))
+        } else {
+            None
+        };
         let Some(chosen) = next.or(any).filter(|peer| !self.is_home(peer)).cloned() else { return };
         self.announced.keys().for_each(|subject| chosen.send_line("LS+", subject));
         // Closing withdraws the subscriptions.
         if let Some(former) = self.home.replace(chosen) {
-            former.close();
+            self.close(&former);
             self.peers.remove(&former.name);
         }
     }
@@ -176,7 +191,7 @@ mod tests {
 
     #[test]
     fn subscriptions_are_on_the_home_alone_and_follow_it() {
-        let mut router = Router::new(Purpose::Everything, Arc::default());
+        let mut router = Router::new(Purpose::Everything, Arc::default(), 0);
         let [a, b, c] = ["a", "b", "c"].map(|name| Arc::new(Peer::new(name.to_owned())));
         ["x", "x", "y"].iter().for_each(|subject| router.announce(subject));
         assert!(router.add(&a) && router.add(&b) && !router.add(&Arc::new(Peer::new("a".to_owned()))));
