@@ -2,6 +2,7 @@
 
 use mast_config::{Config, Durability};
 use mast_net::listen::OpenListener;
+use std::net::TcpListener;
 
 const IN_CONTAINER: &str = "in a container, published ports do not reach these listeners. To let clients in, start it with \
     -e MAST__AUTH__ALLOW_ANONYMOUS=false and create a user with `mast user create`, or with =true to admit anyone";
@@ -10,7 +11,7 @@ const ANONYMOUS_ENDS: &str = "A tenant's first user ends its anonymous access, u
     has allow_anonymous = true";
 
 /// Logs the broker's version and main settings, and the addresses of the admin endpoint.
-pub fn log_start(config: &Config) {
+pub fn log_start(config: &Config, admin_sockets: &[TcpListener]) {
     let role = config.cluster.role;
     mast_base::info!(
         version = env!("CARGO_PKG_VERSION"),
@@ -20,7 +21,7 @@ pub fn log_start(config: &Config) {
         role = role.as_str(),
         "mast starts"
     );
-    for address in &config.admin_addresses {
+    for address in admin_sockets.iter().flat_map(TcpListener::local_addr) {
         mast_base::info!(%address, "metrics and health");
         if role.has_clients() {
             mast_base::info!(url = format_args!("{}://{address}/", config.admin.scheme()), "web console");

@@ -205,3 +205,14 @@ fn a_change_that_something_else_overrides_draws_a_warning() {
         assert_contains(&sh(&broker, command), &[warning]);
     }
 }
+
+#[test]
+fn the_log_names_the_admin_port_that_the_system_chose() {
+    let mut broker = Broker::prepared();
+    let ip = broker.admin().ip();
+    broker.env("MAST__ADMIN__BIND", &format!("{ip}:0"));
+    broker.configure("");
+    broker.spawn();
+    broker.until("the console's address", || broker.log().contains(&format!("http://{ip}:")));
+    assert!(!broker.log().contains(&format!("{ip}:0")), "{}", broker.log());
+}

@@ -104,7 +104,7 @@ impl Prepared {
         let admin_sockets = http::bind(&config.admin_addresses)?;
         let listeners = bind_listeners(config, tls)?;
         let addresses = Addresses::of(&listeners, &admin_sockets);
-        banner::log_start(config);
+        banner::log_start(config, &admin_sockets);
         let announcements = banner::listener_addresses(&listeners);
         // The handle is empty until the engine fills it during its start.
         let api = AdminHandle::default();
