@@ -219,3 +219,14 @@ fn the_data_directory_is_locked_and_sigterm_sends_disconnect_and_exits_with_0() 
     drop(client);
     assert_eq!(broker.wait().code(), Some(0), "{}", broker.log());
 }
+
+#[test]
+fn the_user_signals_do_not_end_the_broker() {
+    let dir = dir();
+    let mut broker = Broker::start(dir.path(), "");
+    broker.signal(Signal::USR1);
+    broker.signal(Signal::USR2);
+    assert_eq!(broker.client().connack(&options("a")), 0);
+    broker.signal(Signal::TERM);
+    assert!(broker.wait().success());
+}

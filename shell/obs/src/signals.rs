@@ -1,4 +1,4 @@
-//! Signals: SIGHUP reloads, the first SIGTERM or SIGINT drains, the second stops at once.
+//! Signals: SIGHUP reloads, the first SIGTERM or SIGINT drains, the second stops at once. SIGUSR1 and SIGUSR2 do nothing.
 
 use tokio::signal::unix::{Signal as Stream, SignalKind, signal};
 
@@ -21,6 +21,10 @@ pub struct Signals {
 impl Signals {
     /// Installs the signal handlers. Needs a tokio runtime.
     pub fn new() -> std::io::Result<Self> {
+        // Log rotation scripts send these, and by default they end the process. A handler outlives its stream.
+        for kind in [SignalKind::user_defined1(), SignalKind::user_defined2()] {
+            drop(signal(kind)?);
+        }
         Ok(Self {
             hangup: signal(SignalKind::hangup())?,
             terminate: signal(SignalKind::terminate())?,
