@@ -45,6 +45,8 @@ const MAX_CLOSING: usize = 8;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Refusal {
     Connections,
+    /// The limit on open files, less `limits.reserved_files` and the sockets of connectors.
+    OpenFiles,
     ListenerConnections,
     SourceConnections,
     Rate,
@@ -57,8 +59,9 @@ pub enum Refusal {
 }
 
 impl Refusal {
-    pub const ALL: [Refusal; 8] = [
+    pub const ALL: [Refusal; 9] = [
         Refusal::Connections,
+        Refusal::OpenFiles,
         Refusal::ListenerConnections,
         Refusal::SourceConnections,
         Refusal::Rate,
@@ -72,6 +75,7 @@ impl Refusal {
     pub fn reason(self) -> &'static str {
         match self {
             Refusal::Connections => "max_connections",
+            Refusal::OpenFiles => "open_files_limit",
             Refusal::ListenerConnections => "listener_max_connections",
             Refusal::SourceConnections => "max_connections_per_source",
             Refusal::Rate => "accept_rate",
@@ -269,14 +273,16 @@ impl Admission {
     ) -> Result<(Usage, u64, oneshot::Receiver<Refusal>), Refusal> {
         let mut state = lock(&self.state);
         let bounds = state.bounds;
-        let most_connections = bounds.connections.min(bounds.files.saturating_sub(state.outbound));
+        let files = bounds.files.saturating_sub(state.outbound);
+        let most_connections = bounds.connections.min(files);
+        let when_full = if most_connections < files { Refusal::Connections } else { Refusal::OpenFiles };
         let is_full = state.connections >= most_connections;
         // Otherwise a tenant's surplus clients could occupy, before their CONNACK, what its share leaves for the others.
         let may_evict = self.has_several_tenants.load(Ordering::Relaxed)
             && !state.handshakes.is_empty()
             && state.connections < most_connections.saturating_add(MAX_CLOSING);
         if is_full && !may_evict {
-            return Err(Refusal::Connections);
+            return Err(when_full);
         }
         if listener_max != 0 && state.per_listener.of(listener) >= listener_max {
             return Err(Refusal::ListenerConnections);
@@ -292,7 +298,7 @@ impl Admission {
             return Err(Refusal::Rate);
         }
         let (most, bound) =
-            if is_full { (most.min(state.handshakes.len()), Refusal::Connections) } else { (most, bound) };
+            if is_full { (most.min(state.handshakes.len()), when_full) } else { (most, bound) };
         while state.handshakes.len() >= most
             && let Some((_, oldest)) = state.handshakes.pop_first()
         {
@@ -466,6 +472,17 @@ mod tests {
             drop(first);
             assert_eq!((admission.connections(), admission.handshakes()), (0, 0));
             assert!(admission.admit(&name, max, ip("192.0.2.1"), NOW).is_ok());
+        }
+    }
+
+    #[test]
+    fn a_lack_of_open_files_is_not_blamed_on_max_connections() {
+        let name: Arc<str> = "main".into();
+        for max in ["0", "500"] {
+            let admission = admission(&[("MAX_CONNECTIONS", max)]);
+            let _connectors = admission.take_descriptors(admission.usable_files() - 1).expect("descriptors");
+            let _first = admission.admit(&name, 0, None, NOW).expect("room");
+            assert_eq!(admission.admit(&name, 0, None, NOW).err(), Some(Refusal::OpenFiles));
         }
     }
 
