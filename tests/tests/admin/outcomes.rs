@@ -216,3 +216,18 @@ fn the_log_names_the_admin_port_that_the_system_chose() {
     broker.until("the console's address", || broker.log().contains(&format!("http://{ip}:")));
     assert!(!broker.log().contains(&format!("{ip}:0")), "{}", broker.log());
 }
+
+#[test]
+fn a_list_of_waiting_messages_says_where_it_ends() {
+    let broker = Broker::start();
+    subscribe_and_leave(&broker, "away", "t");
+    sh(&broker, "mast group create g t; mast publish t first");
+    let commands = ["mast session queue away", "mast group peek g"];
+    for command in commands {
+        assert!(!sh(&broker, command).contains("the list ends"), "{command}");
+    }
+    publish_many(&mut broker.client("sender"), 100, |_, id| publish("t", id, "x"));
+    for command in commands {
+        assert_contains(&sh(&broker, command), &["the list ends after", "of 101 messages"]);
+    }
+}

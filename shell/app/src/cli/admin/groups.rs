@@ -4,7 +4,7 @@ use super::args::{Access, TenantArg};
 use super::http::escape;
 use super::plans::{Plan, PlanArg};
 use super::report::{counted, its};
-use super::{Job, settings_body, show};
+use super::{Job, queue, settings_body, show};
 use crate::cli::{Failure, print};
 use clap::{Args, Subcommand};
 use mast_api::queue::Purged;
@@ -41,7 +41,7 @@ struct GroupFlags {
     ack_timeout: Option<String>,
 }
 
-#[derive(Debug, Args)]
+#[derive(Clone, Debug, Args)]
 struct Selected {
     /// Group name.
     name: String,
@@ -158,10 +158,10 @@ pub fn run(args: GroupArgs) -> Result<(), Failure> {
             job.report(format!("updated the group {name}"));
             show_group(&job, group)
         }
-        GroupCommand::Peek(group) => job.items(
-            &select(group, "/queue"),
-            &["origin.time", "topic", "origin.client_id", "qos", "inflight", "size"],
-        ),
+        GroupCommand::Peek(group) => {
+            let columns = ["origin.time", "topic", "origin.client_id", "qos", "inflight", "size"];
+            queue::list(&job, &select(group.clone(), "/queue"), &columns, &select(group, ""), "backlog")
+        }
         GroupCommand::Purge(group) => {
             job.change_with("DELETE", &select(group, "/queue"), &(), |done: Purged| {
                 format!("dropped {} that waited for the group", counted(done.purged, "message"))

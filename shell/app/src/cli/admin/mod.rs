@@ -23,6 +23,7 @@ mod messages;
 mod operators;
 mod plans;
 pub(super) mod progress;
+mod queue;
 mod recordings;
 mod report;
 mod restore;
@@ -236,7 +237,6 @@ impl Job {
     /// Prints a list that has no pages.
     fn items(&self, path: &str, columns: &[&str]) -> Result<(), Failure> {
         let page: Page<Value> = self.client.read(path)?;
-        warn_withheld(page.total.unwrap_or(0).saturating_sub(page.items.len()) as u64);
         self.table(page.items, columns)
     }
 
@@ -521,7 +521,8 @@ pub fn session(args: SessionArgs) -> Result<(), Failure> {
             u64::MAX,
         ),
         SessionCommand::Queue { client } => {
-            job.items(&format!("{}/queue", at(&client)), &["topic", "qos", "inflight", "size", "expires"])
+            let columns = ["topic", "qos", "inflight", "size", "expires"];
+            queue::list(&job, &format!("{}/queue", at(&client)), &columns, &at(&client), "queued")
         }
         SessionCommand::Purge { client } => {
             job.change_with("DELETE", &format!("{}/queue", at(&client)), &(), |done: Purged| {
