@@ -164,10 +164,14 @@ pub(super) fn build(
     for listener in raw.iter_mut().filter(|listener| !listener.has_own_tls()) {
         listener.inherit_tls(layers, shared.tls);
     }
+    let mut moved_by_flag = None;
     if let Some(port) = port_flag {
         let plain = raw.iter_mut().find(|l| l.keys.kind == ListenerKind::Mqtt && !l.is_secure());
         match plain {
-            Some(listener) => listener.keys.port = Some(port),
+            Some(listener) => {
+                listener.keys.port = Some(port);
+                moved_by_flag = Some(listener.name.clone());
+            }
             None => invalid(
                 layers,
                 &["listener"],
@@ -191,10 +195,13 @@ pub(super) fn build(
     for listener in raw {
         let Some(listener) = build_listener(layers, listener, shared, exposure, remarks) else { continue };
         if let Some(other) = listeners.iter().find(|l| l.endpoint.conflicts_with(&listener.endpoint)) {
-            let what = format!(
-                "listener \"{}\" already uses this address; give one of them another port",
-                other.name
-            );
+            let advice = match &moved_by_flag {
+                Some(moved) if *moved == other.name || *moved == listener.name => {
+                    format!("--port sets the port of listener \"{moved}\", so choose another or omit --port")
+                }
+                Some(_) | None => "give one of them another port".to_owned(),
+            };
+            let what = format!("listener \"{}\" already uses this address; {advice}", other.name);
             let key = if matches!(listener.endpoint, Endpoint::Tcp { .. }) { "port" } else { "socket" };
             invalid(layers, &["listener", &listener.name, key], what);
         }

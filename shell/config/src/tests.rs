@@ -90,6 +90,13 @@ fn the_port_flag_moves_the_plain_listener_and_opens_no_other_by_default() {
 }
 
 #[test]
+fn a_conflict_that_the_port_flag_causes_names_the_flag() {
+    let text = "[listener.a]\nport = 5\n[listener.b]\nport = 6";
+    let Err(error) = load_with(text, &[], Some(6)) else { panic!("accepted: {text}") };
+    assert!(error.to_string().contains("--port sets the port of listener \"a\""), "{error}");
+}
+
+#[test]
 fn two_listeners_on_the_same_address_are_refused() {
     for (a, b, key) in [
         ("port = 5", "port = 5", "port"),
