@@ -3,15 +3,18 @@
 use crate::Admin;
 use crate::changes::consequences::review::Review;
 use mast_base::task;
+use mast_base::validity::Validity;
 use mast_net::listen::tls::TlsListener;
 use mast_obs::health::Health;
-use mast_obs::metrics::Metrics;
+use mast_obs::metrics::{Labels, Metrics, Samples};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use tokio::sync::{mpsc, oneshot};
 
 /// The name of the admin endpoint in the list of TLS listeners. No configured listener can have this name.
 pub const ADMIN_LISTENER: &str = "(admin)";
+/// The label `listener` of a tenant's own host certificate.
+const HOST_LISTENER: &str = "(host)";
 
 /// The warnings of a reload, or its error message.
 type Outcome = Result<Vec<String>, String>;
@@ -83,22 +86,10 @@ impl Process {
             if let Some(usage) = admin.usage.get() {
                 usage.write_metrics(out);
             }
-            for (listener, expires) in admin.certificates() {
-                out.gauge(
-                    "mast_certificate_expiry_timestamp_seconds",
-                    "When a listener's certificate expires.",
-                    &[("listener", &listener)],
-                    expires,
-                );
-            }
+            admin.write_host_certificate_metrics(label_of, out);
             for (listener, tls) in admin.tls_listeners() {
                 if let Some(validity) = tls.validity(admin.clock.now().wall) {
-                    out.gauge(
-                        "mast_certificate_renewal_due_timestamp_seconds",
-                        "When the alarm for a listener's certificate begins.",
-                        &[("listener", &listener)],
-                        validity.renewal_due(),
-                    );
+                    write_validity(validity, &[("listener", &listener)], out);
                 }
                 if let Some(expires) = tls.crl_expiries().iter().map(|crl| crl.expires).min() {
                     out.gauge(
@@ -113,7 +104,33 @@ impl Process {
     }
 }
 
+fn write_validity(validity: Validity, labels: Labels<'_>, out: &mut Samples) {
+    let help = "When a listener's certificate expires.";
+    out.gauge("mast_certificate_expiry_timestamp_seconds", help, labels, validity.expires());
+    let help = "When the alarm for a listener's certificate begins.";
+    out.gauge("mast_certificate_renewal_due_timestamp_seconds", help, labels, validity.renewal_due());
+}
+
 impl Admin {
+    /// Of the tenants that share a label, the one whose renewal is due first stands for all.
+    pub fn write_host_certificate_metrics(
+        &self,
+        label_of: impl Fn(&str) -> Option<String>,
+        out: &mut Samples,
+    ) {
+        let mut by_label = BTreeMap::<String, Validity>::new();
+        for (tenant, validity) in self.control.auth.identities().host_certificates() {
+            let Some(label) = label_of(&tenant) else { continue };
+            let first = by_label.entry(label).or_insert(validity);
+            if validity.renewal_due() < first.renewal_due() {
+                *first = validity;
+            }
+        }
+        for (label, validity) in by_label {
+            write_validity(validity, &[("tenant", label.as_str()), ("listener", HOST_LISTENER)], out);
+        }
+    }
+
     /// The open TLS listeners by name, including the admin endpoint.
     pub fn tls_listeners(&self) -> impl Iterator<Item = (String, Arc<TlsListener>)> {
         self.process

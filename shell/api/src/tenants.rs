@@ -459,15 +459,17 @@ pub async fn metrics(admin: &Admin, name: &str) -> Result<String, Problem> {
             discarded.add(drops.discards().totals());
         }
     }
-    let mut backlog = mast_obs::metrics::Samples::default();
-    admin.history.write_metrics(|tenant| (tenant == name).then(|| name.to_owned()), &mut backlog);
+    let mut gauges = mast_obs::metrics::Samples::default();
+    let label_of = |tenant: &str| (tenant == name).then(|| name.to_owned());
+    admin.history.write_metrics(label_of, &mut gauges);
+    admin.write_host_certificate_metrics(label_of, &mut gauges);
     let (own, name) = (Metrics::default(), name.to_owned());
     own.register(move |out| {
         tenant_samples(&name, &sum, out);
         drop_samples(&name, &dropped, out);
         discard_samples(&name, &discarded, out);
     });
-    Ok(own.render() + &backlog.into_text())
+    Ok(own.render() + &gauges.into_text())
 }
 
 fn add_counters(sum: &mut Usage, counters: &TenantCounters) {

@@ -27,6 +27,25 @@ fn the_alarm_follows_the_lifetime_of_the_server_certificate() {
 }
 
 #[test]
+fn the_certificate_of_a_tenants_host_name_has_an_alarm_and_a_metric() {
+    let broker = pki::start("", "");
+    let set = "mast identity set host name=localhost cert=@server.pem key=@server.key";
+    sh(&broker, &format!("{set}; mast host approve localhost -t default"));
+    assert!(alarms(&broker, "certificate").is_empty());
+    let metric = "mast_certificate_expiry_timestamp_seconds{tenant=\"default\",listener=\"(host)\"}";
+    for (age, is_critical) in [(35, false), (50, true)] {
+        let former = broker.metric(metric);
+        reissue(&broker, "server", age, 45);
+        sh(&broker, set);
+        let raised = alarms(&broker, "certificate");
+        assert_eq!(raised.len(), 1, "day {age}");
+        assert_eq!(raised[0]["tenant"], "default");
+        assert_eq!(raised[0]["critical"], is_critical);
+        assert!(broker.metric(metric) < former);
+    }
+}
+
+#[test]
 fn a_client_certificate_is_named_before_and_after_it_expires() {
     let broker = pki::start("", MUTUAL);
     reissue(&broker, "ann", 0, 5);

@@ -4,6 +4,7 @@ use super::revocation::{Authorities, Connections, CrlSet, TrackedCertificate};
 use super::tls::unix_time;
 use aws_lc_rs::digest::{SHA256, digest};
 use mast_base::user_file::pki::Pem;
+use mast_base::validity::Validity;
 use mast_config::tenant_identity::InvalidSetting;
 use mast_core::time::Wall;
 use rustls::crypto::aws_lc_rs::{Ticketer, default_provider};
@@ -55,14 +56,15 @@ fn expiry(certificate: &X509Certificate<'_>) -> Wall {
 /// The certificate chain and key of a host name.
 pub struct HostCertificate {
     resolver: Arc<SingleCertAndKey>,
-    expires: Wall,
+    validity: Validity,
 }
 
 impl HostCertificate {
     pub fn load(name: &str, cert: &str, key: &str) -> Result<HostCertificate, InvalidSetting> {
         let chain = certificates("cert", cert)?;
         let parsed = parse("cert", &chain)?;
-        let (leaf, expires) = (&parsed[0], expiry(&parsed[0]));
+        let leaf = &parsed[0];
+        let validity = Validity::of(leaf);
         if let Ok(PublicKey::RSA(rsa)) = leaf.public_key().parsed()
             && rsa.key_size() > MAX_RSA_BITS
         {
@@ -83,11 +85,15 @@ impl HostCertificate {
                 }
                 other => InvalidSetting::new("key", other),
             })?;
-        Ok(HostCertificate { resolver: Arc::new(certified.into()), expires })
+        Ok(HostCertificate { resolver: Arc::new(certified.into()), validity })
     }
 
     pub fn expires(&self) -> Wall {
-        self.expires
+        Wall(self.validity.expires().saturating_mul(1000))
+    }
+
+    pub const fn validity(&self) -> Validity {
+        self.validity
     }
 }
 

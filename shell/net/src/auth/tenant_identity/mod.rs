@@ -19,6 +19,7 @@ use super::http::authorization::AuthorizationService;
 use super::http::tenant::TenantHttp;
 use crate::listen::tenant_tls::{CertifiedConnections, ClientCa, HostCertificate};
 use mast_base::shares::{Pool, Shares};
+use mast_base::validity::Validity;
 use mast_config::UsernameFrom;
 use mast_config::authorization::AuthorizationSettings;
 use mast_config::certificate_rule::CertificateRule;
@@ -237,6 +238,15 @@ impl TenantIdentities {
         let failure =
             |(name, tenant): (&String, &Tenant)| Some((name.clone(), tenant.database.as_ref()?.failure()?));
         self.read().tenants.iter().filter_map(failure).collect()
+    }
+
+    /// The tenants that serve their host name with a certificate of their own, each with its validity.
+    pub fn host_certificates(&self) -> Vec<(String, Validity)> {
+        let validity = |(name, tenant): (&String, &Tenant)| {
+            let certificate = tenant.host.as_ref()?.certificate.as_ref()?;
+            Some((name.clone(), certificate.validity()))
+        };
+        self.read().tenants.iter().filter_map(validity).collect()
     }
 
     /// An active part.
