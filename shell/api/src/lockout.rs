@@ -4,14 +4,21 @@ use super::session_requests::SessionRequests;
 use super::wire::{Body, Caller, Names, check_description, check_label, done, json_response};
 use super::{Routes, bans};
 use axum::response::Response;
+use mast_admin::Admin;
 use mast_admin::access::tokens;
 use mast_admin::objects::bans::{BanObject, REVOCATION_PREFIX, SUSPENSION_PREFIX};
 use mast_admin::objects::enrollments::EnrolledObject;
 use mast_base::model::problem::Problem;
+use mast_config::bans::Ban;
 use mast_core::time::Wall;
 use serde::{Deserialize, Serialize};
+use std::sync::Arc;
 use utoipa::ToSchema;
 use utoipa_axum::routes;
+
+/// Follows the ID of a revoked client's ban in the ID of its user's.
+const USER_SUFFIX: &str = "-user";
+const ALREADY_REVOKED: &str = "already revoked";
 
 #[derive(Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
@@ -36,6 +43,13 @@ pub struct Revoked {
     pub warnings: Vec<String>,
 }
 
+impl Revoked {
+    /// Whether all its bans existed before the request.
+    pub fn is_repeated(&self) -> bool {
+        self.warnings.iter().any(|warning| warning.starts_with(ALREADY_REVOKED))
+    }
+}
+
 #[derive(Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct Suspension {
@@ -57,6 +71,18 @@ fn ban_in(tenant: &str, id: String, reason: &str) -> BanObject {
         until: None,
         reason: reason.to_owned(),
     }
+}
+
+/// The ban with which an earlier revocation has locked out the target of `object`.
+fn earlier_ban(admin: &Admin, object: &BanObject) -> Option<Arc<Ban>> {
+    let (_, same) = admin.control.auth.bans.stored_like(&object.ban().ok()?, Wall(admin.now()));
+    same.filter(|same| same.id.starts_with(REVOCATION_PREFIX))
+}
+
+/// The user that was revoked together with the client of `ban`.
+fn revoked_user(admin: &Admin, ban: &Ban) -> Option<String> {
+    let id = format!("{}{USER_SUFFIX}", ban.id);
+    admin.state().get::<BanObject>(&[&id]).and_then(|stored| stored.value.user.clone())
 }
 
 /// Fails if the caller belongs to a suspended tenant.
@@ -146,37 +172,57 @@ async fn revoke_device(
             );
         }
     }
+    let reason = if request.reason.is_empty() { "revoked" } else { &request.reason };
+    let id = tokens::generate_id().map_err(|_| Problem::no_random())?;
+    let mut of_client = BanObject {
+        client_id: Some(client.clone()),
+        ..ban_in(&tenant, format!("{REVOCATION_PREFIX}{id}"), reason)
+    };
+    let earlier = earlier_ban(&caller.admin, &of_client);
+    let earlier_user = earlier.as_deref().and_then(|ban| revoked_user(&caller.admin, ban));
+    // A user's ban that completes an earlier revocation gets the matching ID.
+    if earlier_user.is_none()
+        && let Some(earlier) = &earlier
+    {
+        of_client.id.clone_from(&earlier.id);
+    }
     let sessions = SessionRequests { caller: &caller, tenant: &tenant, tenant_id };
-    let (user, is_complete) = match user_to_ban(&sessions, &client, &request).await {
+    let found = match earlier_user {
+        Some(user) if request.user.is_none() => Ok(Some(user)),
+        Some(_) | None => user_to_ban(&sessions, &client, &request).await,
+    };
+    let (user, is_complete) = match found {
         // A stolen device must not stay connected because an edge is silent.
         Err(problem) if problem.status == 503 && !client.contains('*') => (None, false),
         found => (found?, true),
     };
-    let reason = if request.reason.is_empty() { "revoked" } else { &request.reason };
-    let id = tokens::generate_id().map_err(|_| Problem::no_random())?;
-    let ban = |suffix: &str| ban_in(&tenant, format!("{REVOCATION_PREFIX}{id}{suffix}"), reason);
-    let mut objects = Vec::from_iter(user.clone().map(|user| BanObject { user: Some(user), ..ban("-user") }));
+    let of_user = ban_in(&tenant, format!("{}{USER_SUFFIX}", of_client.id), reason);
+    let mut objects = Vec::from_iter(user.clone().map(|user| BanObject { user: Some(user), ..of_user }));
     // In a ban, `*` would also match other clients.
     if !client.contains('*') {
-        objects.push(BanObject { client_id: Some(client), ..ban("") });
+        objects.push(of_client);
     } else if objects.is_empty() {
         return Err(Problem::invalid(
             "a client ID with * cannot be banned alone",
             "ban its user or its address",
         ));
     }
+    let existing: Option<Vec<Arc<Ban>>> =
+        objects.iter().map(|object| earlier_ban(&caller.admin, object)).collect();
+    let mut warnings = Vec::new();
+    if let Some(ban) = existing.as_ref().and_then(|bans| bans.last()) {
+        warnings.push(format!("{ALREADY_REVOKED}; its reason stays {:?}", ban.reason));
+    }
     let ids = store(caller, tenant, objects).await?;
     if !is_complete {
         let message = "the client ID is banned, but its user is not, because a shard or an edge did not respond, or its session is moving";
         return Err(Problem::new(503, "slow", message, "repeat the request, or ban the user yourself"));
     }
-    let warning = user
-        .is_none()
-        .then_some("no user was banned, so its credentials may still work with another client ID");
-    Ok(json_response(
-        200,
-        &Revoked { bans: ids, user, warnings: warning.into_iter().map(str::to_owned).collect() },
-    ))
+    if user.is_none() {
+        warnings
+            .push("no user was banned, so its credentials may still work with another client ID".to_owned());
+    }
+    Ok(json_response(200, &Revoked { bans: ids, user, warnings }))
 }
 
 /// Stores the bans in one commit, and disconnects their clients. Returns their IDs.
@@ -190,7 +236,10 @@ async fn store(caller: Caller, tenant: String, objects: Vec<BanObject>) -> Resul
             // A tenant's own bans must not prevent its suspension.
             if object.id.starts_with(REVOCATION_PREFIX) {
                 match admin.control.auth.bans.stored_like(&object.ban()?, Wall(admin.now())).1 {
-                    Some(same) if same.id.starts_with(REVOCATION_PREFIX) => object.id.clone_from(&same.id),
+                    Some(same) if same.id.starts_with(REVOCATION_PREFIX) => {
+                        object.id.clone_from(&same.id);
+                        object.reason.clone_from(&same.reason);
+                    }
                     Some(same) => admin
                         .state()
                         .get::<BanObject>(&[&same.id])

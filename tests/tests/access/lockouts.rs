@@ -251,3 +251,20 @@ fn a_configured_ban_of_an_address_drops_the_delayed_will_of_an_offline_client() 
     broker.until("the session is deleted", || try_sh(&broker, "mast session delete -t default gone").0);
     assert!(Api::bootstrap(&broker).get("/api/v1/tenants/default/retained").items("topic").is_empty());
 }
+
+#[test]
+fn a_second_revocation_says_so_and_keeps_the_first() {
+    let mut broker = Broker::with("");
+    sh(&broker, SETUP);
+    sh(&broker, "mast revoke -t acme pump --keep-user --reason stolen");
+    assert_contains(&sh(&broker, "mast revoke -t acme pump --user ann"), &["revoked pump and its user ann"]);
+    broker.restart();
+    let bans = sh(&broker, "mast ban list");
+    assert_contains(&bans, &["stolen"]);
+    for options in ["", "--keep-user", "--user ann --reason lost"] {
+        let output = sh(&broker, &format!("mast revoke -t acme pump {options}"));
+        assert_contains(&output, &["pump is already revoked", "its reason stays \"stolen\""]);
+        assert!(!output.contains("no user was banned"), "{output}");
+        assert_eq!(sh(&broker, "mast ban list"), bans);
+    }
+}
