@@ -268,3 +268,16 @@ fn a_second_revocation_says_so_and_keeps_the_first() {
         assert_eq!(sh(&broker, "mast ban list"), bans);
     }
 }
+
+#[test]
+fn the_lists_of_sessions_and_users_mark_the_revoked_ones() {
+    let broker = Broker::with("");
+    sh(&broker, &format!("{SETUP}; echo own | mast user create -t acme bob"));
+    device("pump", "old").open(&broker).disconnect();
+    Connect::v5("valve").persistent().login("acme:bob", "own").open(&broker).disconnect();
+    sh(&broker, "mast revoke -t acme pump");
+    for (list, column) in [("session list", 3), ("session find", 3), ("user list", 2)] {
+        let revoked = sh(&broker, &format!("mast {list} -t acme | awk '${column} == \"revoked\"'"));
+        assert!(revoked.contains("ann") && !revoked.contains("bob"), "{list}: {revoked}");
+    }
+}

@@ -1,11 +1,15 @@
 //! `mast ban`: lists, adds and removes client bans.
 
+use super::Job;
 use super::args::Access;
 use super::http::escape;
 use super::report::counted;
 use crate::cli::Failure;
 use clap::{Args, Subcommand};
-use mast_api::bans::{CreatedBan, NewBan};
+use mast_admin::objects::bans::REVOCATION_PREFIX;
+use mast_api::bans::{BanView, CreatedBan, NewBan};
+use serde_json::{Value, json};
+use std::collections::BTreeSet;
 
 #[derive(Debug, Args)]
 pub struct BanArgs {
@@ -77,6 +81,48 @@ struct TargetArgs {
     /// An address, or a network such as 192.0.2.0/24.
     #[arg(long = "source", value_name = "NETWORK")]
     source: Option<String>,
+}
+
+/// A tenant's revoked client IDs and users, which text tables mark.
+#[derive(Default)]
+pub(super) struct Revocations {
+    clients: BTreeSet<String>,
+    users: BTreeSet<String>,
+}
+
+impl Revocations {
+    /// Empty with `--json`, which shows the API's values.
+    pub(super) fn read(job: &Job, tenant: Option<&String>) -> Revocations {
+        let mut revoked = Revocations::default();
+        if job.json {
+            return revoked;
+        }
+        let path = super::of_tenant("/api/v1/bans", tenant.cloned());
+        let bans = job.all::<BanView>(&path, u64::MAX).unwrap_or_default();
+        for ban in bans.into_iter().filter(|ban| ban.id.starts_with(REVOCATION_PREFIX)) {
+            revoked.clients.extend(ban.client_id);
+            revoked.users.extend(ban.user);
+        }
+        revoked
+    }
+
+    pub(super) fn mark_sessions(&self, sessions: &mut [Value]) {
+        for session in sessions {
+            let has_revoked_id = session["client"].as_str().is_some_and(|id| self.clients.contains(id));
+            let has_revoked_user = session["user"].as_str().is_some_and(|name| self.users.contains(name));
+            if has_revoked_id || has_revoked_user {
+                session["connected"] = json!("revoked");
+            }
+        }
+    }
+
+    pub(super) fn mark_users(&self, users: &mut [Value]) {
+        for user in users {
+            if user["name"].as_str().is_some_and(|name| self.users.contains(name)) {
+                user["enabled"] = json!("revoked");
+            }
+        }
+    }
 }
 
 pub fn run(args: BanArgs) -> Result<(), Failure> {

@@ -1,5 +1,6 @@
 //! `mast session find`: searches the sessions of one tenant, or of all.
 
+use super::bans::Revocations;
 use super::http::escape;
 use super::progress::{LONG_TIMEOUT, Wait};
 use super::{Failure, Job, devices};
@@ -44,6 +45,9 @@ pub(super) fn run(
         }
         let mut sessions: Vec<Value> = job.all(&path, limit)?;
         sessions.iter_mut().for_each(|session| session["tenant"] = json!(tenant));
+        if !sessions.is_empty() {
+            Revocations::read(job, Some(&tenant)).mark_sessions(&mut sessions);
+        }
         found.extend(sessions);
     }
     let ranks: &[&str] = match sort {

@@ -505,7 +505,9 @@ pub fn session(args: SessionArgs) -> Result<(), Failure> {
                 "client_type",
                 "connection.address",
             ];
-            job.list(&format!("{sessions}{mark}{}", query.join("&")), &columns, u64::MAX)
+            let mut rows: Vec<Value> = job.all(&format!("{sessions}{mark}{}", query.join("&")), u64::MAX)?;
+            bans::Revocations::read(&job, job.scope.get()).mark_sessions(&mut rows);
+            job.table(rows, &columns)
         }
         SessionCommand::Find { text, sort, limit } => {
             find::run(&job, args.scope.tenant, &text.unwrap_or_default(), &sort, limit)

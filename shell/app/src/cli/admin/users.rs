@@ -1,6 +1,7 @@
 //! `mast user`: a tenant's users.
 
 use super::args::{UserArgs, UserCommand, UserFields};
+use super::bans::Revocations;
 use super::devices::get;
 use super::http::escape;
 use super::report::counted;
@@ -13,7 +14,7 @@ use mast_api::user_batch::{UserAction, UserBatch, UsersChanged};
 use mast_api::user_import::{Imported, UserImport};
 use mast_api::users::{NewUser, UserChange, UserView};
 use mast_base::user_file::{self, Limit};
-use serde_json::json;
+use serde_json::{Value, json};
 use std::collections::BTreeSet;
 use std::io::Write;
 use std::os::unix::fs::OpenOptionsExt;
@@ -175,7 +176,9 @@ pub fn user(args: UserArgs) -> Result<(), Failure> {
                 "groups",
                 "weak_hash",
             ];
-            job.list(&format!("{users}{query}"), &columns, u64::MAX)?;
+            let mut rows: Vec<Value> = job.all(&format!("{users}{query}"), u64::MAX)?;
+            Revocations::read(&job, job.scope.get()).mark_users(&mut rows);
+            job.table(rows, &columns)?;
             if !job.json && job.all::<FileUser>(&of_files, 1).is_ok_and(|found| !found.is_empty()) {
                 eprintln!("mast: password files have more users; --files lists them");
             }
