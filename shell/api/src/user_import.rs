@@ -48,6 +48,8 @@ const MAX_PASSWORDS: usize = 200;
 const MAX_GENERATED: usize = 50_000;
 /// The passwords that are generated in one turn.
 const GENERATE_ROWS: usize = 500;
+/// The header of [`Imported::credentials`].
+pub const CREDENTIAL_COLUMNS: [&str; 4] = ["name", "password", "login", "client_id"];
 const MAX_REPORTED: usize = 50;
 const RESUME: &str = "to import the rest, repeat it with --skip-existing (API: skip_existing)";
 
@@ -293,11 +295,16 @@ const fn needs_password(user: &NewUser) -> bool {
     user.password.is_none() && user.hash.is_none()
 }
 
-/// Gives a hash to the users that need a password. Returns their names and passwords.
-async fn generate_passwords(
-    caller: &Caller,
-    users: &mut [NewUser],
-) -> Result<Vec<(String, String)>, Problem> {
+/// A user with a generated password.
+struct Credential {
+    name: String,
+    password: String,
+    /// The ID that it is bound to, or a pattern with `*`. `None` if any will do.
+    client_id: Option<String>,
+}
+
+/// Gives a hash to the users that need a password, and returns their credentials.
+async fn generate_passwords(caller: &Caller, users: &mut [NewUser]) -> Result<Vec<Credential>, Problem> {
     let mut users = Vec::from_iter(users.iter_mut().filter(|user| needs_password(user)));
     let mut rows = Vec::new();
     for part in users.chunks_mut(GENERATE_ROWS) {
@@ -307,7 +314,8 @@ async fn generate_passwords(
         let generated: Vec<_> = caller.requester().compute(generate).await?;
         for (user, (password, hash)) in part.iter_mut().zip(generated) {
             user.hash = Some(hash.to_string());
-            rows.push((user.name.clone(), password));
+            let client_id = user.client_id.as_ref().map(|pattern| pattern.replace("%u", &user.name));
+            rows.push(Credential { name: user.name.clone(), password, client_id });
         }
     }
     Ok(rows)
@@ -322,11 +330,13 @@ fn login_name(admin: &Admin, tenant: &str, name: &str) -> String {
     if is_held || is_in_file { format!("{tenant}:{name}") } else { name.to_owned() }
 }
 
-fn credentials_csv(admin: &Admin, tenant: &str, rows: Vec<(String, String)>) -> Option<String> {
+/// `name` repeats `login`, because scripts read the login from the first column.
+fn credentials_csv(admin: &Admin, tenant: &str, rows: Vec<Credential>) -> Option<String> {
     let mut csv = csv::Writer::from_writer(Vec::new());
-    csv.write_record(["name", "password"]).ok()?;
-    for (name, password) in rows {
-        csv.write_record([login_name(admin, tenant, &name), password]).ok()?;
+    csv.write_record(CREDENTIAL_COLUMNS).ok()?;
+    for Credential { name, password, client_id } in rows {
+        let login = login_name(admin, tenant, &name);
+        csv.write_record([login.clone(), password, login, client_id.unwrap_or_default()]).ok()?;
     }
     String::from_utf8(csv.into_inner().ok()?).ok()
 }

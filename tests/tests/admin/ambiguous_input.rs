@@ -18,17 +18,16 @@ fn a_ban_can_name_a_user_as_it_logs_in() {
 #[test]
 fn generated_credentials_work_although_two_tenants_have_the_name() {
     let broker = Broker::with(TENANTS);
-    broker.write("users.csv", "name\nsensor-1\n");
-    for tenant in ["a", "b"] {
-        let row = sh(
-            &broker,
-            &format!(
-                "mast user import users.csv -t {tenant} --generate-passwords {tenant}.csv &> out; tail -1 {tenant}.csv"
-            ),
-        );
-        let (name, password) = row.trim().split_once(',').expect("two cells");
-        assert_eq!(login(&broker, name, password), 0, "{row}");
+    broker.write("users.csv", "name,client_id\nsensor-1,%u\n");
+    for (tenant, name) in [("a", "sensor-1"), ("b", "b:sensor-1")] {
+        let import =
+            format!("mast user import users.csv -t {tenant} --generate-passwords {tenant}.csv &> out");
+        let file = sh(&broker, &format!("{import}; cat {tenant}.csv"));
+        let password = file.lines().nth(1).and_then(|row| row.split(',').nth(1)).expect("a password");
+        assert_eq!(file, format!("name,password,login,client_id\n{name},{password},{name},sensor-1\n"));
+        Connect::v5("sensor-1").login(name, password).open(&broker).disconnect();
     }
+    assert_contains(&sh(&broker, "mast user import a.csv -t default"), &["imported 1 user"]);
 }
 
 #[test]

@@ -11,7 +11,7 @@ use mast_api::configured::FileUser;
 use mast_api::nodes::Gathered;
 use mast_api::rotations::{NewRotation, Rotations};
 use mast_api::user_batch::{UserAction, UserBatch, UsersChanged};
-use mast_api::user_import::{Imported, UserImport};
+use mast_api::user_import::{CREDENTIAL_COLUMNS, Imported, UserImport};
 use mast_api::users::{NewUser, UserChange, UserView};
 use mast_base::user_file::{self, Limit};
 use serde_json::{Value, json};
@@ -80,7 +80,7 @@ fn import_with_passwords(job: &Job, path: &str, body: &UserImport, output: &Path
     let mut file =
         std::fs::OpenOptions::new().write(true).create_new(true).mode(0o600).open(output).map_err(failed)?;
     let mut response = import(job, path, body).inspect_err(|_| drop(std::fs::remove_file(output)))?;
-    let text = response.body.credentials.take().unwrap_or_else(|| "name,password\n".to_owned());
+    let text = response.body.credentials.take().unwrap_or_else(|| CREDENTIAL_COLUMNS.join(",") + "\n");
     file.write_all(text.as_bytes()).and_then(|()| file.sync_all()).map_err(failed)?;
     match &response.body.incomplete {
         Some(cause) => Err(Failure::new(format!("{cause}; keep {}", output.display()))),
