@@ -231,3 +231,23 @@ fn a_list_of_waiting_messages_says_where_it_ends() {
         assert_contains(&sh(&broker, command), &["the list ends after", "of 101 messages"]);
     }
 }
+
+#[test]
+fn a_terminal_gets_a_sentence_about_a_change_and_a_pipe_gets_the_fields() {
+    let broker = Broker::start();
+    broker.write("rules.json", r#"{"rules":[{"effect":"allow","topics":["a/#"]}]}"#);
+    let in_terminal =
+        |command: &str| sh(&broker, &format!("script -qec 'mast {command}' /dev/null </dev/null"));
+    for command in [
+        "tenant create acme",
+        "rule set -t acme rules.json",
+        "connector create -t acme c url=http://127.0.0.1:1 topics=c enabled=false",
+    ] {
+        let output = in_terminal(command);
+        assert!(!output.is_empty() && output.lines().all(|line| line.starts_with("mast: ")), "{output}");
+    }
+    assert_contains(&in_terminal("enrollment create -t acme kit"), &["code: "]);
+    let fields = sh(&broker, "mast revoke -t acme pump --keep-user 2>errors");
+    assert!(fields.contains("bans: revoked-") && !fields.contains("no user was banned"), "{fields}");
+    assert_contains(&sh(&broker, "cat errors"), &["mast: warning: no user was banned"]);
+}

@@ -138,7 +138,9 @@ pub fn run(args: EnrollmentArgs) -> Result<(), Failure> {
             );
             let attributes = parse_attributes(&attribute)?;
             let body = NewEnrollment { name, description, uses, expires_in, groups, attributes };
-            job.change("POST", &base, &given(&body), sentence)
+            job.show(&job.client.send("POST", &base, &given(&body))?)?;
+            job.report(sentence);
+            Ok(())
         }
         EnrollmentCommand::Delete { name } => {
             let stays =

@@ -114,6 +114,10 @@ fn show_group(job: &Job, mut group: Value) -> Result<(), Failure> {
     print(format!("\n{table}").as_bytes())
 }
 
+fn show_changed_group(job: &Job, group: Value) -> Result<(), Failure> {
+    if job.is_brief() { job.show_change(&group) } else { show_group(job, group) }
+}
+
 fn run_on_plan(job: &Job, plan: &Plan<'_>, command: GroupCommand) -> Result<(), Failure> {
     match command {
         GroupCommand::List => plan.list("group", &["name", "filter", "order", "max_messages", "max_size"]),
@@ -151,12 +155,12 @@ pub fn run(args: GroupArgs) -> Result<(), Failure> {
         GroupCommand::Create { name, filter, flags } => {
             let group = job.declare("group", &at(&name), flags.settings(Some(filter)))?;
             job.report(format!("created the group {name}"));
-            show_group(&job, group)
+            show_changed_group(&job, group)
         }
         GroupCommand::Set { name, flags } => {
             let group = job.client.send("PATCH", &at(&name), &settings_body(flags.settings(None)))?;
             job.report(format!("updated the group {name}"));
-            show_group(&job, group)
+            show_changed_group(&job, group)
         }
         GroupCommand::Peek(group) => {
             let columns = ["origin.time", "topic", "origin.client_id", "qos", "inflight", "size"];

@@ -147,7 +147,7 @@ pub fn identity(args: IdentityArgs) -> Result<(), Failure> {
                 super::show::cell(&view["name"]),
                 super::show::cell(&view["state"])
             ));
-            job.show(&view)
+            job.show_change(&view)
         }
         IdentityCommand::Lock(part) => {
             job.change("POST", &format!("{}/lock", at(part)), &(), "locked these identity settings")

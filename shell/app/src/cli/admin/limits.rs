@@ -118,9 +118,6 @@ pub fn limit(args: LimitArgs) -> Result<(), Failure> {
                 }
             }
             job.change_with("PATCH", &at(&name), &given(&change), |limit: LimitView| {
-                for warning in &limit.warnings {
-                    eprintln!("mast: warning: {}", show::printable(warning));
-                }
                 let mode = if limit.observe { "only observed" } else { "enforced from now on" };
                 format!("the limit {name} is {}, and is {mode}", show::cell(&json!(limit.value)))
             })

@@ -189,9 +189,7 @@ impl Update {
 
 /// Prints a listener, and its warnings on the standard error.
 fn show_listener(job: &Job, mut listener: Value) -> Result<(), Failure> {
-    for warning in listener["warnings"].as_array().into_iter().flatten() {
-        eprintln!("mast: warning: {}", show::cell(warning));
-    }
+    super::report::print_warnings(&listener);
     if !job.json {
         listener["warnings"] = Value::Null;
         if let Some(chain) = listener.pointer_mut("/tls/cert_pem").filter(|chain| chain.is_string()) {

@@ -422,7 +422,7 @@ pub fn tenant(args: TenantArgs) -> Result<(), Failure> {
             let answer = job.client.send("DELETE", &at(&name), &())?;
             if !wait {
                 job.report(format!("the tenant {name} is being deleted in the background, with {contents}; `mast tenant list` shows it until then"));
-                return job.show(&answer);
+                return job.show_change(&answer);
             }
             let advice = "the deletion continues; `mast status` shows what may hold it up";
             let mut waiting = progress::Wait::start(timeout, advice);

@@ -1,7 +1,8 @@
 //! Every command that changes something says what it did. The sentence goes to standard error, because scripts read standard
-//! output, and `--json` omits it.
+//! output, and `--json` omits it. Warnings go there too. A terminal gets nothing else, and a pipe gets the changed object.
 
 use super::{Failure, Job, parse, show};
+use crate::cli::prints_to_terminal;
 use serde::{Serialize, de::DeserializeOwned};
 use serde_json::{Value, json};
 use std::fmt::Display;
@@ -36,7 +37,41 @@ fn repeats(method: &str, request: &Value, current: &Value) -> bool {
     })
 }
 
+/// Prints the warnings of a response on standard error.
+pub(super) fn print_warnings(response: &Value) {
+    for warning in response["warnings"].as_array().into_iter().flatten() {
+        eprintln!("mast: warning: {}", show::cell(warning));
+    }
+}
+
 impl Job {
+    /// Whether a person reads the output, and needs only the sentence about a change.
+    pub(super) fn is_brief(&self) -> bool {
+        !self.json && prints_to_terminal()
+    }
+
+    /// Prints the response to a change. One with a secret needs [`Job::show`], because a terminal does not get the fields.
+    pub(super) fn show_change(&self, response: &Value) -> Result<(), Failure> {
+        if self.json {
+            return self.show(response);
+        }
+        print_warnings(response);
+        if self.is_brief() {
+            for node in response["missing"].as_array().into_iter().flatten() {
+                eprintln!(
+                    "mast: warning: no answer from {}: it may not have the change yet",
+                    show::cell(node)
+                );
+            }
+            return Ok(());
+        }
+        let mut fields = response.clone();
+        if let Some(warnings) = fields.get_mut("warnings") {
+            *warnings = Value::Null;
+        }
+        self.show(&fields)
+    }
+
     pub(super) fn report(&self, sentence: impl Display) {
         if !self.json {
             let scope = self.scope.get().map(|tenant| format!("tenant {tenant}: ")).unwrap_or_default();
@@ -53,7 +88,7 @@ impl Job {
         describe: impl FnOnce(T) -> String,
     ) -> Result<(), Failure> {
         let response = self.client.send(method, path, body)?;
-        self.show(&response)?;
+        self.show_change(&response)?;
         self.report(describe(parse(&response)?));
         Ok(())
     }

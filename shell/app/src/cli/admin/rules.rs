@@ -3,7 +3,7 @@
 use super::args::{RuleArgs, RuleCommand};
 use super::http::escape;
 use super::plans::Plan;
-use super::report::counted;
+use super::report::{counted, print_warnings};
 use super::{Job, confirm, given, of_tenant, parse, print, show};
 use crate::cli::Failure;
 use mast_admin::objects::rules::RuleSpec;
@@ -121,9 +121,12 @@ pub fn rule(args: RuleArgs) -> Result<(), Failure> {
                 let written: Value = serde_json::from_str(&text).unwrap_or_default();
                 warn_about(&job, tenant.as_deref(), items(&written["rules"]));
             }
-            match without_rules(&list).filter(|_| !job.json) {
-                Some(text) => print(text.as_bytes()),
-                None => job.show(&response),
+            match without_rules(&list) {
+                Some(text) if !job.json => {
+                    print_warnings(&response);
+                    print(text.as_bytes())
+                }
+                Some(_) | None => job.show_change(&response),
             }
         }
         RuleCommand::Delete => job.remove(

@@ -108,7 +108,7 @@ pub fn run(args: StreamArgs) -> Result<(), Failure> {
         StreamCommand::Create { name, filter, flags } => {
             let stream = job.declare("stream", &at(&name), flags.settings(Some(filter)))?;
             job.report(format!("created the stream {name} for messages from now on"));
-            job.show(&stream)
+            job.show_change(&stream)
         }
         StreamCommand::Set { name, flags } => job.change(
             "PATCH",
