@@ -3,7 +3,7 @@
 //! It has no influence on a shard's output, so recordings and snapshots omit it. A client's counts are exact. Topics are
 //! sampled, so that a busy publisher costs almost nothing: a sample stands for the messages since the previous one.
 
-use crate::codec::{Reason, Version};
+use crate::codec::Version;
 use crate::conn::disconnected::Disconnected;
 use crate::ids::TenantId;
 use crate::rng::Rng;
@@ -92,6 +92,15 @@ pub struct Publications {
     pub unrouted: Vec<(TenantId, u64)>,
 }
 
+/// Tells apart the refusals of a CONNECT that share a reason code.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum RefusalCause {
+    /// A limit of the tenant is reached.
+    Limit(Row),
+    /// The client may not publish its will.
+    WillDenied,
+}
+
 /// Collects a shard's activity until the driver takes it.
 #[derive(Debug)]
 pub struct Recorder {
@@ -101,9 +110,9 @@ pub struct Recorder {
     /// The samples that each tenant has offered in this period.
     offered: BTreeMap<TenantId, u64>,
     rng: Rng,
-    /// The limit that is about to refuse a CONNECT, and those of the refusals that the driver has yet to log.
-    limit: Option<Row>,
-    refusals: VecDeque<Option<Row>>,
+    /// Why a CONNECT is about to be refused, and the causes of the refusals that the driver has yet to log.
+    cause: Option<RefusalCause>,
+    refusals: VecDeque<Option<RefusalCause>>,
 }
 
 impl Default for Recorder {
@@ -114,7 +123,7 @@ impl Default for Recorder {
             publications: Publications::default(),
             offered: BTreeMap::new(),
             rng: Rng::new(1),
-            limit: None,
+            cause: None,
             refusals: VecDeque::new(),
         }
     }
@@ -159,19 +168,23 @@ impl Recorder {
         }
     }
 
-    /// The tenant limit behind the next logged refusal with Quota Exceeded. `None` if it was the store's.
-    pub fn take_refusal(&mut self) -> Option<Row> {
+    /// The cause of the next logged refusal, if one was noted.
+    pub fn take_refusal(&mut self) -> Option<RefusalCause> {
         self.refusals.pop_front().flatten()
     }
 
     pub(crate) const fn note_limit(&mut self, row: Row) {
-        self.limit = Some(row);
+        self.cause = Some(RefusalCause::Limit(row));
     }
 
-    pub(crate) fn refuse(&mut self, reason: Reason) {
-        let limit = self.limit.take();
-        if self.is_enabled && reason == Reason::QUOTA_EXCEEDED && self.refusals.len() < MAX_PENDING {
-            self.refusals.push_back(limit);
+    pub(crate) const fn note_denied_will(&mut self) {
+        self.cause = Some(RefusalCause::WillDenied);
+    }
+
+    pub(crate) fn refuse(&mut self) {
+        let cause = self.cause.take();
+        if self.is_enabled && self.refusals.len() < MAX_PENDING {
+            self.refusals.push_back(cause);
         }
     }
 

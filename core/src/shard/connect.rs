@@ -130,6 +130,7 @@ impl Shard {
                     will.topic,
                     verdict,
                 );
+                self.cx.activity.note_denied_will();
                 self.refuse_admission(id, Reason::NOT_AUTHORIZED);
                 return;
             }
@@ -486,7 +487,7 @@ impl Shard {
             // The counters start again if the tenant was deleted while the CONNECT waited for the store.
             tenant.counters.connected = tenant.counters.connected.saturating_sub(counted.into());
             let tenant = Box::from(&*tenant.name);
-            self.cx.activity.refuse(reason);
+            self.cx.activity.refuse();
             self.cx.log(LogEvent::Refused { tenant, client_id, user, source, reason });
         }
         self.quotas.release_conn(&mut self.cx, id, tenant);

@@ -196,6 +196,7 @@ pub(super) fn will_decided(shard: &mut Shard, id: ConnId, admission: Box<Admissi
                 topic,
                 Verdict::NOT_GRANTED_BY_SERVICE,
             );
+            shard.cx.activity.note_denied_will();
             shard.refuse_admission(id, Reason::NOT_AUTHORIZED);
         }
     }

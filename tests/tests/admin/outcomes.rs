@@ -251,3 +251,15 @@ fn a_terminal_gets_a_sentence_about_a_change_and_a_pipe_gets_the_fields() {
     assert!(fields.contains("bans: revoked-") && !fields.contains("no user was banned"), "{fields}");
     assert_contains(&sh(&broker, "cat errors"), &["mast: warning: no user was banned"]);
 }
+
+#[test]
+fn a_refused_login_names_its_denied_will() {
+    let broker = Broker::start();
+    broker.write("rules.json", r#"{"rules":[{"effect":"allow","topics":["a/#"]}]}"#);
+    sh(&broker, "mast rule set -t default rules.json");
+    Connect::v5("pump").will("b", "gone", 0, false).expect_refusal(&broker, 0x87);
+    let refused = || sh(&broker, "mast logins refused");
+    broker.until("the refusal", || refused().contains("pump"));
+    let list = refused();
+    assert!(list.contains("the topic of its will") && !list.contains("another user"), "{list}");
+}

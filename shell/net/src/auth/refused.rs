@@ -3,6 +3,7 @@
 
 use super::chain::User;
 use super::login_basis::{Evidence, Proof};
+use mast_core::activity::RefusalCause;
 use mast_core::codec::Reason;
 use mast_core::tenant::limits::Row;
 use mast_obs::activity::Happening;
@@ -30,19 +31,27 @@ pub struct RefusalReason {
 }
 
 impl RefusalReason {
-    /// The cause of a refusal after authentication, by its CONNACK reason code and the tenant limit behind it.
-    pub fn by_shard(reason: Reason, limit: Option<Row>) -> RefusalReason {
+    /// The cause of a refusal after authentication, by its CONNACK reason code and what the shard has noted.
+    pub fn by_shard(reason: Reason, cause: Option<RefusalCause>) -> RefusalReason {
         let (by, why) = match reason {
-            Reason::QUOTA_EXCEEDED => match limit {
-                Some(Row::Connections) => ("limit", "the tenant's limit `connections` is reached"),
-                Some(_) => ("limit", "the tenant's limit `persistent_sessions` is reached"),
-                None => ("limit", "the tenant has used its share of the store or of the memory"),
+            Reason::QUOTA_EXCEEDED => match cause {
+                Some(RefusalCause::Limit(Row::Connections)) => {
+                    ("limit", "the tenant's limit `connections` is reached")
+                }
+                Some(RefusalCause::Limit(_)) => {
+                    ("limit", "the tenant's limit `persistent_sessions` is reached")
+                }
+                Some(RefusalCause::WillDenied) | None => {
+                    ("limit", "the tenant has used its share of the store or of the memory")
+                }
             },
             Reason::CONNECTION_RATE_EXCEEDED => ("limit", "the tenant's connection rate is exceeded"),
-            Reason::NOT_AUTHORIZED => (
-                "session",
-                "the client id belongs to another user, or the will topic is denied; `mast session delete` frees a client id",
-            ),
+            Reason::NOT_AUTHORIZED if cause == Some(RefusalCause::WillDenied) => {
+                ("will", "the client may not publish to the topic of its will")
+            }
+            Reason::NOT_AUTHORIZED => {
+                ("session", "the client id belongs to another user; `mast session delete` frees a client id")
+            }
             Reason::SERVER_BUSY => ("session", "a newer connection uses the same client id"),
             Reason::USE_ANOTHER_SERVER => ("node", "this edge is draining"),
             Reason::SERVER_UNAVAILABLE | Reason::IMPLEMENTATION_SPECIFIC_ERROR => (

@@ -172,12 +172,9 @@ impl Driver {
                 (self.setup.response)(token, response, peers);
             }
             Effect::Log(event) => {
-                let is_quota = matches!(
-                    event,
-                    LogEvent::Refused { reason: mast_core::codec::Reason::QUOTA_EXCEEDED, .. }
-                );
-                let limit = is_quota.then(|| self.shard.activity().take_refusal()).flatten();
-                self.log(&event, limit);
+                let is_refusal = matches!(event, LogEvent::Refused { .. });
+                let cause = if is_refusal { self.shard.activity().take_refusal() } else { None };
+                self.log(&event, cause);
             }
         }
     }
@@ -236,7 +233,7 @@ impl Driver {
         }
     }
 
-    fn log(&mut self, event: &LogEvent, limit: Option<mast_core::tenant::limits::Row>) {
+    fn log(&mut self, event: &LogEvent, cause: Option<mast_core::activity::RefusalCause>) {
         let mut peer_of = |conn| self.slot(conn).map(|io| io.peer.clone()).unwrap_or_default();
         match event {
             LogEvent::Violation { conn, reason, why, statement } => {
@@ -250,7 +247,7 @@ impl Driver {
                     client_id,
                     user.as_deref(),
                     *source,
-                    vec![RefusalReason::by_shard(*reason, limit)],
+                    vec![RefusalReason::by_shard(*reason, cause)],
                 );
                 self.setup.logins.refused(tenant, attempt);
             }
