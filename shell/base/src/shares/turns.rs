@@ -2,7 +2,7 @@
 
 use super::{Charge, Pool, ShareExceeded, Shares};
 use crate::sync::lock;
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::sync::oneshot;
@@ -28,6 +28,18 @@ struct State {
     /// The used time of the tenant that started last. An idle tenant resumes from here, so it cannot save up time.
     baseline: Duration,
     tenants: BTreeMap<Arc<str>, Tenant>,
+    /// The tenants with a waiting job that may start.
+    ready: BTreeSet<Rank>,
+    /// The tenants without a job.
+    idle: BTreeSet<Rank>,
+}
+
+/// The order in which tenants get their turn.
+#[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct Rank {
+    used: Duration,
+    running: usize,
+    tenant: Arc<str>,
 }
 
 #[derive(Debug, Default)]
@@ -101,42 +113,64 @@ impl Turns {
         {
             let mut state = lock(&self.state);
             let baseline = state.baseline;
-            let own = state.tenants.entry(Arc::from(tenant)).or_default();
-            own.used = own.used.max(baseline);
-            while own.waiting.back().is_some_and(oneshot::Sender::is_closed) {
-                own.waiting.pop_back();
-            }
-            if own.waiting.len() as u64 >= 2 * self.queue.capacity() {
-                own.waiting.retain(|job| !job.is_closed());
-            }
-            own.waiting.push_back(sender);
+            self.edit(&mut state, &Arc::from(tenant), |own| {
+                own.used = own.used.max(baseline);
+                while own.waiting.back().is_some_and(oneshot::Sender::is_closed) {
+                    own.waiting.pop_back();
+                }
+                if own.waiting.len() as u64 >= 2 * self.queue.capacity() {
+                    own.waiting.retain(|job| !job.is_closed());
+                }
+                own.waiting.push_back(sender);
+            });
             self.start_jobs(&mut state);
         }
         let worker = receiver.await.map_err(|_| ShareExceeded { resource: self.queue.resource() })?;
         Ok(Turn { _worker: worker, _queued: queued })
     }
 
+    /// Changes a tenant, and keeps it at its rank.
+    fn edit<R>(&self, state: &mut State, tenant: &Arc<str>, change: impl FnOnce(&mut Tenant) -> R) -> R {
+        let own = state.tenants.entry(Arc::clone(tenant)).or_default();
+        let former = Rank { used: own.used, running: own.running, tenant: Arc::clone(tenant) };
+        state.ready.remove(&former);
+        state.idle.remove(&former);
+        let result = change(own);
+        let rank = Rank { used: own.used, running: own.running, tenant: former.tenant };
+        if own.waiting.is_empty() && own.running == 0 {
+            state.idle.insert(rank);
+        } else if !own.waiting.is_empty() && own.running < self.workers_per_tenant {
+            state.ready.insert(rank);
+        }
+        result
+    }
+
     fn start_jobs(self: &Arc<Turns>, state: &mut State) {
         while state.running < self.workers {
-            let ready = state.tenants.iter_mut();
-            let ready =
-                ready.filter(|(_, own)| !own.waiting.is_empty() && own.running < self.workers_per_tenant);
-            let Some((tenant, own)) = ready.min_by_key(|(_, own)| (own.used, own.running)) else { break };
-            let Some(job) = own.waiting.pop_front() else { break };
-            let turns = Some(Arc::clone(self));
-            match job.send(Worker { turns, tenant: Arc::clone(tenant), started: Instant::now() }) {
-                Ok(()) => {
-                    own.running += 1;
-                    state.running += 1;
-                    state.baseline = state.baseline.max(own.used);
+            let Some(tenant) = state.ready.first().map(|rank| Arc::clone(&rank.tenant)) else { break };
+            let used = self.edit(state, &tenant, |own| {
+                let job = own.waiting.pop_front()?;
+                let turns = Some(Arc::clone(self));
+                if let Err(mut unused) =
+                    job.send(Worker { turns, tenant: Arc::clone(&tenant), started: Instant::now() })
+                {
+                    unused.turns = None;
+                    return None;
                 }
-                Err(mut unused) => unused.turns = None,
+                own.running += 1;
+                Some(own.used)
+            });
+            if let Some(used) = used {
+                state.running += 1;
+                state.baseline = state.baseline.max(used);
             }
         }
-        let (baseline, is_crowded) = (state.baseline, state.tenants.len() > MAX_IDLE_TENANTS);
-        state.tenants.retain(|_, own| {
-            own.running > 0 || !own.waiting.is_empty() || own.used > baseline && !is_crowded
-        });
+        let is_crowded = state.tenants.len() > MAX_IDLE_TENANTS;
+        while state.idle.first().is_some_and(|rank| is_crowded || rank.used <= state.baseline)
+            && let Some(rank) = state.idle.pop_first()
+        {
+            state.tenants.remove(&rank.tenant);
+        }
     }
 }
 
@@ -146,10 +180,10 @@ impl Drop for Worker {
         let weight = turns.shares.entitlement(&self.tenant).weight.max(1);
         let mut state = lock(&turns.state);
         state.running -= 1;
-        if let Some(own) = state.tenants.get_mut(&self.tenant) {
+        turns.edit(&mut state, &self.tenant, |own| {
             own.running -= 1;
             own.used += self.started.elapsed() / weight;
-        }
+        });
         turns.start_jobs(&mut state);
     }
 }
@@ -171,6 +205,20 @@ mod tests {
         let jobs = [("a", 1000); 3].into_iter().chain([("b", 2); 5]);
         futures_util::future::join_all(jobs.map(job)).await;
         assert_eq!(*order.lock().expect("not poisoned"), "abbbbbaa");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn many_waiting_tenants_all_run_and_few_are_remembered() {
+        let turns = Turns::unlisted(&Arc::default(), "reads", 2, 1);
+        let job = async |number: usize| {
+            let _turn = turns.wait(&format!("t{number}")).await.expect("the queue has room");
+            tokio::time::sleep(Duration::from_millis(1)).await;
+        };
+        futures_util::future::join_all((0..2 * MAX_IDLE_TENANTS).map(job)).await;
+        let state = lock(&turns.state);
+        assert!(state.ready.is_empty());
+        assert_eq!(state.idle.len(), state.tenants.len());
+        assert!(state.tenants.len() <= MAX_IDLE_TENANTS);
     }
 
     #[tokio::test]
