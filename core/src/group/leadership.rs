@@ -116,6 +116,12 @@ impl Leadership {
         self.led.values().copied().collect()
     }
 
+    /// The IDs of a tenant's groups that are led here.
+    pub fn led_ids_of(&self, tenant: TenantId) -> impl Iterator<Item = (u32, u32)> {
+        let first: GroupName = (tenant, "".into(), "".into());
+        self.led.range(first..).take_while(move |(name, _)| name.0 == tenant).map(|(_, id)| *id)
+    }
+
     pub fn record(&self, name: &GroupName) -> Option<&LeaderRecord> {
         self.records.get(name)
     }

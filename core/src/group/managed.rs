@@ -8,6 +8,7 @@ use crate::group::leader::group_ref;
 use crate::group::order::{Keys, Next};
 use crate::group::{Group, Groups, Member};
 use crate::history::Replay;
+use crate::ids::TenantId;
 use crate::message::{Message, QoS};
 use crate::peer::PeerMsg;
 use crate::peer::delivery::Recall;
@@ -19,6 +20,7 @@ use crate::store::position::{Partition, Seq};
 use crate::sys::Drop;
 use crate::sys::drops::Lost;
 use crate::time::Mono;
+use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 
 const CHECK_INTERVAL_MS: u64 = 1000;
@@ -223,13 +225,16 @@ impl Groups {
         }
     }
 
-    /// Applies changed declarations.
-    pub(crate) fn follow_declarations(&mut self, cx: &mut Context) {
+    /// Applies the changed declarations of these tenants.
+    pub(crate) fn follow_declarations(&mut self, cx: &mut Context, tenants: &BTreeSet<TenantId>) {
         self.check_departures(cx);
-        for id in
-            self.ids(|group| group.kind.is_managed() || cx.policies.of(group.tenant).declared().is_some())
-        {
+        let mut ids = Vec::from_iter(tenants.iter().flat_map(|tenant| self.leadership.led_ids_of(*tenant)));
+        ids.sort_unstable();
+        for id in ids {
             let Some(group) = self.live(id) else { continue };
+            if !group.kind.is_managed() && cx.policies.of(group.tenant).declared().is_none() {
+                continue;
+            }
             group.follow(&cx.policies, cx.hash_seed);
             group.look_up_keys(cx, id);
             arm_check(cx);

@@ -19,6 +19,7 @@ use crate::session::Session;
 use crate::session::deadlines::Due;
 use crate::session::presence::{self, Presence};
 use crate::session::record::SessionRecord;
+use crate::session::table::Held;
 use crate::shard::Shard;
 use crate::store::port::{CommitResult, Write};
 use crate::sys::Drop;
@@ -75,15 +76,16 @@ impl Shard {
     /// Updates the messages of the connected clients whose tenants have turned presence on or off.
     pub(super) fn follow_presence(&mut self, former: &TenantPolicies, tenants: &BTreeSet<TenantId>) {
         let is_changed = |tenant| self.cx.policies.of(tenant).presence != former.of(tenant).presence;
-        if !tenants.iter().copied().any(is_changed) {
-            return;
-        }
         let mut changed = Vec::new();
-        for (id, session) in self.cx.clients.sessions.active() {
-            if session.conn().is_some() && is_changed(session.tenant()) {
-                let is_owed =
-                    session.presence().is_owed() || is_shown(&self.cx, session.tenant(), session.client_id());
-                changed.push((id, is_owed));
+        for tenant in tenants.iter().copied().filter(|tenant| is_changed(*tenant)) {
+            for (id, held) in self.cx.clients.sessions.of_tenant(tenant) {
+                if let Held::Unpacked(session) = held
+                    && session.conn().is_some()
+                {
+                    let is_owed =
+                        session.presence().is_owed() || is_shown(&self.cx, tenant, session.client_id());
+                    changed.push((id, is_owed));
+                }
             }
         }
         for (id, is_owed) in changed {

@@ -39,7 +39,7 @@ fn follow_policies(shard: &mut Shard, former: &TenantPolicies) {
     service_checks::follow_policies(&mut shard.cx, former, &changed);
     shard.follow_presence(former, &changed);
     shard.adapt_lease();
-    shard.groups.follow_declarations(&mut shard.cx);
+    shard.groups.follow_declarations(&mut shard.cx, &changed);
 }
 
 /// Takes over the sessions of the restores that have ended.
