@@ -169,6 +169,14 @@ impl TenantPolicies {
         Arc::make_mut(self.0.entry(tenant).get_or_insert_default())
     }
 
+    /// Replaces a tenant's policy. An equal one stays shared with the copies.
+    pub fn set(&mut self, tenant: TenantId, policy: TenantPolicy) {
+        if *self.of(tenant) != policy {
+            let is_default = policy == TenantPolicy::default();
+            self.0.set(tenant, (!is_default).then(|| Arc::new(policy)));
+        }
+    }
+
     /// The tenants whose policy differs from that in `former`.
     #[must_use]
     pub fn changed_since(&self, former: &TenantPolicies) -> BTreeSet<TenantId> {

@@ -36,6 +36,7 @@ use self::resources::connectors;
 use self::resources::listeners::StoredListeners;
 use self::state::State;
 use self::state::catalog::Catalog;
+use self::state::changed::{Follower, Seen};
 use self::statistics::drops::Drops;
 use self::statistics::{activity, backlogs, history, usage};
 use mast_base::clock::Clock;
@@ -45,6 +46,7 @@ use mast_core::admin_request::AdminRequest;
 use mast_core::ids::TenantId;
 use mast_obs::budget::Budget;
 use mast_recording::directory::RecordingDirectory;
+use std::collections::BTreeSet;
 use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, RwLock, RwLockReadGuard, RwLockWriteGuard, Weak};
 use std::time::Duration;
@@ -177,6 +179,14 @@ impl Admin {
 
     pub fn catalog(&self) -> MutexGuard<'_, Catalog> {
         self.catalog.lock().unwrap_or_else(std::sync::PoisonError::into_inner)
+    }
+
+    /// The open tenants that have changed since a background job's previous call. The first call returns all.
+    pub(crate) fn changed_tenants(&self, follower: Follower, seen: &mut Seen) -> BTreeSet<String> {
+        let changed = self.catalog().take_changed(follower);
+        let registry = self.control.open_registry();
+        let tenants = seen.advance(&changed, &self.control.config(), &registry);
+        tenants.into_iter().filter_map(|id| registry.name(id)).map(str::to_owned).collect()
     }
 
     /// Whether other nodes share the store, and so can make changes too.

@@ -29,7 +29,7 @@ pub(super) fn routes() -> Routes {
 }
 
 pub(super) fn is_of_file(admin: &Admin, tenant: &str) -> bool {
-    admin.control.config().declared.presence.iter().any(|own| own == tenant)
+    admin.control.config().declared.presence.contains(tenant)
 }
 
 fn is_of_plan(admin: &Admin, tenant: &str) -> bool {

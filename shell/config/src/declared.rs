@@ -8,6 +8,7 @@ use super::table::section;
 use mast_base::model::declared::{GroupObject, StreamObject};
 use mast_core::declared::OrderKey;
 use mast_core::topic;
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 /// The most that one tenant can declare.
@@ -62,7 +63,7 @@ section! {
 pub struct Declarations {
     pub groups: Vec<GroupObject>,
     pub streams: Vec<StreamObject>,
-    pub presence: Vec<String>,
+    pub presence: BTreeSet<String>,
 }
 
 fn invalid(layers: &mut Layers, section: &[&str], key: &str, problem: String) {

@@ -67,6 +67,8 @@ pub enum Event<N> {
     Tick {
         is_cut_off: bool,
     },
+    /// Like a tick of a node that is not cut off, for only this connector.
+    TickOf(N),
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -124,6 +126,21 @@ impl Connector {
         if is_left_to_others && is_cluster && !Bug::TakenConnectorReclaimed.is_injected() {
             self.defer(now);
         }
+        true
+    }
+
+    /// Returns whether it starts. A claim sets `has_news`.
+    fn start_if_due(&mut self, now: Mono, has_news: &mut bool) -> bool {
+        match self.state {
+            State::Standby { claim_at } | State::Proposed { claim_at } if claim_at <= now => {
+                self.start_deadline = Some(now.after(START_TIMEOUT));
+                *has_news = true;
+            }
+            State::Stopped => {}
+            State::Standby { .. } | State::Proposed { .. } | State::Running(_) => return false,
+        }
+        self.has_other_owner = false;
+        self.state = State::Running(Progress::Starting);
         true
     }
 
@@ -243,20 +260,19 @@ impl<N: Clone + Ord> Ownership<N> {
                     connector.defer(now);
                 }
             }
-            Event::Tick { .. } if !self.is_ready => {}
+            Event::Tick { .. } | Event::TickOf(_) if !self.is_ready => {}
             Event::Tick { .. } => {
                 for (name, connector) in &mut self.connectors {
-                    match connector.state {
-                        State::Standby { claim_at } | State::Proposed { claim_at } if claim_at <= now => {
-                            connector.start_deadline = Some(now.after(START_TIMEOUT));
-                            self.has_news = true;
-                        }
-                        State::Stopped => {}
-                        State::Standby { .. } | State::Proposed { .. } | State::Running(_) => continue,
+                    if connector.start_if_due(now, &mut self.has_news) {
+                        actions.push(Action::Start(name.clone()));
                     }
-                    connector.has_other_owner = false;
-                    connector.state = State::Running(Progress::Starting);
-                    actions.push(Action::Start(name.clone()));
+                }
+            }
+            Event::TickOf(name) => {
+                if let Some(connector) = self.connectors.get_mut(&name)
+                    && connector.start_if_due(now, &mut self.has_news)
+                {
+                    actions.push(Action::Start(name));
                 }
             }
         }
@@ -294,6 +310,18 @@ mod tests {
         for name in to.claims(START) {
             from.handle(START, Event::Announced(name));
         }
+    }
+
+    #[test]
+    fn the_tick_of_one_connector_starts_no_other() {
+        let mut ownership = Ownership::<u8>::new(false);
+        for name in [1, 2] {
+            ownership.handle(START, Event::Added { name, spread: 0, claim: true });
+        }
+        assert!(ownership.handle(START, Event::TickOf(1)).is_empty());
+        ownership.handle(START, Event::Ready);
+        assert_eq!(ownership.handle(START, Event::TickOf(1)), [Action::Start(1)]);
+        assert_eq!(ownership.handle(START, TICK), [Action::Start(2)]);
     }
 
     #[test]

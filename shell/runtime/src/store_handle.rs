@@ -205,6 +205,13 @@ impl StoreHandle {
         }
     }
 
+    /// Like [`StoreHandle::set_streams`], for one tenant.
+    pub fn set_streams_of(&self, tenant: &str, streams: &[StreamObject]) {
+        if let StoreHandle::Own(store) = self {
+            store.set_streams_of(tenant, streams);
+        }
+    }
+
     /// What is stored of each stream, by ID. `None` if the store does not respond.
     pub async fn history_use(&self) -> Option<Arc<BTreeMap<String, HistoryUse>>> {
         match self {

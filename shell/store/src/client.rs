@@ -309,6 +309,11 @@ impl StoreClient {
         self.shared.index().set_streams(streams);
     }
 
+    /// Replaces the streams of one tenant.
+    pub fn set_streams_of(&self, tenant: &str, streams: &[StreamObject]) {
+        self.shared.index().set_streams_of(tenant, streams);
+    }
+
     /// What is stored of each stream, by ID.
     pub fn history_use(&self) -> BTreeMap<String, HistoryUse> {
         self.shared.index().history_use()

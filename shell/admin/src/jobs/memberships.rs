@@ -5,6 +5,7 @@ use crate::Admin;
 use crate::resources::membership::{
     Member, Scope, draining, due, end_drained, finished_deletions, free_names, take_steps,
 };
+use crate::state::changed::{Follower, Seen};
 use mast_base::model::problem::Problem;
 use mast_base::ticks::until_tick;
 use std::collections::BTreeSet;
@@ -22,8 +23,9 @@ struct Leftovers {
     steps: BTreeSet<Member>,
     draining: BTreeSet<Member>,
     has_deletion: bool,
-    /// The number of the next change, if no step was left.
-    finished_at: Option<u64>,
+    seen: Seen,
+    /// The tenants whose tasks have come further since then.
+    progressed: BTreeSet<String>,
     service_retry: Option<Retry>,
 }
 
@@ -34,8 +36,9 @@ struct Retry {
 }
 
 /// Takes the steps of the tenants whose tasks have done their work, and the removals that follow from those.
-async fn follow_tasks(admin: &Arc<Admin>) -> Result<(), Problem> {
+async fn follow_tasks(admin: &Arc<Admin>, leftovers: &mut Leftovers) -> Result<(), Problem> {
     let tenants = admin.memberships.take_done();
+    leftovers.progressed.extend(tenants.iter().cloned());
     for _ in 0..2 {
         let members = tenants.iter().flat_map(|tenant| due(admin, Scope::Tenant(tenant)));
         take_steps(admin, members.filter(|member| !member.is_of_service()).collect()).await?;
@@ -63,18 +66,16 @@ async fn retry_services(admin: &Arc<Admin>, overdue: BTreeSet<Member>, retry: &m
 
 /// Takes the steps that were already due at the previous poll. A request is probably working on the others.
 async fn poll(admin: &Arc<Admin>, earlier: &mut Leftovers) -> Result<(), Problem> {
-    let next_change = admin.state().next_change();
-    if earlier.finished_at == Some(next_change) {
-        return Ok(());
-    }
-    let steps = due(admin, Scope::All);
+    let mut tenants = admin.changed_tenants(Follower::Memberships, &mut earlier.seen);
+    tenants.append(&mut earlier.progressed);
+    tenants.extend(earlier.steps.union(&earlier.draining).map(|member| member.tenant().to_owned()));
+    let steps = BTreeSet::from_iter(tenants.iter().flat_map(|tenant| due(admin, Scope::Tenant(tenant))));
     let (of_services, of_connectors) =
         steps.intersection(&earlier.steps).cloned().partition(Member::is_of_service);
     let has_deletion = !finished_deletions(admin).is_empty();
     let is_deletion_overdue = has_deletion && earlier.has_deletion;
-    earlier.finished_at = (steps.is_empty() && !has_deletion).then_some(next_change);
     earlier.steps = steps;
-    earlier.draining = draining(admin, Scope::Services);
+    earlier.draining = tenants.iter().flat_map(|tenant| draining(admin, Scope::Tenant(tenant))).collect();
     earlier.has_deletion = has_deletion;
     retry_services(admin, of_services, &mut earlier.service_retry).await;
     take_steps(admin, of_connectors).await?;
@@ -101,9 +102,8 @@ pub(crate) async fn run(admin: Arc<Admin>) {
     loop {
         let result = tokio::select! {
             () = progress.news() => {
-                leftovers.finished_at = None;
                 let passed = if progress.take_request() { pass(&admin).await } else { Ok(()) };
-                passed.and(follow_tasks(&admin).await)
+                passed.and(follow_tasks(&admin, &mut leftovers).await)
             }
             () = &mut next_poll => {
                 let polled = poll(&admin, &mut leftovers).await;

@@ -1,9 +1,8 @@
 //! Finishes giving tenants the streams and groups of their plans, after a request was interrupted or a group was refused.
 
 use crate::Admin;
-use crate::objects::plans::SetupObject;
 use crate::resources::plans::copies::{is_unfinished, roll_out};
-use crate::state::Kind;
+use crate::state::changed::{Follower, Seen};
 use mast_base::sync::lock;
 use mast_base::ticks::until_tick;
 use std::collections::BTreeSet;
@@ -25,33 +24,16 @@ impl Admin {
     }
 }
 
-fn unfinished_tenants(admin: &Admin) -> BTreeSet<String> {
-    let state = admin.state();
-    let mut tenants = BTreeSet::from_iter(SetupObject::table(&state).keys().flatten().cloned());
-    if state.plans().any(|plan| plan.has_declarations()) {
-        tenants.extend(state.assignments().map(|one| one.tenant.clone()));
-    }
-    drop(state);
-    tenants.retain(|tenant| is_unfinished(admin, tenant));
-    tenants
-}
-
 /// Never returns.
 pub(crate) async fn run(admin: Arc<Admin>) {
-    // The number of the next change when nothing was left to do.
-    let mut finished_at = None;
-    let mut earlier = BTreeSet::new();
+    let mut seen = Seen::default();
+    let mut earlier = BTreeSet::<String>::new();
     let mut retry_pause = POLL_INTERVAL;
     loop {
         tokio::time::sleep(until_tick(POLL_INTERVAL)).await;
-        let next_change = admin.state().next_change();
-        if finished_at == Some(next_change) {
-            continue;
-        }
-        let unfinished = unfinished_tenants(&admin);
-        // The tenant of a marker may not be served yet.
-        let has_markers = !SetupObject::table(&admin.state()).is_empty();
-        finished_at = (unfinished.is_empty() && !has_markers).then_some(next_change);
+        let mut unfinished = admin.changed_tenants(Follower::Plans, &mut seen);
+        unfinished.extend(earlier.iter().cloned());
+        unfinished.retain(|tenant| is_unfinished(&admin, tenant));
         // A request is probably still working on the others.
         let overdue = Vec::from_iter(unfinished.intersection(&earlier).cloned());
         earlier = unfinished;

@@ -178,9 +178,14 @@ impl Control {
         tenants.all.id(name).filter(|id| !tenants.closed.contains(id) && !tenants.restoring.contains(name))
     }
 
+    /// The tenants for which [`Control::tenant`] has an ID.
+    pub(crate) fn open_registry(&self) -> Registry {
+        lock(&self.tenants).open()
+    }
+
     /// The names of all tenants that are served.
     pub fn tenant_names(&self) -> Vec<String> {
-        let open = lock(&self.tenants).open();
+        let open = self.open_registry();
         open.ids().filter_map(|id| open.name(id)).map(str::to_owned).collect()
     }
 

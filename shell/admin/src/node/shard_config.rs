@@ -1,13 +1,16 @@
 //! Builds the shards' [`TenantPolicies`] from the configuration, the connectors, and the tenants' groups, streams and presence.
+//! A change rebuilds only the policies of the tenants that it affects.
 
 use crate::Admin;
 use crate::objects::restores::RestoreObject;
-use crate::objects::services::Phase;
+use crate::objects::services::{Phase, ServiceGroupObject};
 use crate::objects::shared_connectors::MemberObject;
 use crate::state::Kind;
 use crate::state::State;
-use mast_base::model::declared::StreamObject;
-use mast_base::model::declared::{ReceiptsObject, SparkplugObject};
+use crate::state::changed::{Changed, Follower, Seen};
+use mast_base::model::declared::{
+    GroupObject, PresenceObject, ReceiptsObject, SparkplugObject, StreamObject,
+};
 use mast_base::model::erasure::ErasureObject;
 use mast_base::model::problem::Problem;
 use mast_base::sync::lock;
@@ -36,32 +39,44 @@ pub struct Sources {
     streams_changed: watch::Sender<()>,
 }
 
-/// What the running connectors need from the shards.
+/// What a tenant's connectors need from the shards.
 #[derive(Default, PartialEq)]
 pub(crate) struct ConnectorNeeds {
-    /// The tenants and filters whose QoS 0 messages are stored.
-    pub qos0_filters: Vec<(String, String)>,
+    /// The filters whose QoS 0 messages are stored.
+    pub qos0_filters: Vec<String>,
     /// The same for those that are also queued for offline clients.
-    pub queued_qos0_filters: Vec<(String, String)>,
-    /// By tenant, the bits of the wanted client events.
-    pub client_events: BTreeMap<String, u8>,
+    pub queued_qos0_filters: Vec<String>,
+    /// The bits of the wanted client events.
+    pub client_events: u8,
 }
 
 #[derive(Default)]
 struct Inputs {
-    connectors: ConnectorNeeds,
+    /// By tenant, if it needs anything.
+    connectors: BTreeMap<String, ConnectorNeeds>,
     /// By stream ID: the receive time of the newest message that was deleted before its time.
     evicted: BTreeMap<String, Wall>,
     /// By tenant: the revision of its authorization service's settings, and how long decisions are cached.
     services: BTreeMap<String, (u64, Duration)>,
+    /// The tenants for which one of the above has changed since `policies` was updated.
+    changed: BTreeSet<String>,
+    seen: Seen,
+    policies: TenantPolicies,
 }
 
 impl Sources {
-    /// Returns whether they have changed.
-    pub(crate) fn set_connector_needs(&self, needs: ConnectorNeeds) -> bool {
-        let current = &mut lock(&self.inputs).connectors;
-        let has_changed = *current != needs;
-        *current = needs;
+    /// Returns whether they have changed. `read` runs under the lock, so that older needs cannot replace newer ones.
+    pub(crate) fn set_connector_needs(&self, tenant: &str, read: impl FnOnce() -> ConnectorNeeds) -> bool {
+        let mut inputs = lock(&self.inputs);
+        let needs = read();
+        let former = inputs.connectors.remove(tenant).unwrap_or_default();
+        let has_changed = former != needs;
+        if needs != ConnectorNeeds::default() {
+            inputs.connectors.insert(tenant.to_owned(), needs);
+        }
+        if has_changed {
+            inputs.changed.insert(tenant.to_owned());
+        }
         has_changed
     }
 
@@ -70,11 +85,12 @@ impl Sources {
     }
 
     pub(crate) fn set_service(&self, tenant: &str, service: Option<(u64, Duration)>) {
-        let services = &mut lock(&self.inputs).services;
+        let mut inputs = lock(&self.inputs);
         match service {
-            Some(service) => services.insert(tenant.to_owned(), service),
-            None => services.remove(tenant),
+            Some(service) => inputs.services.insert(tenant.to_owned(), service),
+            None => inputs.services.remove(tenant),
         };
+        inputs.changed.insert(tenant.to_owned());
     }
 
     pub(crate) fn note_streams_changed(&self) {
@@ -91,73 +107,55 @@ impl Inputs {
         stream.policy(self.evicted.get(&stream.id).copied().unwrap_or_default())
     }
 
-    fn build(&self, config: &Config, registry: &Registry, state: &State) -> TenantPolicies {
-        let mut policies = TenantPolicies::default();
-        let mut edit = |tenant: &str, change: &dyn Fn(&mut TenantPolicy)| {
-            if let Some(tenant) = registry.id(tenant) {
-                change(policies.entry(tenant));
-            }
-        };
-        for (tenant, filter) in &self.connectors.qos0_filters {
-            edit(tenant, &|policy| policy.history_qos0.insert(filter));
+    /// Rebuilds the policies of the tenants that have changed, and returns how many those are.
+    fn update(
+        &mut self,
+        mut changed: Changed,
+        config: &Arc<Config>,
+        registry: &Registry,
+        state: &State,
+    ) -> usize {
+        std::mem::take(&mut self.changed).iter().for_each(|tenant| changed.add(tenant));
+        let tenants = self.seen.advance(&changed, config, registry);
+        for &id in &tenants {
+            let policy = registry.name(id).map(|tenant| self.build(config, state, tenant));
+            self.policies.set(id, policy.unwrap_or_default());
         }
-        for (tenant, filter) in &self.connectors.queued_qos0_filters {
-            edit(tenant, &|policy| policy.queued_qos0.insert(filter));
+        tenants.len()
+    }
+
+    fn build(&self, config: &Config, state: &State, tenant: &str) -> TenantPolicy {
+        let mut policy = TenantPolicy::default();
+        if let Some(needs) = self.connectors.get(tenant) {
+            needs.qos0_filters.iter().for_each(|filter| policy.history_qos0.insert(filter));
+            needs.queued_qos0_filters.iter().for_each(|filter| policy.queued_qos0.insert(filter));
+            policy.client_events = needs.client_events;
         }
-        for (tenant, kinds) in &self.connectors.client_events {
-            edit(tenant, &|policy| policy.client_events = *kinds);
+        for stream in state.of_tenant::<StreamObject>(tenant) {
+            self.declare_stream(&mut policy, &stream.value);
         }
-        for stream in state.streams.values().map(|stored| &stored.value) {
-            edit(&stream.tenant, &|policy| self.declare_stream(policy, stream));
+        for group in state.of_tenant::<GroupObject>(tenant) {
+            policy.declare_group(&group.value.name, group.value.policy());
         }
-        for group in state.groups.values().map(|stored| &stored.value) {
-            edit(&group.tenant, &|policy| policy.declare_group(&group.name, group.policy()));
-        }
-        for group in state.service_groups().filter(|group| group.phase != Phase::Ending) {
-            let Some(service) = state.service(&group.service) else { continue };
-            let declared = service.group(&group.tenant, &group.filter);
-            edit(&group.tenant, &|policy| {
-                policy.declare_group(&declared.name, declared.policy());
-                group.gaps.iter().for_each(|gap| policy.add_gap(&declared.name, gap));
-            });
-        }
-        for member in MemberObject::table(state).values().map(|stored| &stored.value) {
-            // Until the gap ends, its lowered subscriptions keep it from collecting.
-            for gap in member.gaps.iter().filter(|gap| gap.end.is_some()) {
-                let session = format!("{CONNECTOR_PREFIX}{}", marked_name(&member.connector));
-                edit(&member.tenant, &|policy| policy.add_gap(&session, gap.clone()));
-            }
-        }
-        for tenant in config.declared.presence.iter().chain(state.presence.keys().flatten()) {
-            edit(tenant, &|policy| policy.presence = true);
-        }
-        for tenant in ReceiptsObject::table(state).keys().flatten() {
-            edit(tenant, &|policy| policy.receipts = true);
-        }
-        for tenant in SparkplugObject::table(state).keys().flatten() {
-            edit(tenant, &|policy| policy.sparkplug = true);
-        }
-        for plan in state.plans().filter(|plan| plan.presence || plan.receipts) {
-            for tenant in state.tenants_of_plan(&plan.name).iter() {
-                edit(tenant, &|policy| {
-                    policy.presence |= plan.presence;
-                    policy.receipts |= plan.receipts;
-                });
+        add_memberships(&mut policy, state, tenant);
+        let plan = state.plan_of(tenant);
+        policy.presence = config.declared.presence.contains(tenant)
+            || state.get::<PresenceObject>(&[tenant]).is_some()
+            || plan.is_some_and(|plan| plan.presence);
+        policy.receipts =
+            state.get::<ReceiptsObject>(&[tenant]).is_some() || plan.is_some_and(|plan| plan.receipts);
+        policy.sparkplug = state.get::<SparkplugObject>(&[tenant]).is_some();
+        policy.service = self.services.get(tenant).map(|(revision, cache_ttl)| ServicePolicy {
+            revision: *revision,
+            cache_ttl_ms: cache_ttl.as_millis() as u64,
+        });
+        for object in state.of_tenant::<ErasureObject>(tenant).map(|stored| &stored.value) {
+            policy.erasure_number = policy.erasure_number.max(object.number.unwrap_or(0));
+            if object.finished.is_none() {
+                object.add_to(&mut policy, is_clustered(config));
             }
         }
-        for (tenant, (revision, cache_ttl)) in &self.services {
-            let service = ServicePolicy { revision: *revision, cache_ttl_ms: cache_ttl.as_millis() as u64 };
-            edit(tenant, &|policy| policy.service = Some(service));
-        }
-        for object in ErasureObject::table(state).values().map(|stored| &stored.value) {
-            edit(&object.tenant, &|policy| {
-                policy.erasure_number = policy.erasure_number.max(object.number.unwrap_or(0));
-                if object.finished.is_none() {
-                    object.add_to(policy, is_clustered(config));
-                }
-            });
-        }
-        policies
+        policy
     }
 
     fn declare_stream(&self, policy: &mut TenantPolicy, stream: &StreamObject) {
@@ -169,6 +167,23 @@ impl Inputs {
         policy.declare_stream(self.policy_of(stream), history);
         if stream.keep_qos0 {
             policy.history_qos0.insert(&stream.filter);
+        }
+    }
+}
+
+/// Declares the groups of a tenant's services, and the gaps of those and of its shared connectors.
+fn add_memberships(policy: &mut TenantPolicy, state: &State, tenant: &str) {
+    let groups = state.of_tenant::<ServiceGroupObject>(tenant).map(|stored| &stored.value);
+    for group in groups.filter(|group| group.phase != Phase::Ending) {
+        let Some(service) = state.service(&group.service) else { continue };
+        let declared = service.group(tenant, &group.filter);
+        policy.declare_group(&declared.name, declared.policy());
+        group.gaps.iter().for_each(|gap| policy.add_gap(&declared.name, gap));
+    }
+    for member in state.of_tenant::<MemberObject>(tenant).map(|stored| &stored.value) {
+        // Until the gap ends, its lowered subscriptions keep it from collecting.
+        for gap in member.gaps.iter().filter(|gap| gap.end.is_some()) {
+            policy.add_gap(&format!("{CONNECTOR_PREFIX}{}", marked_name(&member.connector)), gap);
         }
     }
 }
@@ -187,7 +202,11 @@ fn loaders(config: &Config, state: &State) -> BTreeSet<NodeId> {
 
 /// What the shards start with. In a cluster, they can lead a group before the node is ready.
 pub fn initial(config: &Config, tenancy: Tenancy, state: &State) -> ShardConfig {
-    let policies = Inputs::default().build(config, &tenancy.registry, state);
+    let inputs = Inputs::default();
+    let mut policies = TenantPolicies::default();
+    for id in tenancy.registry.ids() {
+        policies.set(id, inputs.build(config, state, tenancy.registry.name(id).unwrap_or_default()));
+    }
     ShardConfig {
         settings: mast_obs::budget::settings(config),
         tenancy,
@@ -212,18 +231,20 @@ impl Admin {
     }
 
     /// Returns whether the result is new to the shards.
-    fn send_tenant_policies(&self, inputs: &Inputs) -> bool {
-        let (config, registry) = (self.control.config(), self.control.registry());
+    fn send_tenant_policies(&self, inputs: &mut Inputs) -> bool {
+        let config = self.control.config();
+        let registry = self.control.registry();
         let state = self.state();
-        let policies = inputs.build(&config, &registry, &state);
+        let changed = self.catalog().take_changed(Follower::Policies);
+        inputs.update(changed, &config, &registry, &state);
         let loaders = loaders(&config, &state);
         drop(state);
-        self.control.set_tenant_policies(policies, loaders)
+        self.control.set_tenant_policies(inputs.policies.clone(), loaders)
     }
 
     /// Once this returns, all shards use the current settings.
     pub(crate) async fn apply_tenant_policies(&self) -> Result<(), Problem> {
-        if !self.send_tenant_policies(&lock(&self.shard_config.inputs)) {
+        if !self.send_tenant_policies(&mut lock(&self.shard_config.inputs)) {
             return Ok(());
         }
         self.settle().await
@@ -239,11 +260,120 @@ impl Admin {
             (timeline.moment_of(evicted).0 > now.saturating_sub(stream.keep_ms))
                 .then(|| (stream.id.clone(), evicted))
         };
-        let evicted = self.state().streams.values().filter_map(|stored| early(&stored.value)).collect();
+        let evicted =
+            BTreeMap::from_iter(self.state().streams.values().filter_map(|stored| early(&stored.value)));
         let mut inputs = lock(&self.shard_config.inputs);
         if inputs.evicted != evicted {
+            for stream in self.state().streams.values().map(|stored| &stored.value) {
+                if inputs.evicted.get(&stream.id) != evicted.get(&stream.id) {
+                    inputs.changed.insert(stream.tenant.clone());
+                }
+            }
             inputs.evicted = evicted;
-            self.send_tenant_policies(&inputs);
+            self.send_tenant_policies(&mut inputs);
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::objects::plans::{AssignmentObject, PlanObject};
+    use crate::state::catalog::Catalog;
+    use mast_base::model::records::{Object, encode, key};
+    use mast_config::Place;
+    use mast_core::store::port::CommittedRecord;
+    use mast_core::store::position::Seq;
+
+    struct Node {
+        config: Arc<Config>,
+        registry: Registry,
+        state: State,
+        catalog: Catalog,
+        sources: Sources,
+    }
+
+    impl Node {
+        fn new() -> Node {
+            let place = Place { is_root: true, ..Place::default() };
+            let config = mast_config::Sources { place, ..mast_config::Sources::default() }.load();
+            Node {
+                config: Arc::new(config.expect("the default configuration")),
+                registry: Registry::default(),
+                state: State::default(),
+                catalog: Catalog::default(),
+                sources: Sources::default(),
+            }
+        }
+
+        fn write(&mut self, object: &impl Object) {
+            let record = CommittedRecord { seq: Seq(1), key: key(object), value: encode(object).ok() };
+            let followed = self.catalog.track(&mut self.state, &record.key, |state| state.follow(&record));
+            followed.expect("a valid record");
+        }
+
+        /// The number of tenants that were rebuilt.
+        fn update(&mut self) -> usize {
+            let changed = self.catalog.take_changed(Follower::Policies);
+            lock(&self.sources.inputs).update(changed, &self.config, &self.registry, &self.state)
+        }
+
+        fn policy(&self, tenant: &str) -> TenantPolicy {
+            let id = self.registry.id(tenant).expect("a registered tenant");
+            let mut policies = lock(&self.sources.inputs).policies.clone();
+            policies.entry(id).clone()
+        }
+
+        /// Its objects are stored before it has an ID, as when the API creates it.
+        fn add_tenant(&mut self, tenant: &str) {
+            self.write(&AssignmentObject { tenant: tenant.into(), plan: "pro".into() });
+            self.write(&StreamObject {
+                tenant: tenant.into(),
+                filter: "s/#".into(),
+                ..StreamObject::default()
+            });
+            assert_eq!(self.update(), 0);
+            self.registry = self.registry.with(tenant).expect("a valid name");
+            assert_eq!(self.update(), 1);
+        }
+    }
+
+    #[test]
+    fn a_change_rebuilds_only_the_policies_of_its_tenants() {
+        let mut node = Node::new();
+        let plan = PlanObject { name: "pro".into(), presence: true, ..PlanObject::default() };
+        node.write(&plan);
+        for number in 0..300 {
+            node.add_tenant(&format!("t{number}"));
+        }
+        assert!(node.policy("t299").presence);
+
+        node.write(&SparkplugObject { tenant: "t1".into() });
+        node.sources.set_service("t2", Some((1, Duration::ZERO)));
+        let needs = || ConnectorNeeds { client_events: 1, ..ConnectorNeeds::default() };
+        assert!(node.sources.set_connector_needs("t3", needs));
+        assert!(!node.sources.set_connector_needs("t3", needs));
+        assert_eq!(node.update(), 3);
+        assert!(node.policy("t1").sparkplug);
+        assert!(node.policy("t2").service.is_some());
+        assert_eq!(node.policy("t3").client_events, 1);
+        assert_eq!(node.update(), 0);
+
+        node.write(&PlanObject { presence: false, ..plan });
+        assert_eq!(node.update(), 300);
+        assert!(!node.policy("t299").presence);
+        node.config = Node::new().config;
+        assert_eq!(node.update(), 300);
+    }
+
+    #[test]
+    fn a_tenant_that_is_no_longer_served_loses_its_policy() {
+        let mut node = Node::new();
+        node.add_tenant("acme");
+        let policies = |node: &Node| lock(&node.sources.inputs).policies.clone();
+        assert_eq!(policies(&node).changed_since(&TenantPolicies::default()).len(), 1);
+        node.registry = node.registry.without(node.registry.id("acme").expect("a registered tenant"));
+        assert_eq!(node.update(), 1);
+        assert!(policies(&node).changed_since(&TenantPolicies::default()).is_empty());
     }
 }

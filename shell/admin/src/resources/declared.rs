@@ -22,7 +22,7 @@ use mast_core::ids::TenantId;
 use mast_core::topic;
 use mast_runtime::accept::local;
 use serde_json::json;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -218,13 +218,29 @@ impl Resource for SparkplugObject {
 
 impl Resource for StreamObject {
     async fn reconcile(admin: &Arc<Admin>, cause: Cause<'_>) -> Result<(), Problem> {
-        if cause.changes_state() {
-            let streams = all_streams(&admin.state());
-            admin.control.store().set_streams(&streams);
-            admin.shard_config.note_streams_changed();
+        match cause {
+            Cause::Startup => {
+                let streams = all_streams(&admin.state());
+                admin.control.store().set_streams(&streams);
+                admin.shard_config.note_streams_changed();
+            }
+            Cause::Local(_) | Cause::Remote(_) => {
+                let tenants = cause.changed::<Self>().into_iter().filter_map(|name| name.into_iter().next());
+                BTreeSet::from_iter(tenants).iter().for_each(|tenant| apply_streams_of(admin, tenant));
+            }
+            Cause::TenantDeleted(tenant) => apply_streams_of(admin, tenant),
+            Cause::Ready | Cause::Reload => {}
         }
         admin.apply_tenant_policies().await
     }
+}
+
+/// Passes a tenant's streams to the store.
+pub(super) fn apply_streams_of(admin: &Admin, tenant: &str) {
+    let streams =
+        Vec::from_iter(admin.state().of_tenant::<StreamObject>(tenant).map(|stored| stored.value.clone()));
+    admin.control.store().set_streams_of(tenant, &streams);
+    admin.shard_config.note_streams_changed();
 }
 
 pub fn all_streams(state: &State) -> Vec<StreamObject> {

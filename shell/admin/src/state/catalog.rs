@@ -1,6 +1,7 @@
 //! Indexes of the stored objects, so that no request has to scan a table. They change together with the [`State`].
 
 use super::audit::AuditIndex;
+use super::changed::{Changed, Follower, Pending};
 use super::{Kind, State, Visitor, is_named_by_tenant};
 use mast_base::model::records::{AuditObject, TokenObject, UserObject, encode};
 use mast_base::model::scope::Scope;
@@ -38,6 +39,7 @@ pub struct Catalog {
     /// Token IDs by digest.
     tokens: BTreeMap<String, String>,
     audit: AuditIndex,
+    changed: Pending,
 }
 
 /// The objects of one tenant.
@@ -79,6 +81,7 @@ impl Visitor for Update<'_> {
         } else if let Some(record) = any.downcast_ref::<AuditObject>() {
             catalog.audit.update(record, adds);
         }
+        catalog.changed.note(T::KIND, object.scope());
         let Scope::Tenant(tenant) = object.scope() else { return };
         let owned = catalog.tenants.entry(tenant.to_owned()).or_default();
         let (count, bytes) =
@@ -142,6 +145,11 @@ impl Catalog {
 
     pub fn take_resized(&mut self) -> BTreeSet<String> {
         std::mem::take(&mut self.resized)
+    }
+
+    /// What has changed since this follower's previous call.
+    pub(crate) fn take_changed(&mut self, follower: Follower) -> Changed {
+        self.changed.take(follower)
     }
 
     /// The creation time and tenant of the users with this name, oldest first.

@@ -2,6 +2,7 @@
 
 pub mod audit;
 pub(crate) mod catalog;
+pub(crate) mod changed;
 pub(crate) mod enrollments;
 mod plans;
 mod services;

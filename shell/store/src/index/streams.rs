@@ -93,24 +93,35 @@ impl Index {
             .iter()
             .for_each(|stream| wanted.entry(self.tenants.slot(&stream.tenant)).or_default().push(stream));
         for slot in 0..self.tenants.len() as u32 {
-            let objects = wanted.remove(&slot).unwrap_or_default();
-            let tenant = self.tenants.get_mut(slot);
-            let former = std::mem::take(&mut tenant.streams);
-            for object in objects {
-                let mark = tenant.trimmed.max(object.start_position().get(Partition(0)).0);
-                let known = former.iter().find(|stream| *stream.id == *object.id).cloned();
-                let stream = known.unwrap_or_else(|| Stream::new(&object.id, &object.filter, mark));
-                tenant.streams.push(Stream {
-                    keep_ms: object.keep_ms,
-                    max_bytes: object.max_bytes,
-                    created_after: object.history_start().get(Partition(0)).0,
-                    ..stream
-                });
-            }
-            if !tenant.streams.iter().map(|stream| &stream.id).eq(former.iter().map(|stream| &stream.id)) {
-                self.tenants.assign_streams(slot);
-                self.needs_sweep = true;
-            }
+            self.replace_streams(slot, wanted.remove(&slot).unwrap_or_default());
+        }
+    }
+
+    /// Like [`Index::set_streams`], for one tenant.
+    pub fn set_streams_of(&mut self, tenant: &str, streams: &[StreamObject]) {
+        if !streams.is_empty() || self.tenants.has_slot(tenant) {
+            let slot = self.tenants.slot(tenant);
+            self.replace_streams(slot, streams.iter().collect());
+        }
+    }
+
+    fn replace_streams(&mut self, slot: u32, objects: Vec<&StreamObject>) {
+        let tenant = self.tenants.get_mut(slot);
+        let former = std::mem::take(&mut tenant.streams);
+        for object in objects {
+            let mark = tenant.trimmed.max(object.start_position().get(Partition(0)).0);
+            let known = former.iter().find(|stream| *stream.id == *object.id).cloned();
+            let stream = known.unwrap_or_else(|| Stream::new(&object.id, &object.filter, mark));
+            tenant.streams.push(Stream {
+                keep_ms: object.keep_ms,
+                max_bytes: object.max_bytes,
+                created_after: object.history_start().get(Partition(0)).0,
+                ..stream
+            });
+        }
+        if !tenant.streams.iter().map(|stream| &stream.id).eq(former.iter().map(|stream| &stream.id)) {
+            self.tenants.assign_streams(slot);
+            self.needs_sweep = true;
         }
     }
 

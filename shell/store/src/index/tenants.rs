@@ -283,6 +283,11 @@ impl Tenants {
         slot
     }
 
+    #[must_use]
+    pub fn has_slot(&self, name: &str) -> bool {
+        self.slots.contains_key(name)
+    }
+
     /// The slot of a registered tenant.
     #[must_use]
     pub fn slot_of(&self, id: TenantId) -> Option<u32> {

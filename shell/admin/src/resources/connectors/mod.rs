@@ -35,7 +35,7 @@ use mast_core::authz::Principal;
 use mast_core::identity::{ClientType, ConnectorOwner, Identity, SERVICE_CONNECTOR_PREFIX};
 use mast_core::ids::TenantId;
 use mast_runtime::backup::file::ConnectorNaming;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 impl ConnectorObject {
@@ -123,14 +123,11 @@ fn wanted(admin: &Admin) -> BTreeMap<ConnectorName, Target> {
     all
 }
 
-/// Tells the shards which client events and QoS 0 messages the connectors need stored.
-async fn apply_shard_inputs(admin: &Admin) -> Result<(), Problem> {
+fn needs_of(admin: &Admin, tenant: &str) -> ConnectorNeeds {
     let mut needs = ConnectorNeeds::default();
-    for target in admin.connectors.targets(|connector| connector.events != 0 || connector.keys.keep_qos0) {
+    for target in admin.connectors.targets_of(tenant) {
         let connector = &target.connector;
-        if connector.events != 0 {
-            *needs.client_events.entry(target.tenant.clone()).or_default() |= connector.events;
-        }
+        needs.client_events |= connector.events;
         if connector.keys.keep_qos0 && !task::is_leaving(&target) {
             // The default must not fill the queues of devices.
             let filters = if connector.is_set("keep_qos0") {
@@ -138,19 +135,28 @@ async fn apply_shard_inputs(admin: &Admin) -> Result<(), Problem> {
             } else {
                 &mut needs.qos0_filters
             };
-            let own = connector.routes.local_filters();
-            filters.extend(own.map(|filter| (target.tenant.clone(), filter.to_owned())));
+            filters.extend(connector.routes.local_filters().map(|filter| filter.to_owned()));
         }
     }
-    if admin.shard_config.set_connector_needs(needs) { admin.apply_tenant_policies().await } else { Ok(()) }
+    needs
+}
+
+/// Tells the shards which client events and QoS 0 messages the connectors of these tenants need stored.
+async fn apply_shard_inputs(admin: &Admin, tenants: BTreeSet<String>) -> Result<(), Problem> {
+    let mut has_changed = false;
+    for tenant in &tenants {
+        has_changed |= admin.shard_config.set_connector_needs(tenant, || needs_of(admin, tenant));
+    }
+    if has_changed { admin.apply_tenant_policies().await } else { Ok(()) }
 }
 
 impl Resource for ConnectorObject {
     async fn reconcile(admin: &Arc<Admin>, cause: Cause<'_>) -> Result<(), Problem> {
         let is_own = |name: &ConnectorName| unmarked_name(&name.name).is_none();
         // The edge that took the request starts a new connector, so that the request can wait for its subscriptions.
-        admin.connectors.apply(admin, is_own, wanted(admin), !matches!(cause, Cause::Remote(_)));
-        apply_shard_inputs(admin).await?;
+        let claim = !matches!(cause, Cause::Remote(_));
+        let changed = admin.connectors.apply(admin, None, is_own, wanted(admin), claim);
+        apply_shard_inputs(admin, changed).await?;
         // A reload can change the other options, and give a connector's tenant its ID.
         admin.apply_tenant_policies().await
     }

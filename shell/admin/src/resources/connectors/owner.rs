@@ -10,7 +10,6 @@ use crate::resources::membership;
 use futures_util::future::join_all;
 use mast_base::sync::lock;
 use mast_cluster::members::{Question, Recipients};
-use mast_config::connector::Connector;
 use mast_connector::{Account, Member, Resources, Snapshot, State, Status, Target};
 use mast_core::erasure::Erasure;
 use mast_core::ids::TenantId;
@@ -62,6 +61,10 @@ impl Entry {
     }
 }
 
+fn is_cut_off(admin: &Admin) -> bool {
+    admin.is_shared() && !admin.control.store().health().writable
+}
+
 /// The machine, and the tasks that it has started.
 struct Table {
     ownership: Ownership<ConnectorName>,
@@ -85,10 +88,22 @@ impl Table {
         }
     }
 
-    /// Reports how far the tasks have come, and then `events`.
-    fn report(&mut self, admin: &Arc<Admin>, events: impl IntoIterator<Item = Event<ConnectorName>>) {
+    fn of_tenant<'a>(&'a self, tenant: &'a str) -> impl Iterator<Item = (&'a ConnectorName, &'a Entry)> {
+        self.entries
+            .range(ConnectorName::new(tenant, "")..)
+            .take_while(move |(name, _)| name.tenant == tenant)
+    }
+
+    /// The connectors of these tenants, or of all.
+    fn names(&self, tenants: Option<&BTreeSet<String>>) -> Vec<ConnectorName> {
+        let Some(tenants) = tenants else { return self.entries.keys().cloned().collect() };
+        tenants.iter().flat_map(|tenant| self.of_tenant(tenant)).map(|(name, _)| name.clone()).collect()
+    }
+
+    /// How far the tasks of these connectors have come.
+    fn progress_of<'a>(&self, names: impl Iterator<Item = &'a ConnectorName>) -> Vec<Event<ConnectorName>> {
         let mut reports = Vec::new();
-        for name in self.ownership.running() {
+        for name in names {
             let Some(entry) = self.entries.get(name) else { continue };
             // This is read first, so that the progress of a task that has ended is final.
             let has_ended = entry.running.as_ref().is_none_or(|running| running.task.is_finished());
@@ -97,6 +112,12 @@ impl Table {
                 reports.push(Event::Ended(name.clone()));
             }
         }
+        reports
+    }
+
+    /// Reports how far the tasks have come, and then `events`.
+    fn report(&mut self, admin: &Arc<Admin>, events: impl IntoIterator<Item = Event<ConnectorName>>) {
+        let reports = self.progress_of(self.ownership.running());
         for event in reports.into_iter().chain(events) {
             self.handle(admin, event);
         }
@@ -105,8 +126,21 @@ impl Table {
     /// Like [`Table::report`], and then starts the connectors that are due.
     fn update(&mut self, admin: &Arc<Admin>, events: impl IntoIterator<Item = Event<ConnectorName>>) {
         self.report(admin, events);
-        let is_cut_off = admin.is_shared() && !admin.control.store().health().writable;
-        self.handle(admin, Event::Tick { is_cut_off });
+        self.handle(admin, Event::Tick { is_cut_off: is_cut_off(admin) });
+    }
+
+    /// Like [`Table::update`], for only the connectors of these tenants. The node must not be cut off.
+    fn update_tenants(
+        &mut self,
+        admin: &Arc<Admin>,
+        tenants: &BTreeSet<String>,
+        events: Vec<Event<ConnectorName>>,
+    ) {
+        let names = self.names(Some(tenants));
+        let reports = self.progress_of(names.iter());
+        for event in reports.into_iter().chain(events).chain(names.into_iter().map(Event::TickOf)) {
+            self.handle(admin, event);
+        }
     }
 
     /// The connectors that run here, if the other edges have to hear of them now.
@@ -169,27 +203,37 @@ impl Connectors {
         }
     }
 
-    /// Replaces the connectors that `is_covered` selects with `wanted`, and stops those that were changed or removed. With
-    /// `claim`, it starts new ones without waiting for an owner.
+    /// Replaces the connectors that `is_covered` selects, among those of `tenants` or of all, with `wanted`. It stops those that
+    /// were changed or removed. With `claim`, it starts new ones without waiting for an owner. Returns the tenants whose
+    /// connectors have changed.
     pub(super) fn apply(
         &self,
         admin: &Arc<Admin>,
+        tenants: Option<&BTreeSet<String>>,
         is_covered: impl Fn(&ConnectorName) -> bool,
         mut wanted: BTreeMap<ConnectorName, Target>,
         claim: bool,
-    ) {
+    ) -> BTreeSet<String> {
         crate::resources::held_connectors::apply(admin, wanted.values_mut());
         self.reconfigure(admin);
         let config = admin.control.config();
         let mut table = lock(&self.table);
-        let removed = table.entries.extract_if(.., |name, _| is_covered(name) && !wanted.contains_key(name));
-        let mut events = Vec::from_iter(removed.map(|(name, _)| Event::Removed(name)));
+        let mut events = Vec::new();
+        let mut changed = BTreeSet::new();
+        for name in table.names(tenants) {
+            if is_covered(&name) && !wanted.contains_key(&name) {
+                table.entries.remove(&name);
+                changed.insert(name.tenant.clone());
+                events.push(Event::Removed(name));
+            }
+        }
         for (name, target) in wanted {
             match table.entries.get_mut(&name) {
                 Some(entry) if *entry.target == target => {}
                 Some(entry) => {
                     entry.target = Arc::new(target);
                     entry.work = Arc::default();
+                    changed.insert(name.tenant.clone());
                     events.push(Event::Changed(name));
                 }
                 None => {
@@ -202,11 +246,16 @@ impl Connectors {
                         work: Arc::default(),
                     };
                     table.entries.insert(name.clone(), entry);
+                    changed.insert(name.tenant.clone());
                     events.push(Event::Added { name, spread, claim });
                 }
             }
         }
-        table.update(admin, events);
+        match tenants {
+            Some(tenants) if !is_cut_off(admin) => table.update_tenants(admin, tenants, events),
+            Some(_) | None => table.update(admin, events),
+        }
+        changed
     }
 
     /// Starts the connectors that have no owner. It returns once they have subscribed, so that they miss no message.
@@ -240,10 +289,8 @@ impl Connectors {
         lock(&self.table).entries.get(name).map(|entry| Arc::clone(&entry.target))
     }
 
-    pub(super) fn targets(&self, chosen: impl Fn(&Connector) -> bool) -> Vec<Arc<Target>> {
-        let table = lock(&self.table);
-        let targets = table.entries.values().map(|entry| &entry.target);
-        targets.filter(|target| chosen(&target.connector)).cloned().collect()
+    pub(super) fn targets_of(&self, tenant: &str) -> Vec<Arc<Target>> {
+        lock(&self.table).of_tenant(tenant).map(|(_, entry)| Arc::clone(&entry.target)).collect()
     }
 
     /// How far this node has come with the phase that `record` is in. Its task can lag behind the record.

@@ -69,6 +69,10 @@ pub(crate) struct Member {
 }
 
 impl Member {
+    pub fn tenant(&self) -> &str {
+        &self.tenant
+    }
+
     pub const fn is_of_service(&self) -> bool {
         matches!(self.reader, Reader::Service { .. })
     }

@@ -7,7 +7,7 @@ use super::copies::Missing;
 use crate::Admin;
 use crate::objects::plans::PlanObject;
 use crate::resources::connectors::shared;
-use crate::resources::declared::all_streams;
+use crate::resources::declared::apply_streams_of;
 use crate::state::State;
 use mast_base::model::problem::Problem;
 use mast_base::model::records::TenantObject;
@@ -95,14 +95,13 @@ impl Admin {
         let plans = Vec::from_iter(tenants.iter().filter_map(|tenant| state.plan_of(tenant)));
         let has_shares = plans.iter().copied().any(PlanObject::has_share_limits);
         let has_options = plans.iter().any(|plan| plan.presence || plan.receipts || plan.has_declarations());
-        let streams = plans.iter().any(|plan| !plan.streams.is_empty()).then(|| all_streams(&state));
+        let has_streams = plans.iter().any(|plan| !plan.streams.is_empty());
         drop(state);
         if has_shares {
             self.apply_share_limits();
         }
-        if let Some(streams) = streams {
-            self.control.store().set_streams(&streams);
-            self.shard_config.note_streams_changed();
+        if has_streams {
+            tenants.iter().for_each(|tenant| apply_streams_of(self, tenant));
         }
         self.control.update_shards();
         has_options

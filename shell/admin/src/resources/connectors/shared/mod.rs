@@ -72,7 +72,7 @@ pub(crate) async fn apply(
     tenants: Option<&BTreeSet<String>>,
     claim: bool,
 ) -> Result<(), Problem> {
-    {
+    let changed = {
         let mut definitions = lock(&admin.connectors.shared.definitions);
         let config = admin.control.config();
         // A changed definition concerns all its tenants.
@@ -96,13 +96,10 @@ pub(crate) async fn apply(
             }
         }
         drop(state);
-        let is_covered = |name: &ConnectorName| {
-            unmarked_name(&name.name).is_some()
-                && tenants.is_none_or(|tenants| tenants.contains(&name.tenant))
-        };
-        admin.connectors.apply(admin, is_covered, wanted, claim);
-    }
-    apply_shard_inputs(admin).await
+        let is_shared = |name: &ConnectorName| unmarked_name(&name.name).is_some();
+        admin.connectors.apply(admin, tenants, is_shared, wanted, claim)
+    };
+    apply_shard_inputs(admin, changed).await
 }
 
 impl Resource for SharedConnectorObject {
