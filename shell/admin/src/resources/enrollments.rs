@@ -17,7 +17,7 @@ use mast_base::model::problem::Problem;
 use mast_base::sync::lock;
 use mast_net::auth::Denial;
 use mast_net::auth::enrollment::{LOGIN_PREFIX, Refusal, Registrar, Request, STORE_UNAVAILABLE, Verdict};
-use mast_net::auth::hash::{HashCost, StoredHash};
+use mast_net::auth::hash::{HashCost, StoredHash, looks_random};
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
@@ -200,7 +200,13 @@ async fn commit_queue(admin: Arc<Admin>, queues: Arc<Queues>, tenant: String) ->
 impl Enroller {
     async fn hash(admin: &Admin, tenant: &str, secret: &[u8]) -> Result<String, Refusal> {
         let secret = Zeroizing::new(secret.to_vec());
-        match admin.hash(Some(tenant), HashCost::NEW, move || StoredHash::create(&secret)).await {
+        let created = if looks_random(&secret) {
+            let create = move || StoredHash::create_for_random(&secret);
+            admin.hash(Some(tenant), HashCost::NEW_FOR_RANDOM, create).await
+        } else {
+            admin.hash(Some(tenant), HashCost::NEW, move || StoredHash::create(&secret)).await
+        };
+        match created {
             Ok(Ok(hash)) => Ok(hash.to_string()),
             Err(problem) if problem.code == "throttled" => Err(Refusal {
                 denial: Denial::Busy,

@@ -19,6 +19,13 @@ const NEW_MEMORY_KIB: u32 = 47_104;
 const NEW_PASSES: u32 = 1;
 const NEW_LANES: u32 = 1;
 
+/// PBKDF2 iterations for a random secret, which needs no expensive hash against guessing.
+const RANDOM_ITERATIONS: NonZeroU32 = NonZeroU32::new(101).unwrap();
+/// The hexadecimal digits of 128 bits.
+const MIN_RANDOM_DIGITS: usize = 32;
+/// That many random digits almost always have more different ones. A padded counter does not.
+const MIN_DIFFERENT_DIGITS: usize = 10;
+
 /// Upper bounds on a hash's cost parameters, so that one line in a password file cannot stall the broker.
 const MAX_MEMORY_KIB: u32 = 1 << 20;
 const MAX_PASSES: u32 = 64;
@@ -82,13 +89,28 @@ impl HashCost {
         micros: NEW_MEMORY_KIB as u64 * NEW_PASSES as u64,
         memory_bytes: (NEW_MEMORY_KIB as u64) << 10,
     };
+    /// The cost of [`StoredHash::create_for_random`].
+    pub const NEW_FOR_RANDOM: HashCost =
+        HashCost { micros: pbkdf2_micros(RANDOM_ITERATIONS), memory_bytes: 0 };
     /// The cost of [`StoredHash::create_scram`].
     pub const NEW_SCRAM: HashCost =
         HashCost { micros: scram_micros(scram::ITERATIONS.get()), memory_bytes: 0 };
 }
 
+const fn pbkdf2_micros(iterations: NonZeroU32) -> u64 {
+    iterations.get() as u64 * 45 / 100
+}
+
 const fn scram_micros(iterations: u32) -> u64 {
     iterations as u64 * 30 / 100
+}
+
+/// Whether a secret has the form of at least 128 random bits in hexadecimal digits.
+pub fn looks_random(secret: &[u8]) -> bool {
+    let is_used = |digit: &&u8| secret.iter().any(|byte| byte.eq_ignore_ascii_case(digit));
+    secret.len() >= MIN_RANDOM_DIGITS
+        && secret.iter().all(u8::is_ascii_hexdigit)
+        && b"0123456789abcdef".iter().filter(is_used).count() >= MIN_DIFFERENT_DIGITS
 }
 
 /// Why a hash is too expensive to be set through the admin API.
@@ -121,13 +143,21 @@ impl StoredHash {
     /// A new random password with its hash. The password has 120 bits, so it needs no expensive hash against guessing.
     pub fn generate() -> Result<(String, StoredHash), HashProblem> {
         const ALPHABET: &[u8; 32] = b"abcdefghijkmnpqrstuvwxyz23456789";
-        const ITERATIONS: NonZeroU32 = NonZeroU32::new(101).unwrap();
-        let (mut random, mut salt, mut hash) = ([0; 24], vec![0; 12], vec![0; 64]);
-        rand::fill(&mut random).and(rand::fill(&mut salt)).map_err(|_| HashProblem::Failed)?;
+        let mut random = [0; 24];
+        rand::fill(&mut random).map_err(|_| HashProblem::Failed)?;
         let password =
             String::from_iter(random.map(|byte| char::from(ALPHABET[usize::from(byte) % ALPHABET.len()])));
-        pbkdf2::derive(pbkdf2::PBKDF2_HMAC_SHA512, ITERATIONS, &salt, password.as_bytes(), &mut hash);
-        Ok((password, Self::Pbkdf2 { iterations: ITERATIONS, salt, hash }))
+        let hash = Self::create_for_random(password.as_bytes())?;
+        Ok((password, hash))
+    }
+
+    /// A new hash that is quick to check, and so only for a secret that cannot be guessed.
+    pub fn create_for_random(secret: &[u8]) -> Result<Self, HashProblem> {
+        let mut salt = vec![0; 12];
+        rand::fill(&mut salt).map_err(|_| HashProblem::Failed)?;
+        let mut hash = vec![0; 64];
+        pbkdf2::derive(pbkdf2::PBKDF2_HMAC_SHA512, RANDOM_ITERATIONS, &salt, secret, &mut hash);
+        Ok(Self::Pbkdf2 { iterations: RANDOM_ITERATIONS, salt, hash })
     }
 
     /// A new argon2id hash with a random salt.
@@ -186,7 +216,7 @@ impl StoredHash {
     pub fn cost_us(&self) -> u64 {
         match self {
             Self::Sha512 { .. } => 1,
-            Self::Pbkdf2 { iterations, .. } => u64::from(iterations.get()) * 45 / 100,
+            Self::Pbkdf2 { iterations, .. } => pbkdf2_micros(*iterations),
             Self::Argon2id { params, .. } => u64::from(params.m_cost()) * u64::from(params.t_cost()),
             Self::Bcrypt { cost, .. } => 57 << cost,
             Self::Scram(keys) => scram_micros(keys.iterations()),
@@ -383,6 +413,19 @@ mod tests {
 
     fn accepts(text: &str, password: &[u8]) -> bool {
         StoredHash::parse(text).unwrap_or_else(|e| panic!("{text}: {e}")).verify(password)
+    }
+
+    #[test]
+    fn only_128_bits_in_hexadecimal_digits_get_a_quick_hash() {
+        let secret = b"9f86d081884c7d659a2feaa0c55ad015";
+        assert!(looks_random(secret));
+        assert!(looks_random(&secret.to_ascii_uppercase()));
+        assert!(!looks_random(&secret[1..]));
+        assert!(!looks_random(b"00000000000000000000000000012345"));
+        assert!(!looks_random(b"correct-horse-battery-staple-0123456789"));
+        let hash = StoredHash::create_for_random(secret).expect("random bytes");
+        assert!(hash.verify(secret) && !hash.verify(&secret[1..]));
+        assert_eq!(hash.cost_us(), StoredHash::generate().expect("random bytes").1.cost_us());
     }
 
     #[test]
