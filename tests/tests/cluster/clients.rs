@@ -216,16 +216,15 @@ fn as_root_partitioned_nodes_cause_no_loss_duplication_or_reordering() {
 
 #[test]
 fn as_root_an_edge_with_unsent_data_reconnects_promptly_when_its_core_is_unreachable() {
-    /// Less than twice nats-server's default write deadline.
+    /// Less than the timeout of a write.
     const RECONNECT_TIMEOUT: Duration = Duration::from_secs(19);
     let cluster = Cluster::in_network();
     let edge = &cluster.edges[0];
     let (mut client, mut reader) = (edge.client("writer"), cluster.edges[1].client("reader"));
     reader.subscribe("t", 0);
-    // The link is compressed, so the payload must be incompressible.
+    // The link may be compressed, so the payload must be incompressible.
     let payload = Vec::from_iter((0..50_000).flat_map(|n| RandomState::new().hash_one(n).to_le_bytes()));
-    let attempts =
-        || edge.log().matches("i/o timeout").count() + edge.log().matches("no route to host").count();
+    let attempts = || edge.log().matches("cannot connect to a core node").count();
     let before = attempts();
     cluster.network.as_ref().expect("a network").cut(cluster.cores.len());
     let cut = Instant::now();

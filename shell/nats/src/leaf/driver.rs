@@ -97,7 +97,7 @@ impl Leaf {
         loop {
             if !lock(&self.router).lacks_home() {
                 failed_rounds = 0;
-                lock(&self.hints).clear();
+                lock(&self.failures).clear();
                 drop(timeout(TLS_REFRESH_INTERVAL, changes.changed()).await);
                 // The files may be unusable by the time that they are needed.
                 self.settings.tls.iter().for_each(|tls| drop(tls()));
@@ -106,7 +106,7 @@ impl Leaf {
             let addresses = lock(&self.addresses).all();
             for address in addresses {
                 if let Err(error) = self.open(&address, failed_rounds, &mut tasks).await {
-                    self.report(&address, &error);
+                    self.report(&address, error);
                 }
                 if !lock(&self.router).lacks_home() {
                     break;
@@ -154,15 +154,19 @@ impl Leaf {
         }
     }
 
-    /// Keeps a refusal as the address's hint, and logs it if it is of a new kind. Its text may name the current time.
-    fn report(&self, address: &str, error: &DialError) {
-        let DialError::Refused(mismatch) = error else {
-            return mast_base::debug!(address, %error, "failed to connect to a core node");
-        };
-        let previous = lock(&self.hints).insert(address.to_owned(), mismatch.clone());
-        if previous.is_none_or(|previous| discriminant(&previous) != discriminant(mismatch)) {
-            mast_base::error!("{}", (self.settings.explain)(address, mismatch));
+    /// Keeps an address's failure, and logs it if it is of a new kind. Its text may name the current time.
+    fn report(&self, address: &str, error: DialError) {
+        let mut failures = lock(&self.failures);
+        match (failures.get(address), &error) {
+            (Some(DialError::Io(last)), DialError::Io(new)) if last.kind() == new.kind() => {}
+            (Some(DialError::Refused(last)), DialError::Refused(new))
+                if discriminant(last) == discriminant(new) => {}
+            (_, DialError::Io(error)) => mast_base::info!(address, %error, "cannot connect to a core node"),
+            (_, DialError::Refused(mismatch)) => {
+                mast_base::error!("{}", (self.settings.explain)(address, mismatch))
+            }
         }
+        failures.insert(address.to_owned(), error);
     }
 
     async fn open(

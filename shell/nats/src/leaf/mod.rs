@@ -20,6 +20,7 @@ use crate::connection::{SUBSCRIPTION_CAPACITY, Transport, message};
 use addresses::Addresses;
 use async_nats::{HeaderMap, Message, StatusCode};
 use bytes::Bytes;
+use dial::DialError;
 use driver::Turn;
 use futures_util::future::{BoxFuture, join_all};
 use futures_util::{FutureExt as _, Stream};
@@ -84,8 +85,8 @@ pub struct Leaf {
     missed: Arc<AtomicU64>,
     router: Arc<Mutex<Router>>,
     addresses: Mutex<Addresses>,
-    /// Why the core nodes refuse this edge, by address, while it has no home.
-    hints: Mutex<BTreeMap<String, Mismatch>>,
+    /// The last failure of each address, while the edge has no home.
+    failures: Mutex<BTreeMap<String, DialError>>,
     /// Signals a change of the connections, or of those that are wanted.
     changed: watch::Sender<()>,
     turns: watch::Sender<Vec<u64>>,
@@ -128,7 +129,7 @@ impl Leaf {
             missed,
             router: Arc::new(Mutex::new(router)),
             addresses: Mutex::new(Addresses::new(&settings.addresses, random)),
-            hints: Mutex::default(),
+            failures: Mutex::default(),
             changed: watch::Sender::new(()),
             turns: watch::Sender::default(),
             settings,
@@ -147,9 +148,10 @@ impl Leaf {
 
     /// Why the core nodes refuse this edge, if they do.
     pub fn hint(&self) -> Option<String> {
-        lock(&self.hints)
-            .first_key_value()
-            .map(|(address, mismatch)| (self.settings.explain)(address, mismatch))
+        lock(&self.failures).iter().find_map(|(address, error)| match error {
+            DialError::Refused(mismatch) => Some((self.settings.explain)(address, mismatch)),
+            DialError::Io(_) => None,
+        })
     }
 
     /// Waits until the edge has a home, if it needs one.
