@@ -7,7 +7,7 @@ from pathlib import Path
 
 ROOT = Path(__file__).resolve().parents[2]
 SECTIONS = ("Start", "Deploy")
-# The pages of the row "Cluster" that have procedures.
+# The cluster pages that have procedures.
 CLUSTER_PAGES = ("cluster", "cluster-operations", "cluster-scaling", "cluster-failures")
 # Further runs of a guide that offers alternatives, and their pages.
 VARIANTS = {"build-a-product-on-a-cluster": "build-a-product", "cluster-with-data": "cluster"}
