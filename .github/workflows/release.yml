@@ -42,6 +42,12 @@ jobs:
             echo "::error::the tag is $GITHUB_REF_NAME, but Cargo.toml has version $version"
             exit 1
           fi
+      # Builds nats-server, which therefore contains this version's standard library.
+      - uses: actions/setup-go@v7
+        with:
+          go-version: "1.27"
+          check-latest: true
+          cache: false
       - uses: mamba-org/setup-micromamba@v3
         with:
           init-shell: none

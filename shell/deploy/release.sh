@@ -7,9 +7,10 @@ export LC_ALL=C
 umask 022
 
 source_dir="$(realpath "$(dirname "$0")/../..")"
-# A release embeds the archives that `mast install-nats-server` pins.
-NATS_PINS="$source_dir/shell/app/src/cli/download.rs"
-PINNED_VERSION="$(sed -n 's/^const VERSION: &str = "v\(.*\)";$/\1/p' "$NATS_PINS")"
+# A release embeds the version that `mast install-nats-server` installs.
+PINNED_VERSION="$(sed -n 's/^const VERSION: &str = "v\(.*\)";$/\1/p' "$source_dir/shell/app/src/cli/download.rs")"
+NATS_MODULE=github.com/nats-io/nats-server/v2
+NATS_PINS="$source_dir/shell/deploy/nats-server"
 NATS_VERSION="$PINNED_VERSION"
 NATS_URL=https://github.com/nats-io/nats-server/releases/download
 # Debian, Go and container tools share these names.
@@ -24,10 +25,11 @@ Usage: release.sh [OPTIONS]
   --arch LIST           x86_64, aarch64. Default: those given with --binary, or both
   --format LIST         archive, deb, rpm, image, chart, sbom. Default: all
   --binary ARCH=FILE    Package this mast binary instead of building one. Repeatable
-  --nats-version X.Y.Z  Version of nats-server to embed. Default: $NATS_VERSION
-  --nats-url URL        Location of the directory vX.Y.Z with the nats-server archives.
+  --nats-sums FILE      Embed the nats-server archives that this SHA256SUMS file lists, instead of
+                        building the pinned Go module
+  --nats-version X.Y.Z  With --nats-sums: the archives' version. Default: $NATS_VERSION
+  --nats-url URL        With --nats-sums: the location of the directory vX.Y.Z with the archives.
                         Default: $NATS_URL
-  --nats-sums FILE      Trust this SHA256SUMS file instead of the pinned checksums
   --registry HOST/PATH  Make HOST/PATH/mast the chart's default image. Pushes nothing; see publish.sh
   --maintainer TEXT     "Name <address>" for the deb. Default: git's user.name and user.email
   --compression 1-9     Default: 9
@@ -65,7 +67,7 @@ parse_arguments() {
       --arch) IFS=, read -ra arches <<<"$2" ;;
       --format) IFS=, read -ra formats <<<"$2" ;;
       --nats-version) NATS_VERSION="${2#v}" ;;
-      --nats-url) NATS_URL="${2%/}" ;;
+      --nats-url) nats_mirror="${2%/}" ;;
       --nats-sums)
         [[ -f "$2" ]] || fail "--nats-sums $2: no such file"
         nats_sums="$(realpath "$2")"
@@ -95,9 +97,8 @@ parse_arguments() {
     [[ "$format" =~ ^(archive|deb|rpm|image|chart|sbom)$ ]] ||
       fail "unknown format '$format': expected archive, deb, rpm, image, chart or sbom"
   done
-  [[ -n "$PINNED_VERSION" ]] || fail "$NATS_PINS names no version of nats-server"
-  [[ -n "$nats_sums" ]] || grep -Eq '"[0-9a-f]{64}"' "$NATS_PINS" ||
-    fail "$NATS_PINS has no checksums of nats-server $PINNED_VERSION; add them, or pass --nats-sums"
+  [[ -n "$PINNED_VERSION" ]] || fail "download.rs names no version of nats-server"
+  [[ -z "$nats_mirror" || -n "$nats_sums" ]] || fail "pass --nats-sums with --nats-url, or set GOPROXY for a mirror of Go modules"
   [[ "$NATS_VERSION" == "$PINNED_VERSION" || -n "$nats_sums" ]] ||
     fail "only nats-server $PINNED_VERSION has pinned checksums; pass --nats-sums for $NATS_VERSION"
   [[ "$level" == [1-9] ]] || fail "--compression $level: expected 1 to 9"
@@ -108,7 +109,11 @@ parse_arguments() {
 # Fails on a missing tool before the first build starts.
 check_tools() {
   local arch
-  need curl
+  if [[ -n "$nats_sums" ]]; then
+    need curl
+  else
+    need go "Go, which builds nats-server"
+  fi
   need cargo "Rust, which lists the dependencies for the licence notices"
   need python3
   need readelf binutils
@@ -128,21 +133,32 @@ check_tools() {
   fi
 }
 
+# Puts nats-server and its LICENSE into the architecture's directory. Go checks each module against go.sum.
+build_nats_server() {
+  local directory="$work/$1/nats" module module_version module_dir
+  local go=(env GOWORK=off CGO_ENABLED=0 GOOS=linux "GOARCH=${SHORT_ARCH[$1]}" go -C "$NATS_PINS")
+  module="$("${go[@]}" list -mod=readonly -f '{{.Module.Version}} {{.Dir}}' "$NATS_MODULE")" ||
+    fail "cannot download and verify $NATS_MODULE"
+  read -r module_version module_dir <<<"$module"
+  [[ "$module_version" == "v$NATS_VERSION" ]] ||
+    fail "$NATS_PINS/go.mod pins nats-server $module_version, but download.rs names v$NATS_VERSION"
+  install -D -m 644 -t "$directory" "$module_dir/LICENSE"
+  # Like the NATS project's releases, it has no debug information.
+  "${go[@]}" build -mod=readonly -ldflags=-w -o "$directory/nats-server" "$NATS_MODULE" ||
+    fail "cannot build nats-server for $1"
+}
+
 download() {
-  local url="$NATS_URL/v$NATS_VERSION/$1"
+  local url="${nats_mirror:-$NATS_URL}/v$NATS_VERSION/$1"
   curl --fail --silent --show-error --location --proto-redir =https --retry 3 --output "$work/$1" "$url" ||
     fail "cannot download $url"
 }
 
-# Puts the verified nats-server and its LICENSE into the architecture's directory.
+# Like build_nats_server, but from an archive that --nats-sums lists.
 fetch_nats_server() {
   local arch="$1" name="nats-server-v$NATS_VERSION-linux-${SHORT_ARCH[$1]}" expected actual
-  if [[ -n "$nats_sums" ]]; then
-    expected="$(awk -v file="$name.tar.gz" '$2 == file || $2 == "*" file { print $1 }' "$nats_sums")"
-  else
-    expected="$(sed -En "s/.*\"${SHORT_ARCH[$1]}\", \"([0-9a-f]{64})\".*/\1/p" "$NATS_PINS")"
-  fi
-  [[ -n "$expected" ]] || fail "${nats_sums:-$NATS_PINS} does not list $name.tar.gz"
+  expected="$(awk -v file="$name.tar.gz" '$2 == file || $2 == "*" file { print $1 }' "$nats_sums")"
+  [[ -n "$expected" ]] || fail "$nats_sums does not list $name.tar.gz"
   download "$name.tar.gz"
   read -r actual _ < <(sha256sum <"$work/$name.tar.gz")
   [[ "$actual" == "$expected" ]] || fail "checksum mismatch for $name.tar.gz: expected $expected, got $actual"
@@ -361,7 +377,7 @@ package="$source_dir/shell/deploy/package"
 target_dir="$(realpath -m "${CARGO_TARGET_DIR:-$source_dir/target}")"
 ca_bundle=/etc/ssl/certs/ca-certificates.crt
 host="$(uname -m)"
-out="$target_dir/release-files" maintainer="" nats_sums="" registry="" level=9
+out="$target_dir/release-files" maintainer="" nats_mirror="" nats_sums="" registry="" level=9
 arches=() formats=(archive deb rpm image chart sbom)
 declare -A prebuilt=()
 
@@ -381,7 +397,11 @@ dist="$work/dist"
 mkdir "$dist"
 
 for arch in "${arches[@]}"; do
-  fetch_nats_server "$arch"
+  if [[ -n "$nats_sums" ]]; then
+    fetch_nats_server "$arch"
+  else
+    build_nats_server "$arch"
+  fi
 done
 for arch in "${arches[@]}"; do
   build_binary "$arch"

@@ -10,6 +10,7 @@ shopt -s inherit_errexit
 
 TIMEOUT_SECONDS=60
 MIRROR=http://127.0.0.1:8099
+NATS_PINS=shell/deploy/nats-server
 
 fail() {
   echo "package check: $*" >&2
@@ -37,6 +38,8 @@ install_tools() {
     micromamba create --quiet --yes --prefix "${compose%/bin/*}" --override-channels -c conda-forge docker-compose
   fi
   $quick || bash tests/deploy/registry.sh --install
+  # The checks run offline.
+  go -C "$NATS_PINS" mod download || fail "Go cannot download the modules of nats-server"
 }
 
 # expect WHAT EXPECTED ACTUAL
@@ -113,9 +116,9 @@ refuses() {
   ((status == 4 || status == 5))
 }
 
+# Passes no option for nats-server, like the release workflow. Go reuses what it compiled for tests/setup.sh.
 release() {
-  bash shell/deploy/release.sh --nats-url "$MIRROR/good" --nats-version "$nats_version" --compression 1 \
-    --nats-sums "$work/mirror/good/v$nats_version/SHA256SUMS" --registry registry.example/iot \
+  bash shell/deploy/release.sh --compression 1 --registry registry.example/iot \
     --maintainer "mast package check <check@mast.invalid>" "$@"
 }
 
@@ -123,11 +126,9 @@ release() {
 serve_nats_releases() {
   local good="$work/mirror/good/v$nats_version" name
   mkdir -p "$good"
-  # The arm64 archive holds this machine's nats-server too, so an emulated mast cannot run as a cluster node.
-  for name in "nats-server-v$nats_version-linux-"{amd64,arm64}; do
-    install -D -t "$work/$name" "$nats_server" LICENSE
-    tar -C "$work" -c "$name" | gzip -1 >"$good/$name.tar.gz"
-  done
+  name="nats-server-v$nats_version-linux-$(dpkg --print-architecture)"
+  install -D -t "$work/$name" "$nats_server" LICENSE
+  tar -C "$work" -c "$name" | gzip -1 >"$good/$name.tar.gz"
   (cd "$good" && sha256sum -- *.tar.gz >SHA256SUMS)
   cp -r "$work/mirror/good" "$work/mirror/altered"
   truncate -s +512 "$work/mirror/altered"/*/*.tar.gz
@@ -136,7 +137,8 @@ serve_nats_releases() {
 }
 
 check_refusals() {
-  local attempt=(release --format archive --out "$work/refused")
+  local attempt=(release --format archive --out "$work/refused" --nats-url "$MIRROR/good"
+    --nats-sums "$work/mirror/good/v$nats_version/SHA256SUMS")
   expect_failure "checksum mismatch" "${attempt[@]}" --binary "$arch=$MAST_BIN" --nats-url "$MIRROR/altered"
   expect_failure "does not list" "${attempt[@]}" --binary "$arch=$MAST_BIN" --nats-sums LICENSE
   expect_failure "cannot download" "${attempt[@]}" --binary "$arch=$MAST_BIN" --nats-url "$MIRROR/absent"
@@ -147,22 +149,13 @@ check_refusals() {
   expect_failure "is not empty" "${attempt[@]}" --out "$work/mirror"
 }
 
-# A mirror cannot vouch for its own archives.
+# A release contains no nats-server without a matching checksum.
 check_pins() {
-  local attempt=(bash shell/deploy/release.sh --format archive --out "$work/refused" --binary "$arch=$MAST_BIN"
-    --nats-url "$MIRROR/replaced") pinned
-  pinned="$("${attempt[@]}" --help | sed -n 's/.*--nats-version.*Default: //p')"
-  mkdir -p "$work/mirror/replaced/v$pinned"
-  (
-    cd "$work/mirror/replaced/v$pinned"
-    touch "nats-server-v$pinned-linux-"{amd64,arm64}.tar.gz
-    sha256sum -- *.tar.gz >SHA256SUMS
-  )
-  if grep -Eq '"[0-9a-f]{64}"' shell/app/src/cli/download.rs; then
-    expect_failure "checksum mismatch.*expected [0-9a-f]{64}," "${attempt[@]}"
-  else
-    expect_failure "has no checksums of nats-server $pinned" "${attempt[@]}"
-  fi
+  local attempt=(release --format archive --out "$work/refused" --binary "$arch=$MAST_BIN")
+  cp "$NATS_PINS/go.mod" "$work/altered.mod"
+  sed -E '/nats-server\S+ [^/ ]+ /s/h1:.{8}/h1:AAAAAAAA/' "$NATS_PINS/go.sum" >"$work/altered.sum"
+  GOFLAGS="-modfile=$work/altered.mod" expect_failure "checksum mismatch" "${attempt[@]}"
+  expect_failure "pass --nats-sums" "${attempt[@]}" --nats-url "$MIRROR/good"
   expect_failure "pass --nats-sums" "${attempt[@]}" --nats-version 2.0.0
 }
 
@@ -425,7 +418,7 @@ run_checks() {
   local options=(--binary "$arch=$MAST_BIN")
   trap show_logs EXIT
   unset "${!MAST__@}" MAST_ADMIN MAST_TOKEN MAST_CLUSTER_SECRET MAST_IMAGE {http,https,all}_proxy {HTTP,HTTPS,ALL}_PROXY
-  export CARGO_NET_OFFLINE=true
+  export CARGO_NET_OFFLINE=true GOPROXY=off
   ip link set lo up
   mount -t tmpfs tmpfs /run
   # Hides the configuration of a mast that is installed on this machine.
@@ -434,7 +427,7 @@ run_checks() {
 
   dist="$work/dist" servers=()
   version="$("$MAST_BIN" --version | cut -d ' ' -f 2)"
-  nats_version="$("$nats_server" --version | sed 's/.* v//')"
+  nats_version="$(release --help | sed -n 's/.*--nats-version.*Default: //p')"
   unpacked="$work/mast-$version-linux-$arch"
   mast="$unpacked/mast"
   buildah=(buildah --root "$work/images" --runroot /run/images --storage-driver vfs)

@@ -63,7 +63,7 @@ def rust_notices(target: str) -> Iterator[str]:
 
 
 def nats_notices(directory: Path, version: str) -> Iterator[str]:
-    """nats-server's archive has only its own licence, so runtime-notices.txt covers its Go modules."""
+    """The directory has only nats-server's own licence, so runtime-notices.txt covers its Go modules."""
     runtime = read(HERE / "runtime-notices.txt")
     modules = re.findall(rb"\ndep\t([!-~]+)\tv", (directory / "nats-server").read_bytes())
     missing = sorted({module.decode() for module in modules} - set(runtime.split()))
