@@ -16,7 +16,7 @@ const RELEASES: &str = "https://github.com/nats-io/nats-server/releases/download
 /// Each architecture as Rust and NATS name it.
 const ARCHITECTURES: [(&str, &str); 3] = [("x86_64", "amd64"), ("aarch64", "arm64"), ("arm", "arm7")];
 /// The SHA-256 of each architecture's archive, as the build of the official NATS Docker image checks it. Without an entry, the
-/// download relies on the release's `SHA256SUMS`, and a release of mast needs `--nats-sums`.
+/// download relies on the release's `SHA256SUMS`.
 const CHECKSUMS: &[(&str, &str)] = &[];
 const TIMEOUT: Duration = Duration::from_secs(600);
 const MAX_BYTES: usize = 200 << 20;
