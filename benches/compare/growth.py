@@ -109,7 +109,7 @@ def running(binary: Path, launcher: Launcher) -> Iterator[Node]:
         f"listener.main.port = {launcher.free_port()}",
     ]
     (directory / "mast.toml").write_text("\n".join(settings))
-    command = [binary, "--config", "mast.toml", "--data-dir", "data", "--shards", "2", "--log-level", "error"]
+    command = [str(binary), "--config", "mast.toml", "--data-dir", "data", "--shards", "2", "--log-level", "error"]
     token_file = directory / "data/bootstrap-token"
     with subprocess.Popen(command, cwd=directory, env=clean_environment()) as process:
         try:
@@ -143,7 +143,7 @@ def apply(binary: Path, node: Node, files: Path) -> float:
         "BACKEND_SECRET": f"mast_{os.urandom(16).hex()}",
     }
     before = cpu_of_children() + cpu_seconds(node.pid)
-    command = [binary, "apply", "-f", files, "--yes"]
+    command = [str(binary), "apply", "-f", str(files), "--yes"]
     subprocess.run(command, env=clean_environment() | variables, stdout=subprocess.DEVNULL, check=True)
     time.sleep(FOLLOW_UP_S)
     return cpu_of_children() + cpu_seconds(node.pid) - before
