@@ -68,7 +68,7 @@ fn setting_one_authenticator_setting_keeps_the_others() {
         (format!("{set} issuer=us; {set}"), false),
         ("mast authenticator set jwt --unset issuer".to_owned(), true),
         ("mast authenticator set jwt issuer=us".to_owned(), false),
-        (format!("{set} --replace | grep 'issuer was removed'"), true),
+        (format!("{set} --replace 2>&1 | grep 'issuer was removed'"), true),
     ] {
         sh(&broker, &script);
         assert_eq!(login(&broker, "ann", &foreign) == 0, accepted, "{script}");
