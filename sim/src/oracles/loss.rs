@@ -39,47 +39,33 @@ impl Oracle for Loss {
             if session.alive != Known::Yes || !session.online || session.subscriptions_unknown {
                 continue;
             }
-            explain(client, Preference::Expiry, tracker, rest)
-                .or_else(|_| explain(client, Preference::FullQueue, tracker, rest))?;
+            explain(client, tracker, rest)?;
         }
         Ok(())
     }
 }
 
-/// The drop that is used up for a message to which both can apply. The wrong choice leaves none for a later message.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Preference {
-    Expiry,
-    FullQueue,
-}
-
 /// Assigns a counted drop to each message that the client has missed.
-fn explain(
-    client: usize,
-    preference: Preference,
-    tracker: &DeliveryTracker,
-    rest: &FinalState,
-) -> Result<(), String> {
+fn explain(client: usize, tracker: &DeliveryTracker, rest: &FinalState) -> Result<(), String> {
     let session = &tracker.sessions[client];
     let spec = &tracker.clients[client];
     let mut trimmed = rest.trimmed_for(spec.tenant, &spec.name, tracker);
     let [mut expired, mut over_limit, mut refused] = [Drop::Expired, Drop::OfflineLimit, Drop::StoreRefused]
         .map(|reason| rest.dropped_for(reason, spec.tenant, [&spec.name, ""]));
     let mut removals = Removals::new(rest, spec.tenant, &spec.name, &[&spec.name, ""]);
-    for publication in &tracker.publications {
-        if !is_missing(client, session, publication, tracker) {
-            continue;
-        }
-        let mut by_full_queue = || {
-            session.was_offline && may_exceed_queue(session, publication, tracker) && use_up(&mut over_limit)
-        };
-        if preference == Preference::FullQueue && by_full_queue() {
-            continue;
-        }
+    let missing = tracker.publications.iter().filter(|other| is_missing(client, session, other, tracker));
+    let exceeds_queue = |other| session.was_offline && may_exceed_queue(session, other, tracker);
+    let mut missing = Vec::from_iter(missing.map(|publication| (publication, exceeds_queue(publication))));
+    // A message with several possible reasons comes last, so that it does not use up the only reason of another.
+    missing.sort_by_key(|(publication, exceeds_queue)| (*exceeds_queue, publication.expiry_secs > 0));
+    for (publication, exceeds_queue) in missing {
         if publication.expiry_secs > 0 && use_up(&mut expired) {
             continue;
         }
-        if removals.explain(publication, false, tracker) || use_up(&mut trimmed) || by_full_queue() {
+        if removals.explain(publication, false, tracker) || use_up(&mut trimmed) {
+            continue;
+        }
+        if exceeds_queue && use_up(&mut over_limit) {
             continue;
         }
         // A slow clean session's overflow is spilled to the store after the publisher's acknowledgement, so the
