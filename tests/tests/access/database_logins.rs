@@ -59,8 +59,9 @@ fn a_row_decides_the_password_the_tenant_and_the_permissions() {
 }
 
 #[test]
-fn a_name_is_compared_in_the_type_of_its_column() {
-    const ID: &str = "00000000-0000-0000-0000-000000000001";
+fn a_name_of_any_type_is_spelled_as_stored_unless_the_row_names_the_user() {
+    const ID: &str = "00000000-0000-0000-0000-00000000000a";
+    const BANNED: u8 = 0x8A;
     let database = with_devices();
     database.sql(&format!(
         "CREATE EXTENSION citext;
@@ -68,18 +69,33 @@ fn a_name_is_compared_in_the_type_of_its_column() {
     ));
     let broker = Broker::with("");
     let api = Api::bootstrap(&broker);
+    let attempt = |query: &str, name: &str| {
+        api.put("/api/v1/tenants/default/identity/postgres", &part(&database.url(), query)).ok();
+        login(&broker, &format!("default:{name}"), "dev1-pw")
+    };
     for (condition, name, reason) in [
-        ("anycase = $1", "DEV1", 0),
-        ("anycase = $1 AND concat($2) <> 'x'", "DEV1", 0),
+        ("anycase = $1", "dev1", 0),
+        ("anycase = $1", "DEV1", WRONG_PASSWORD),
+        ("anycase = $1 AND concat($2) <> 'x'", "dev1", 0),
         ("id = $1", ID, 0),
+        ("id = $1", ID.to_uppercase().as_str(), WRONG_PASSWORD),
         ("id = $1", "dev1", WRONG_PASSWORD),
         ("name = concat('dev', $1)", "1", 0),
         ("name = $1 AND name::int > 0", "dev1", UNAVAILABLE),
     ] {
         let query = format!("SELECT hash FROM typed WHERE {condition}");
-        api.put("/api/v1/tenants/default/identity/postgres", &part(&database.url(), &query)).ok();
-        assert_eq!(login(&broker, &format!("default:{name}"), "dev1-pw"), reason, "{condition}: {name}");
+        assert_eq!(attempt(&query, name), reason, "{condition}: {name}");
     }
+    // Like an imported query, it returns a row for any name.
+    assert_eq!(attempt("SELECT (SELECT hash FROM typed WHERE anycase = $1) AS hash", "DEV1"), WRONG_PASSWORD);
+    let with_client_id = part(&database.url(), "SELECT hash FROM typed WHERE name = $1 AND anycase = $2");
+    api.put("/api/v1/tenants/default/identity/postgres", &with_client_id).ok();
+    let connect = |id: &str| Connect::v5(id).login("default:dev1", "dev1-pw").attempt(&broker).1.reason();
+    assert_eq!([connect("dev1"), connect("DEV1")], [0, WRONG_PASSWORD]);
+    let with_user = "SELECT hash, name AS user FROM typed WHERE anycase = $1";
+    assert_eq!(attempt(with_user, "DEV1"), 0);
+    sh(&broker, "mast ban add --user dev1 -t default");
+    assert_eq!(attempt(with_user, "DEV1"), BANNED);
 }
 
 #[test]

@@ -125,7 +125,7 @@ impl Database {
         } else if database.query.contains('*') {
             plan.report.add(Outcome::Changed, node.place(), "clientid_override", BOUND_ID);
         }
-        let note = "all uses of ${username} now share one parameter, so cast name columns whose types differ; an outage refuses clients";
+        let note = "all uses of ${username} now share one parameter, so cast name columns whose types differ; a client must spell its name as stored, even for a citext column; an outage refuses clients";
         plan.report.add(Outcome::Changed, node.place(), "query", note);
         let note = "a user whose hash is empty or malformed gets 0x88 (3), and hexadecimal digits match in either case";
         for note in [note, LONG_PASSWORDS] {

@@ -217,7 +217,7 @@ impl GoAuth {
 
     /// Reports each option of a plugin that is converted.
     pub fn report(&self, plan: &mut Plan<'_>, plugin: &Line) {
-        let note = "its users now log in through [postgres_auth], whose queries share $1; cast a name column whose type differs from that in pg_userquery";
+        let note = "its users now log in through [postgres_auth], whose queries share $1; cast a name column whose type differs from that in pg_userquery; a client must spell its name as stored, even for a citext column";
         plan.note(plugin, Outcome::Changed, note);
         if let Some(doubt) = self.tls().doubt {
             plan.note(plugin, Outcome::Decision, doubt);

@@ -9,6 +9,7 @@ use mast_config::connector::Address;
 use mast_config::postgres_auth::{PostgresAuth, has_parameter};
 use rustls::ClientConfig;
 use rustls::pki_types::ServerName;
+use serde_json::Value;
 use std::error::Error;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -20,6 +21,8 @@ use tokio_rustls::client::TlsStream;
 
 /// The SQLSTATEs of a query whose parameters have no type, conflicting types, or one without the function that it needs.
 const TYPE_ERRORS: [&str; 6] = ["42P18", "42P08", "42883", "42725", "42804", "42846"];
+/// The types whose equal values have the same text. In `citext`, for example, `Ann` equals `ann`.
+const CANONICAL_TYPES: &str = "'{text,varchar,bpchar,uuid,int2,int4,int8,macaddr}'::regtype[]";
 
 /// A value in text format, which the server converts to the parameter's type.
 #[derive(Debug)]
@@ -58,6 +61,61 @@ fn is_invalid_parameter(error: &tokio_postgres::Error) -> bool {
     let context = error.where_().and_then(|text| text.lines().next_back()).unwrap_or_default();
     error.code().code().starts_with(DATA_EXCEPTION)
         && (has_parameter(context, 1) || has_parameter(context, 2))
+}
+
+/// How a client's value is spelled, compared with the stored values that equal it.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Spelling {
+    Same,
+    /// Such as a UUID in upper case, or a number with leading zeros.
+    Different,
+    /// Only a comparison as text can tell.
+    Unknown,
+}
+
+impl Spelling {
+    /// An SQL expression for the parameter `$typed`, whose value is also passed as the text `$raw`.
+    fn expression(typed: u8, raw: u8) -> String {
+        format!("CASE WHEN pg_typeof(${typed}) = ANY ({CANONICAL_TYPES}) THEN ${typed}::text = ${raw} END")
+    }
+
+    /// Converts the result of [`Spelling::expression`].
+    fn of(is_same: Option<bool>) -> Spelling {
+        match is_same {
+            Some(true) => Spelling::Same,
+            Some(false) => Spelling::Different,
+            None => Spelling::Unknown,
+        }
+    }
+}
+
+/// The query's first row.
+struct Found {
+    json: String,
+    name: Spelling,
+    client_id: Spelling,
+}
+
+impl Found {
+    fn of(row: &tokio_postgres::Row) -> Result<Found, tokio_postgres::Error> {
+        Ok(Found {
+            json: row.try_get(0)?,
+            name: Spelling::of(row.try_get(1)?),
+            client_id: Spelling::of(row.try_get(2)?),
+        })
+    }
+
+    /// Null if the row has no such column.
+    fn column(&self, name: &str) -> Value {
+        let row: Value = serde_json::from_str(&self.json).unwrap_or_default();
+        row.get(name).cloned().unwrap_or_default()
+    }
+}
+
+enum LookupError {
+    /// The query does not work with these parameter types.
+    Types(String),
+    Other(QueryError),
 }
 
 struct Destination<'a> {
@@ -114,43 +172,86 @@ impl Client {
     }
 
     /// The first row of the configured query as a JSON object. The server converts it, so columns can have any type.
+    ///
+    /// Bans and rules compare exactly, so a value that only its type makes equal to the stored one finds no row. The user name
+    /// is exempt if the column `user` replaces it.
     pub async fn first_row(
         &self,
         settings: &PostgresAuth,
         user: &str,
         client_id: &str,
     ) -> Result<Option<String>, QueryError> {
+        let mut inferred = self.inferred.load(Ordering::Relaxed);
+        let found = loop {
+            match self.look_up(settings, [user, client_id], [inferred >= 1, inferred >= 2]).await {
+                Ok(found) => break found,
+                // A query such as `concat($1, '@site')` works only with text.
+                Err(LookupError::Types(_)) if inferred > 0 => inferred -= 1,
+                Err(LookupError::Types(cause)) => return Err(QueryError::Refused(cause)),
+                Err(LookupError::Other(error)) => return Err(error),
+            }
+        };
+        self.inferred.store(inferred, Ordering::Relaxed);
+        let Some(found) = found else { return Ok(None) };
+        let is_renamed = found.name != Spelling::Same && !found.column("user").is_null();
+        let spellings = [if is_renamed { Spelling::Same } else { found.name }, found.client_id];
+        if spellings.contains(&Spelling::Different) {
+            return Ok(None);
+        }
+        if !spellings.contains(&Spelling::Unknown) {
+            return Ok(Some(found.json));
+        }
+        let [is_name_settled, is_id_settled] = spellings.map(|spelling| spelling == Spelling::Same);
+        let are_inferred = [inferred >= 1 && is_name_settled, inferred >= 2 && is_id_settled];
+        match self.look_up(settings, [user, client_id], are_inferred).await {
+            // As text, the values may miss the user's rules in another table.
+            Ok(Some(exact)) if exact.column("hash") == found.column("hash") => Ok(Some(found.json)),
+            Ok(exact) => Ok(exact.map(|exact| exact.json)),
+            Err(LookupError::Types(cause)) => Err(QueryError::Refused(format!(
+                "the query must return the column user, or also accept its parameters as text: {cause}"
+            ))),
+            Err(LookupError::Other(error)) => Err(error),
+        }
+    }
+
+    /// Runs the query once. A parameter whose type is not inferred is text.
+    async fn look_up(
+        &self,
+        settings: &PostgresAuth,
+        values: [&str; 2],
+        are_inferred: [bool; 2],
+    ) -> Result<Option<Found>, LookupError> {
         // The server gives up first, and so frees its session.
         let limit_ms = settings.timeout.as_millis() * 9 / 10;
         let begin = format!("BEGIN READ ONLY; SET LOCAL statement_timeout = {limit_ms}");
         let query = settings.query.as_deref().unwrap_or_default().trim_end().trim_end_matches(';');
-        let select = format!("SELECT to_jsonb(mast_user)::text FROM ({query}\n) AS mast_user LIMIT 1");
-        let user = Parameter(user);
-        let client_id = Parameter(client_id);
-        let mut inferred = self.inferred.load(Ordering::Relaxed);
-        loop {
-            let parameters: [(&(dyn ToSql + Sync), Type); 2] =
-                [(&user, parameter_type(inferred >= 1)), (&client_id, parameter_type(inferred >= 2))];
-            // Polled in this order, the three requests take one round trip.
-            let (begun, rows, ended) = futures_util::future::join3(
-                self.client.batch_execute(&begin),
-                self.client.query_typed(&select, &parameters),
-                self.client.batch_execute("ROLLBACK"),
-            )
-            .await;
-            let row = begun.and(rows).and_then(|rows| rows.first().map(|row| row.try_get(0)).transpose());
-            match (row, ended) {
-                (Ok(row), Ok(())) => {
-                    self.inferred.store(inferred, Ordering::Relaxed);
-                    return Ok(row);
-                }
-                (Err(error), Ok(())) if is_invalid_parameter(&error) => return Ok(None),
-                // A query such as `concat($1, '@site')` works only with text.
-                (Err(error), Ok(())) if inferred > 0 && is_type_error(&error) => inferred -= 1,
-                (Err(error), Ok(())) => return Err(QueryError::Refused(describe_row_error(&error))),
-                (Err(error), Err(_)) | (Ok(_), Err(error)) => {
-                    return Err(QueryError::Disconnected(describe_row_error(&error)));
-                }
+        let spellings = format!("{}, {}", Spelling::expression(1, 3), Spelling::expression(2, 4));
+        let select =
+            format!("SELECT to_jsonb(mast_user)::text, {spellings} FROM ({query}\n) AS mast_user LIMIT 1");
+        let [user, client_id] = values.map(Parameter);
+        let parameters: [(&(dyn ToSql + Sync), Type); 4] = [
+            (&user, parameter_type(are_inferred[0])),
+            (&client_id, parameter_type(are_inferred[1])),
+            (&user, Type::TEXT),
+            (&client_id, Type::TEXT),
+        ];
+        // Polled in this order, the three requests take one round trip.
+        let (begun, rows, ended) = futures_util::future::join3(
+            self.client.batch_execute(&begin),
+            self.client.query_typed(&select, &parameters),
+            self.client.batch_execute("ROLLBACK"),
+        )
+        .await;
+        let found = begun.and(rows).and_then(|rows| rows.first().map(Found::of).transpose());
+        match (found, ended) {
+            (Ok(found), Ok(())) => Ok(found),
+            (Err(error), Ok(())) if is_invalid_parameter(&error) => Ok(None),
+            (Err(error), Ok(())) if is_type_error(&error) => {
+                Err(LookupError::Types(describe_row_error(&error)))
+            }
+            (Err(error), Ok(())) => Err(LookupError::Other(QueryError::Refused(describe_row_error(&error)))),
+            (Err(error), Err(_)) | (Ok(_), Err(error)) => {
+                Err(LookupError::Other(QueryError::Disconnected(describe_row_error(&error))))
             }
         }
     }
