@@ -78,6 +78,24 @@ fn a_qos_0_will_that_a_full_store_refuses_arrives_once_and_is_retained_later() {
 }
 
 #[test]
+fn a_will_that_timed_out_is_repeated_once_a_second_until_the_store_has_room() {
+    let mut node = with_unstorable_will(1);
+    node.store_unresponsive = true;
+    node.advance_ms(2000);
+    node.store_unresponsive = false;
+    node.advance_ms(20_000);
+    let failures = node.counters()[0].store_failures;
+    node.advance_ms(5000);
+    let attempts = node.counters()[0].store_failures - failures;
+    assert!((4..=5).contains(&attempts), "{attempts} attempts in 5 s");
+
+    let appends = node.appends;
+    node.message_refusal = None;
+    node.advance_ms(3000);
+    assert_eq!(node.appends, appends + 1);
+}
+
+#[test]
 fn a_will_without_room_does_not_keep_its_expired_session_in_the_store() {
     let mut node = with_unstorable_will(100);
     node.advance_ms(11_000);

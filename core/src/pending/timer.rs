@@ -71,4 +71,6 @@ pub(crate) enum Timer {
     Refused(ConnId),
     /// Ends a CONNECT's wait for this previous connection of its session.
     Predecessor(ConnId),
+    /// Repeats the commit of a will that an earlier attempt may have published.
+    RepeatWill(SessionId),
 }

@@ -186,7 +186,8 @@ variants! {
         8 EmptyGroup(group), 9 UsageReport, 10 LoadedSession(session), 11 Joins, 12 RewriteFilters(session), 13 Backlog(session),
         14 OfflineMember { group, member }, 15 Rates(tenant), 16 RetryFailed, 17 Lease, 18 Inherit, 19 Resign, 20 Retransmit, 21 Move,
         22 Claims, 23 GroupCheck, 24 Claim { session, repeats }, 25 EndedReplays, 26 Refused(conn), 27 Discards,
-        28 GroupReservation(group), 29 Receipts, 30 Survey, 31 Expiry, 32 BacklogReview, 33 Predecessor(conn)
+        28 GroupReservation(group), 29 Receipts, 30 Survey, 31 Expiry, 32 BacklogReview, 33 Predecessor(conn),
+        34 RepeatWill(session)
     }
 }
 

@@ -147,6 +147,7 @@ impl Shard {
                     self.disconnect(id, reason);
                 }
             }
+            Timer::RepeatWill(session) => self.repeat_will(session),
             Timer::Predecessor(conn) => self.successors.time_out(&mut self.cx, conn),
             Timer::Backlog(session) => offline::backlog_due(&mut self.cx, session),
             Timer::OfflineMember { group, member } => {

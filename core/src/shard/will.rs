@@ -5,6 +5,7 @@ use crate::delivery::permissions::{self, Requester};
 use crate::ids::{SessionId, TenantId};
 use crate::message::{Message, QoS};
 use crate::pending::ops::Op;
+use crate::pending::timer::Timer;
 use crate::persistence;
 use crate::planted::{Planted, is_planted};
 use crate::session::deadlines::Due;
@@ -20,7 +21,7 @@ use alloc::boxed::Box;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 
-/// Delay before retrying a will that the store refused, in ms.
+/// Delay before retrying a will whose commit has failed, in ms.
 const RETRY_MS: u64 = 1000;
 
 impl Shard {
@@ -123,6 +124,16 @@ impl Shard {
             return;
         }
         self.send_will(id, false);
+    }
+
+    /// Handles [`Timer::RepeatWill`].
+    pub(super) fn repeat_will(&mut self, id: SessionId) {
+        if self.cx.clients.session(id).is_some_and(|session| session.will().is_some()) {
+            self.send_will(id, true);
+        } else {
+            // The deletion of its tenant has discarded the will, and waits for the record.
+            self.offline_record_stored(id, &CommitResult::Unknown);
+        }
     }
 
     fn send_will(&mut self, id: SessionId, again: bool) {
@@ -280,6 +291,7 @@ impl Shard {
             CommitResult::Refused(_) => Some(again),
             CommitResult::Unknown => recorded.then_some(true),
         };
+        let retry_at = self.cx.clients.now.mono.after_millis(RETRY_MS);
         if let (Some(again), Some(session)) = (retry, self.cx.clients.session(id))
             && !session.has_waiting_connect()
             && session.conn().is_none()
@@ -290,12 +302,12 @@ impl Shard {
                 session.stored_mut().mark_unsure();
             }
             if again {
-                self.send_will(id, true);
+                // The session stays busy, because any other write of its record would hide whether the will was published.
+                self.cx.set_timer(retry_at, Timer::RepeatWill(id));
                 return;
             }
             self.cx.readmit.extend(session.end_record_write());
-            let at = self.cx.clients.now.mono.after_millis(RETRY_MS);
-            self.deadlines.set(id, Due::Will, at);
+            self.deadlines.set(id, Due::Will, retry_at);
             return;
         }
         if !matches!(result, CommitResult::Done { .. }) {
