@@ -18,7 +18,6 @@ use utoipa_axum::routes;
 
 /// Follows the ID of a revoked client's ban in the ID of its user's.
 const USER_SUFFIX: &str = "-user";
-const ALREADY_REVOKED: &str = "already revoked";
 
 #[derive(Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
@@ -38,16 +37,12 @@ pub struct Revocation {
 pub struct Revoked {
     /// Remove these bans to undo it.
     pub bans: Vec<String>,
+    /// Whether all these bans existed before the request.
+    #[serde(default)]
+    pub is_repeated: bool,
     /// The user that was banned, if any.
     pub user: Option<String>,
     pub warnings: Vec<String>,
-}
-
-impl Revoked {
-    /// Whether all its bans existed before the request.
-    pub fn is_repeated(&self) -> bool {
-        self.warnings.iter().any(|warning| warning.starts_with(ALREADY_REVOKED))
-    }
 }
 
 #[derive(Serialize, Deserialize, ToSchema)]
@@ -209,9 +204,10 @@ async fn revoke_device(
     }
     let existing: Option<Vec<Arc<Ban>>> =
         objects.iter().map(|object| earlier_ban(&caller.admin, object)).collect();
+    let is_repeated = existing.is_some();
     let mut warnings = Vec::new();
     if let Some(ban) = existing.as_ref().and_then(|bans| bans.last()) {
-        warnings.push(format!("{ALREADY_REVOKED}; its reason stays {:?}", ban.reason));
+        warnings.push(format!("already revoked; its reason stays {:?}", ban.reason));
     }
     let ids = store(caller, tenant, objects).await?;
     if !is_complete {
@@ -222,7 +218,7 @@ async fn revoke_device(
         warnings
             .push("no user was banned, so its credentials may still work with another client ID".to_owned());
     }
-    Ok(json_response(200, &Revoked { bans: ids, user, warnings }))
+    Ok(json_response(200, &Revoked { bans: ids, is_repeated, user, warnings }))
 }
 
 /// Stores the bans in one commit, and disconnects their clients. Returns their IDs.

@@ -3737,6 +3737,7 @@ export interface components {
         };
         Revoked: {
             bans: string[];
+            is_repeated?: boolean;
             user?: string | null;
             warnings: string[];
         };

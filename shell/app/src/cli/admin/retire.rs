@@ -79,7 +79,7 @@ pub fn revoke(args: RevokeArgs) -> Result<(), Failure> {
     let body = Revocation { ban_user, user: args.user, reason: args.reason.unwrap_or_default() };
     // The lookup follows the ban, so that it cannot delay it.
     job.change_with("POST", &format!("{path}/revoke"), &body, |revoked: Revoked| match &revoked.user {
-        _ if revoked.is_repeated() => format!("nothing changed, because {client} is already revoked"),
+        _ if revoked.is_repeated => format!("nothing changed, because {client} is already revoked"),
         Some(user) => {
             format!("revoked {client} and its user {user}; it is disconnected, and its data stays")
         }
