@@ -5,8 +5,9 @@ use crate::changes::consequences::review::Review;
 use mast_base::task;
 use mast_base::validity::Validity;
 use mast_net::listen::tls::TlsListener;
+use mast_obs::certificates::write_validity;
 use mast_obs::health::Health;
-use mast_obs::metrics::{Labels, Metrics, Samples};
+use mast_obs::metrics::{Metrics, Samples};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use tokio::sync::{mpsc, oneshot};
@@ -102,13 +103,6 @@ impl Process {
             }
         });
     }
-}
-
-fn write_validity(validity: Validity, labels: Labels<'_>, out: &mut Samples) {
-    let help = "When a listener's certificate expires.";
-    out.gauge("mast_certificate_expiry_timestamp_seconds", help, labels, validity.expires());
-    let help = "When the alarm for a listener's certificate begins.";
-    out.gauge("mast_certificate_renewal_due_timestamp_seconds", help, labels, validity.renewal_due());
 }
 
 impl Admin {

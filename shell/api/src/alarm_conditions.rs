@@ -6,7 +6,6 @@ use mast_admin::Admin;
 use mast_admin::jobs::alarm_events::operator_tenant;
 use mast_admin::jobs::unloaded_tenants;
 use mast_admin::objects::alarms::Alarm;
-use mast_base::validity::Validity;
 use mast_config::connector::Connector;
 use mast_config::connector::shared::unmarked_name;
 use mast_core::identity::ALARM_TOPIC;
@@ -43,17 +42,6 @@ fn holders(admin: &Admin, only: Option<&str>) -> String {
     visible.map(clause).collect()
 }
 
-/// If a certificate's renewal is overdue: whether it has expired, and a clause that says when.
-fn overdue_renewal(validity: Validity, now_secs: u64) -> Option<(bool, String)> {
-    if now_secs < validity.renewal_due() {
-        return None;
-    }
-    let is_expired = validity.expires() <= now_secs;
-    let verb = if is_expired { "expired" } else { "expires" };
-    let time = mast_base::timestamp::rfc3339(1000 * validity.expires());
-    Some((is_expired, format!("{verb} at {time}")))
-}
-
 pub(super) fn node_alarms(admin: &Admin) -> Vec<Alarm> {
     let (config, now_secs, mut alarms) = (admin.control.config(), admin.now() / 1000, Vec::new());
     let mut raise = |kind: &str, critical, message| {
@@ -67,8 +55,8 @@ pub(super) fn node_alarms(admin: &Admin) -> Vec<Alarm> {
     };
     for (listener, tls) in admin.tls_listeners() {
         let validity = tls.validity(Wall(admin.now()));
-        if let Some((is_expired, end)) = validity.and_then(|validity| overdue_renewal(validity, now_secs)) {
-            raise("certificate", is_expired, format!("the certificate of listener {listener} {end}"));
+        if let Some(end) = validity.and_then(|validity| validity.overdue_renewal(now_secs)) {
+            raise("certificate", end.is_expired, format!("the certificate of listener {listener} {end}"));
         }
     }
     for (listener, tls) in admin.tls_listeners() {
@@ -212,9 +200,9 @@ fn host_certificate_alarms(admin: &Admin, only: Option<&str>) -> Vec<Alarm> {
     let mut certificates = admin.control.auth.identities().host_certificates();
     certificates.retain(|(tenant, _)| only.is_none_or(|only| only == tenant));
     let alarms = certificates.into_iter().filter_map(|(tenant, validity)| {
-        let (is_expired, end) = overdue_renewal(validity, admin.now() / 1000)?;
+        let end = validity.overdue_renewal(admin.now() / 1000)?;
         let message = format!("the certificate of the tenant's host name {end}");
-        Some(of_tenant("certificate", is_expired, (&tenant, tenant.clone()), message))
+        Some(of_tenant("certificate", end.is_expired, (&tenant, tenant.clone()), message))
     });
     alarms.collect()
 }

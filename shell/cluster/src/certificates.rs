@@ -8,11 +8,12 @@ use crate::{Login, conf, connect, monitor};
 use mast_base::clock::Clock;
 use mast_base::sync::lock;
 use mast_base::task;
-use mast_base::timestamp::rfc3339;
+use mast_base::validity::EXPIRED_AT;
 use mast_config::{Cluster, Config};
 use mast_nats::api::Api;
 use mast_nats::timeout::AdaptiveTimeout;
 use mast_net::listen::member_tls::{FileValidity, MemberTls, Revision};
+use mast_obs::certificates::write_validity;
 use mast_obs::health::Component;
 use mast_obs::{Health, Metrics};
 use std::path::Path;
@@ -27,7 +28,6 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(10);
 const RELOAD_TIMEOUT: Duration = Duration::from_secs(10);
 
 const COMPONENT: &str = "certificates";
-const EXPIRED: &str = "expired at";
 
 /// Whether a problem in the cluster's status comes from this module.
 pub fn is_about_certificates(problem: &str) -> bool {
@@ -36,20 +36,14 @@ pub fn is_about_certificates(problem: &str) -> bool {
 
 /// Whether it reports an expired certificate.
 pub fn reports_expiry(problem: &str) -> bool {
-    is_about_certificates(problem) && problem.contains(EXPIRED)
+    is_about_certificates(problem) && problem.contains(EXPIRED_AT)
 }
 
 fn expiry_problem(file: &FileValidity, now_secs: u64) -> Option<String> {
     let FileValidity { setting, validity } = file;
-    if now_secs < validity.renewal_due() {
-        return None;
-    }
-    let time = rfc3339(validity.expires().saturating_mul(1000));
-    Some(if validity.expires() <= now_secs {
-        format!("{setting} {EXPIRED} {time}, so new connections to other members fail; replace the file")
-    } else {
-        format!("{setting} expires at {time}; replace the file")
-    })
+    let end = validity.overdue_renewal(now_secs)?;
+    let consequence = if end.is_expired { ", so new connections to other members fail" } else { "" };
+    Some(format!("{setting} {end}{consequence}; replace the file"))
 }
 
 /// Watches the files until it is dropped.
@@ -114,21 +108,12 @@ impl Drop for CertificateWatch {
     }
 }
 
-/// Uses the listeners' metrics, so that the same alerts apply. No listener's name can have parentheses.
+/// Labels each file like a listener. No listener's name can have parentheses.
 fn register(metrics: &Metrics, active: Arc<Mutex<Vec<FileValidity>>>) {
     metrics.register(move |out| {
         for FileValidity { setting, validity } in lock(&active).iter() {
             let name = format!("({setting})");
-            let labels = [("listener", name.as_str())];
-            let help = "When a listener's certificate expires.";
-            out.gauge("mast_certificate_expiry_timestamp_seconds", help, &labels, validity.expires());
-            let help = "When the alarm for a listener's certificate begins.";
-            out.gauge(
-                "mast_certificate_renewal_due_timestamp_seconds",
-                help,
-                &labels,
-                validity.renewal_due(),
-            );
+            write_validity(*validity, &[("listener", name.as_str())], out);
         }
     });
 }

@@ -6,6 +6,7 @@
 pub mod activity;
 pub mod allocator;
 pub mod budget;
+pub mod certificates;
 pub mod health;
 pub mod http_server;
 pub mod http_slots;
