@@ -1,7 +1,9 @@
 //! Charges requests, their bodies and their responses to the caller's tenant. Global callers share one account, which
-//! limits only their reads of messages. A request that waits for a device is charged to the device's tenant.
+//! limits only their reads of messages. A request that sends messages is charged to the tenant for whose rates or
+//! devices it waits.
 
 use super::nodes::Forwarded;
+use super::sender;
 use super::wire::{self, AdminHandle};
 use axum::body::Bytes;
 use axum::body::{Body, HttpBody};
@@ -16,7 +18,7 @@ use mast_admin::node::request_pools::{RequestCharges, RequestPools};
 use mast_base::model::problem::Problem;
 use mast_base::shares::Charge;
 use mast_net::listen::admission::Descriptors;
-use mast_obs::http_slots::{Slot, Stay};
+use mast_obs::http_slots::{Payer, Slot};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -29,8 +31,6 @@ const DISCARD_TIMEOUT: Duration = Duration::from_secs(1);
 const MIN_CHARGED_RESPONSE: u64 = 64 << 10;
 /// The ends of the routes that return whole payloads.
 const PAYLOAD_ROUTES: [&str; 2] = ["{tenant}/history", "/retained/message"];
-/// The end of the route that waits for a device's reply.
-const WAITING_ROUTE: &str = "{tenant}/request";
 /// No tenant can have this name.
 const GLOBAL_ACCOUNT: &str = "_global";
 
@@ -67,26 +67,34 @@ fn admit(admin: &Admin, tenant: Option<&str>, request: &Request) -> Result<Admit
     let pools = &admin.request_pools;
     let body_length = request.body().size_hint().upper();
     let route = request.extensions().get().map_or("", MatchedPath::as_str);
-    if !route.ends_with(WAITING_ROUTE) {
+    if !sender::ROUTES.contains(&route) {
         let charges = tenant.map(|tenant| pools.charge_request(tenant, body_length)).transpose()?;
-        protect(request, Stay::Brief)?;
+        protect(request, if charges.is_some() { Payer::Tenant } else { Payer::Global })?;
         return Ok(Admitted { charges: charges.map(Arc::new), _descriptor: None });
     }
-    let target = request.uri().path().rsplit('/').nth(1).filter(|name| admin.control.tenant(name).is_some());
-    let charges = pools.charge_waiting(tenant.or(target).unwrap_or(GLOBAL_ACCOUNT), body_length)?;
+    let named = request.uri().path().rsplit('/').nth(1).filter(|_| route.contains("{tenant}"));
+    let target = named.filter(|name| admin.control.tenant(name).is_some());
+    let account = tenant.or(target).unwrap_or(GLOBAL_ACCOUNT);
     // Only the slots have reserved descriptors, so a request stays in its slot if there is no other.
     let descriptor = admin.control.acceptor().admission.take_descriptors(1);
-    match request.extensions().get::<Slot>() {
-        Some(slot) if descriptor.is_some() => slot.wait(),
-        Some(_) | None => protect(request, Stay::Long)?,
-    }
+    let charges = if descriptor.is_some() {
+        let charges = pools.charge_waiting(account, body_length)?;
+        if let Some(slot) = request.extensions().get::<Slot>() {
+            slot.wait();
+        }
+        charges
+    } else {
+        let charges = pools.charge_request(account, body_length)?;
+        protect(request, Payer::Tenant)?;
+        charges
+    };
     Ok(Admitted { charges: Some(Arc::new(charges)), _descriptor: descriptor })
 }
 
 /// A request whose connection could be closed must not start, because its caller would not learn what it did.
-fn protect(request: &Request, stay: Stay) -> Result<(), Problem> {
+fn protect(request: &Request, payer: Payer) -> Result<(), Problem> {
     let Some(slot) = request.extensions().get::<Slot>() else { return Ok(()) };
-    slot.protect(stay).map_err(|_| {
+    slot.protect(payer).map_err(|_| {
         Problem::new(
             429,
             "throttled",

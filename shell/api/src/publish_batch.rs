@@ -5,7 +5,9 @@ use super::publish::NewMessage;
 use super::sender::{self, Sender};
 use super::wire::{Body, Caller, json_response};
 use axum::response::Response;
-use futures_util::future::join_all;
+use futures_util::StreamExt;
+use futures_util::stream::FuturesOrdered;
+use mast_admin::node::request_pools::RequestCharges;
 use mast_base::model::problem::Problem;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -101,8 +103,21 @@ fn parse(caller: &Caller, value: Value) -> Result<(String, Vec<u8>), Problem> {
     Ok((tenant, message.packet(None)?))
 }
 
+/// The charges of a global caller's batch. They pass from tenant to tenant, because only its body names them.
+fn movable_charges(caller: &Caller) -> Option<&RequestCharges> {
+    caller.charges.as_deref().filter(|_| caller.tenant.is_none())
+}
+
+fn admit<'a>(caller: &'a Caller, tenant: &'a str) -> Result<Sender<'a>, Problem> {
+    let sender = Sender::new(caller, tenant)?;
+    if let Some(charges) = movable_charges(caller) {
+        charges.check_share(tenant)?;
+    }
+    Ok(sender)
+}
+
 async fn publish_into(caller: &Caller, tenant: String, messages: Vec<Encoded>) -> Errors {
-    let sender = match Sender::new(caller, &tenant) {
+    let sender = match admit(caller, &tenant) {
         Ok(sender) => sender,
         Err(problem) => return messages.iter().map(|message| (message.index, problem.clone())).collect(),
     };
@@ -149,11 +164,21 @@ async fn publish_batch(caller: Caller, Body(batch): Body<MessageBatch>) -> Resul
     }
     // The tenants run side by side, so that one tenant's rate limit does not delay another's messages.
     let mut tenants = Vec::new();
+    let mut running = FuturesOrdered::new();
     for (tenant, messages) in by_tenant {
-        tenants.push(publish_into(&caller, tenant, messages));
+        tenants.push(tenant.clone());
+        running.push_back(publish_into(&caller, tenant, messages));
     }
-    let tenant_errors = join_all(tenants).await;
-    errors.extend(tenant_errors.into_iter().flatten());
+    for tenant in tenants {
+        // The first tenant that has not finished is charged for the wait.
+        if let Some(charges) = movable_charges(&caller)
+            && caller.tenant(&tenant).is_ok()
+        {
+            charges.transfer(&tenant);
+        }
+        let tenant_errors = running.next().await;
+        errors.extend(tenant_errors.unwrap_or_default());
+    }
     let failed = errors.len();
     let mut results = Vec::with_capacity(count);
     for index in 0..count {

@@ -19,6 +19,9 @@ use mast_runtime::accept::local::decode;
 use std::sync::Arc;
 use std::time::Duration;
 
+/// The routes that send messages.
+pub(super) const ROUTES: [&str; 3] =
+    ["/api/v1/publish", "/api/v1/tenants/{tenant}/publish", "/api/v1/tenants/{tenant}/request"];
 /// Stands for the random client ID under which rules see a caller.
 pub(super) const CLIENT_ID: &str = "console-";
 /// The code of the error after which a message may still be published. After any other, it is not.

@@ -1,6 +1,6 @@
 //! A service's secret as a token. It is accepted only on the routes that publish, and only within the service's selector and grants.
 
-use super::sender::refused;
+use super::sender::{ROUTES, refused};
 use super::wire::{self, Caller};
 use axum::extract::MatchedPath;
 use axum::http::Extensions;
@@ -11,9 +11,6 @@ use mast_core::connector::relay::Grants;
 use mast_core::time::Wall;
 use mast_net::auth::BanCandidate;
 use mast_net::auth::services::{LOGIN_PREFIX, ServiceLogin};
-
-const ROUTES: [&str; 3] =
-    ["/api/v1/publish", "/api/v1/tenants/{tenant}/publish", "/api/v1/tenants/{tenant}/request"];
 
 /// Whether a request's route accepts a service.
 pub(super) fn is_open(extensions: &Extensions) -> bool {

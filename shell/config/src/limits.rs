@@ -93,8 +93,8 @@ section! {
         /// tenant's own metrics are available at /metrics with that tenant's token.
         max_tenant_labels: usize = "200", Kind::Int { min: 0, max: 100_000 };
         /// Maximum connections to the admin endpoint, across all its addresses. At the limit, a new connection
-        /// replaces one without an authenticated request, which may still finish one request. Requests get 429 at twice the
-        /// limit, and tenants' requests share three quarters of it. 32 times as many can wait for a device's reply.
+        /// replaces one without an authenticated request, which may still finish one request. Global requests get 429 at twice
+        /// the limit, and tenants' requests share three quarters of it. 32 times as many can publish or wait for a device's reply.
         /// Changes require a restart.
         max_admin_connections: usize = "64", Kind::Int { min: 4, max: 65_536 };
         /// Timeout for receiving request headers on the admin endpoint, including between requests on one connection.

@@ -10,11 +10,11 @@ use std::net::IpAddr;
 use std::sync::{Arc, Mutex, Weak};
 use tokio::task::AbortHandle;
 
-/// Requests that wait in their slot leave one of this many connections to other requests.
-const PARTS: usize = 8;
-/// The most protected requests, as a multiple of the capacity.
-const PROTECTED_FACTOR: usize = 2;
-/// The most requests that wait for a device without a slot, as a multiple of the capacity.
+/// A global request is refused at this many protected requests, as a multiple of the capacity.
+const GLOBAL_FACTOR: usize = 2;
+/// The same for a tenant's request. The difference exceeds all tenants' shares, so global callers cannot keep a tenant out.
+const TENANT_FACTOR: usize = 3;
+/// The most requests that wait for a tenant's rates or devices without a slot, as a multiple of the capacity.
 pub const WAITING_FACTOR: usize = 32;
 /// The most leaving connections without protection, as a multiple of the capacity, if the node is short of resources.
 const MIN_LEAVING_FACTOR: usize = 4;
@@ -53,12 +53,13 @@ struct Connection {
     task: AbortHandle,
 }
 
-/// How long a request keeps its connection.
+/// Who is charged for a request.
 #[derive(Clone, Copy, Debug)]
-pub enum Stay {
-    Brief,
-    /// It waits for a device, and cannot [leave its slot](Slot::wait).
-    Long,
+pub enum Payer {
+    /// The request is within a tenant's share.
+    Tenant,
+    /// Only the slots bound such requests.
+    Global,
 }
 
 /// Too many requests are in progress.
@@ -184,14 +185,13 @@ impl Slot {
     ///
     /// # Errors
     /// Too many others are protected. Refuse the request before it has any effect.
-    pub fn protect(&self, stay: Stay) -> Result<(), Full> {
-        let capacity = self.slots.capacity;
-        let limit = match stay {
-            Stay::Brief => PROTECTED_FACTOR * capacity,
-            Stay::Long => capacity - capacity.div_ceil(PARTS),
+    pub fn protect(&self, payer: Payer) -> Result<(), Full> {
+        let factor = match payer {
+            Payer::Tenant => TENANT_FACTOR,
+            Payer::Global => GLOBAL_FACTOR,
         };
         let mut state = lock(&self.slots.state);
-        if state.count(Connection::is_protected) >= limit {
+        if state.count(Connection::is_protected) >= factor * self.slots.capacity {
             return Err(Full);
         }
         state.set_activity(self.number, Activity::ProtectedRequest);
@@ -260,23 +260,23 @@ mod tests {
         let slots = Slots::new(4, 0);
         let waiting = Vec::from_iter((0..100).map(|_| open(&slots, 1)).inspect(Slot::wait));
         let others = (0..100).map(|_| open(&slots, 1));
-        assert_eq!(others.filter(|slot| slot.protect(Stay::Brief).is_ok()).count(), 8);
+        assert_eq!(others.filter(|slot| slot.protect(Payer::Global).is_ok()).count(), 8);
         assert!(waiting.iter().all(is_open));
     }
 
     #[tokio::test]
-    async fn long_requests_are_refused_first_and_no_protected_one_is_closed() {
+    async fn global_requests_are_refused_first_and_no_protected_one_is_closed() {
         let slots = Slots::new(4, 0);
-        let protected = |stay| {
+        let protected = |payer| {
             let all = (0..100).map(|_| open(&slots, 1));
-            Vec::from_iter(all.filter(|slot| slot.protect(stay).is_ok()))
+            Vec::from_iter(all.filter(|slot| slot.protect(payer).is_ok()))
         };
-        let long = protected(Stay::Long);
-        let brief = protected(Stay::Brief);
-        assert_eq!((long.len(), brief.len()), (3, 5));
-        assert!(long.iter().chain(&brief).all(|slot| !slot.is_leaving()));
-        long[1].end_request();
+        let global = protected(Payer::Global);
+        let tenants = protected(Payer::Tenant);
+        assert_eq!((global.len(), tenants.len()), (8, 4));
+        assert!(global.iter().chain(&tenants).all(|slot| !slot.is_leaving()));
+        global[1].end_request();
         open(&slots, 1);
-        assert!(long[1].is_leaving());
+        assert!(global[1].is_leaving());
     }
 }

@@ -3,7 +3,7 @@
 use crate::support::{Browser, assert_contains};
 use mast_tests::broker::DEADLINE;
 use mast_tests::{Api, Broker, ws};
-use serde_json::json;
+use serde_json::{Value, json};
 use std::io::{Read, Write};
 use std::net::{TcpListener, TcpStream};
 
@@ -79,6 +79,36 @@ fn a_tenants_connector_tests_use_only_its_share_of_requests() {
     assert_serves_others(&broker, &global, &b);
     held.extend((0..40).map(|_| start(&global)));
     assert_serves_others(&broker, &global, &b);
+}
+
+#[test]
+fn publishes_that_wait_for_one_tenants_rate_keep_no_other_request_out() {
+    let broker = Broker::with(&format!("{TENANTS}[limits]\nmax_admin_connections = 4\n"));
+    let global = Api::bootstrap(&broker);
+    let b = global.for_tenant("b");
+    global.run(&["limit", "set", "-t", "a", "publishes_per_second", "1"]);
+    let create = "service create backend --tenants * --topics tele/# --publish t --json";
+    let created: Value = serde_json::from_str(&global.run(&Vec::from_iter(create.split(' ')))).expect("JSON");
+    let service = global.with(created["secret"].as_str().expect("a secret"));
+    let start = |path: &str, body: &Value| {
+        let body = body.to_string();
+        let mut stream = start_body(&broker, path, &bearer(&service), body.len());
+        stream.write_all(body.as_bytes()).expect("sent");
+        stream
+    };
+    let batch = |tenant: &str| json!({ "messages": [{ "tenant": tenant, "topic": "t" }] });
+    let mut held =
+        Vec::from_iter((0..20).map(|_| start("/api/v1/tenants/a/publish", &json!({ "topic": "t" }))));
+    // A tenant's share is 96 of these requests, and 128 can wait in all.
+    held.extend((0..130).map(|_| start("/api/v1/publish", &batch("a"))));
+    assert_serves_others(&broker, &global, &b);
+    service.post("/api/v1/tenants/b/publish", &json!({ "topic": "t" })).ok();
+    assert_eq!(service.post("/api/v1/publish", &batch("b")).ok()["published"], 1);
+
+    let _global =
+        Vec::from_iter((0..8).map(|_| start_body(&broker, "/api/v1/tenants", &bearer(&global), 100)));
+    global.get("/api/v1/tenants").is(429, "throttled");
+    b.get("/api/v1/tenants/b/users").ok();
 }
 
 #[test]

@@ -2,6 +2,7 @@
 
 use mast_base::model::problem::Problem;
 use mast_base::shares::{Charge, Pool, ShareExceeded, Shares};
+use mast_base::sync::lock;
 use mast_config::Config;
 use mast_obs::budget::Budget;
 use mast_obs::http_slots::WAITING_FACTOR;
@@ -35,9 +36,32 @@ pub struct RequestPools {
 }
 
 /// What a request holds. Its caller shares it, so work that outlives the connection stays charged.
-pub struct RequestCharges {
-    _request: Charge,
-    _body: Option<Charge>,
+pub struct RequestCharges(Mutex<Held>);
+
+struct Held {
+    request: Charge,
+    body: Option<Charge>,
+}
+
+impl RequestCharges {
+    /// Fails if `tenant` has used its share of a resource that this request holds.
+    pub fn check_share(&self, tenant: &str) -> Result<(), Problem> {
+        let held = lock(&self.0);
+        let check = |charge: &Charge, setting: &str| {
+            charge.pool().try_charge(tenant, 1).map(drop).map_err(|exceeded| throttled(exceeded, setting))
+        };
+        check(&held.request, "limits.max_admin_connections")?;
+        held.body.as_ref().map_or(Ok(()), |body| check(body, "limits.memory_budget"))
+    }
+
+    /// Charges the request to `tenant` from now on.
+    pub fn transfer(&self, tenant: &str) {
+        let mut held = lock(&self.0);
+        held.request.transfer(tenant);
+        if let Some(body) = &mut held.body {
+            body.transfer(tenant);
+        }
+    }
 }
 
 impl RequestPools {
@@ -67,7 +91,7 @@ impl RequestPools {
         self.charge_to(&self.requests, tenant, body_length)
     }
 
-    /// The same for a request that waits for a device's reply. `tenant` is the device's.
+    /// The same for a request that waits for the rates or a device of `tenant`.
     pub fn charge_waiting(&self, tenant: &str, body_length: Option<u64>) -> Result<RequestCharges, Problem> {
         self.charge_to(&self.waiting_requests, tenant, body_length)
     }
@@ -83,7 +107,7 @@ impl RequestPools {
         let bytes = body_length.unwrap_or(u64::MAX).min(self.max_body);
         let body = (bytes > 0).then(|| self.body_bytes.try_charge(tenant, bytes)).transpose();
         let body = body.map_err(|exceeded| throttled(exceeded, "limits.memory_budget"))?;
-        Ok(RequestCharges { _request: request, _body: body })
+        Ok(RequestCharges(Mutex::new(Held { request, body })))
     }
 
     /// Waits for room to build a response with messages.
@@ -121,7 +145,7 @@ pub struct WebSockets(Mutex<BTreeMap<(String, bool), Arc<()>>>);
 
 impl WebSockets {
     pub fn open(&self, tenant: &str, is_global: bool) -> Option<Arc<()>> {
-        let mut all = mast_base::sync::lock(&self.0);
+        let mut all = lock(&self.0);
         all.retain(|_, open| Arc::strong_count(open) > 1);
         Some(&*all.entry((tenant.to_owned(), is_global)).or_default())
             .filter(|open| Arc::strong_count(open) <= MAX_OPEN)

@@ -119,6 +119,19 @@ impl Pool {
     }
 }
 
+impl Charge {
+    pub const fn pool(&self) -> &Arc<Pool> {
+        &self.pool
+    }
+
+    /// Moves the amount to another tenant, regardless of that tenant's share.
+    pub fn transfer(&mut self, tenant: &str) {
+        if *self.tenant != *tenant {
+            *self = self.pool.force_charge(tenant, self.amount);
+        }
+    }
+}
+
 impl Drop for Charge {
     fn drop(&mut self) {
         let mut state = lock(&self.pool.state);
