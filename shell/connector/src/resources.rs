@@ -14,6 +14,7 @@ use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
+use tokio::sync::Notify;
 use tokio::time::Instant;
 
 /// The messages that a connector may buffer in each direction without a charge.
@@ -204,13 +205,21 @@ pub struct Account {
     status: Arc<Status>,
     slot_time: Mutex<Duration>,
     erasures: Receiver,
+    overdue: Notify,
 }
 
 impl Account {
     pub fn new(resources: &Arc<Resources>, tenant: &str, status: Arc<Status>) -> Arc<Account> {
         let (resources, slot_time) = (Arc::clone(resources), Mutex::new(MIN_SLOT_TIME));
         let erasures = Receiver::new(&resources.erasures, tenant);
-        Arc::new(Account { resources, tenant: tenant.into(), status, slot_time, erasures })
+        Arc::new(Account {
+            resources,
+            tenant: tenant.into(),
+            status,
+            slot_time,
+            erasures,
+            overdue: Notify::new(),
+        })
     }
 
     /// The tenant's erasures since the account was created.
@@ -316,22 +325,47 @@ impl Account {
         Ok(Connections { count, _sockets: sockets, _buffers: buffers })
     }
 
-    /// Takes `count` descriptors for connections to the target.
-    pub(super) fn sockets(&self, count: usize) -> Result<Sockets, Failure> {
+    /// Tells the open requests to a shared target that this account now pays for their sockets.
+    pub(super) fn notify_overdue(&self) {
+        self.overdue.notify_waiters();
+    }
+
+    /// Runs a request, and calls `leave_pool` if its socket stops counting as one of a shared connector's.
+    pub(super) async fn run_request<T>(
+        &self,
+        mut request: impl Future<Output = T> + Unpin,
+        leave_pool: impl FnOnce(),
+    ) -> T {
+        tokio::select! {
+            biased;
+            result = &mut request => return result,
+            () = self.overdue.notified() => {}
+        }
+        leave_pool();
+        request.await
+    }
+
+    /// Takes `count` descriptors for connections to the target, if the tenant's share covers them.
+    pub(super) fn try_sockets(&self, count: usize) -> Option<Sockets> {
         // The pool would give a tenant that holds nothing all that is free.
-        let fits = count as u64 <= (self.resources.sockets.capacity() / 4).max(4);
-        let charge =
-            fits.then(|| self.resources.sockets.try_charge(&self.tenant, count as u64).ok()).flatten();
-        let taken =
-            charge.and_then(|charge| Some((charge, self.resources.admission.take_descriptors(count)?)));
+        if count as u64 > (self.resources.sockets.capacity() / 4).max(4) {
+            return None;
+        }
+        let charge = self.resources.sockets.try_charge(&self.tenant, count as u64).ok()?;
+        Some(Sockets { _charge: charge, _descriptors: self.resources.admission.take_descriptors(count)? })
+    }
+
+    /// Like [`Account::try_sockets`], and shows a refusal in the connector's status.
+    pub(super) fn sockets(&self, count: usize) -> Result<Sockets, Failure> {
+        let taken = self.try_sockets(count);
         let waiting_for = &mut self.status.lock().waiting_for;
-        let Some((charge, descriptors)) = taken else {
+        let Some(sockets) = taken else {
             *waiting_for = Some(SOCKETS);
             return Err(Failure::new(format!(
                 "the tenant is using its fair share of {SOCKETS}; raise the limit on open files"
             )));
         };
         waiting_for.take_if(|resource| *resource == SOCKETS);
-        Ok(Sockets { _charge: charge, _descriptors: descriptors })
+        Ok(sockets)
     }
 }

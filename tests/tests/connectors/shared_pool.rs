@@ -89,7 +89,7 @@ fn one_tenants_hanging_or_bad_messages_hold_up_no_other() {
 }
 
 #[test]
-fn an_outage_costs_few_requests_and_is_one_alarm() {
+fn an_outage_costs_few_requests_and_is_one_alarm_and_hanging_requests_give_way() {
     for deployment in deployments() {
         let hook = Hook::start();
         let tenants = add_crowd(&deployment);
@@ -117,16 +117,20 @@ fn an_outage_costs_few_requests_and_is_one_alarm() {
         }
         deployment.until("the alarm to end", || alarm_subjects(&deployment).is_empty());
 
-        for tenant in &tenants {
+        let (quiet, hanging) = tenants.split_last().expect("ten tenants");
+        let began = Instant::now();
+        for tenant in hanging {
             deployment.send(tenant, "hang");
         }
-        deployment.until("the default of four requests", || hook.state().open_requests >= 4);
+        deployment.until("all hanging requests", || hook.state().open_requests == hanging.len());
+        // Each edge starts only the default of four before they are overdue.
+        assert!(began.elapsed() >= Duration::from_millis(500), "{:?}", began.elapsed());
+        deployment.send(quiet, "quick");
+        hook.expect(&deployment, quiet, &["hello", "quick"]);
         hook.release();
-        for tenant in &tenants {
+        for tenant in hanging {
             hook.expect(&deployment, tenant, &["hello", "hang"]);
         }
-        let most = hook.state().most_open_requests;
-        assert!(most <= 4 * deployment.nodes.len(), "{most}");
         hook.assert_separate_requests();
     }
 }

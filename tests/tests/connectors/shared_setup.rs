@@ -205,7 +205,6 @@ pub struct HookState {
     /// It responds to a request with `hang`.
     is_released: bool,
     pub open_requests: usize,
-    pub most_open_requests: usize,
     pub accepted: Vec<Value>,
 }
 
@@ -218,7 +217,6 @@ pub struct Hook {
 fn respond(state: &Mutex<HookState>, released: &Condvar, request: &Request) -> u16 {
     let mut state = state.lock().expect("a lock");
     state.open_requests += 1;
-    state.most_open_requests = state.most_open_requests.max(state.open_requests);
     let hangs = request.body.contains("hang");
     let mut state = released.wait_while(state, |state| hangs && !state.is_released).expect("a lock");
     state.open_requests -= 1;

@@ -25,6 +25,7 @@ use mast_core::connector::dispatch::{Channel, Reply};
 use mast_core::identity::ALARM_TOPIC;
 use mast_net::egress::http::{AGENT, Connection, HEAD_TOO_LARGE, RequestSender};
 use oauth::Token;
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
 use tokio::sync::Semaphore;
@@ -51,7 +52,7 @@ pub(super) struct Webhook {
     token: Arc<Token>,
     /// Any request uses these before it opens another, because an idle connection blocks a server with one thread.
     idle: IdlePool<Connection>,
-    /// One for each connection that may be open.
+    /// One for each connection that may be open, apart from those of overdue requests.
     permits: Semaphore,
     connections: Connections,
 }
@@ -138,10 +139,10 @@ impl Sink for Webhook {
         for Request { id, account, records, .. } in requests {
             let send = async move {
                 let records = Vec::from_iter(records.iter().map(|(record, _)| &**record));
-                let _permit = self.permits.acquire().await;
+                let mut permit = self.permits.acquire().await.ok();
                 self.idle.note_use();
                 let mut sender = self.sender(account);
-                let reply = sender.post(&records).await;
+                let reply = account.run_request(pin!(sender.post(&records)), || drop(permit.take())).await;
                 if let Some(connection) = sender.reusable_connection() {
                     self.idle.put(connection);
                 }

@@ -75,6 +75,18 @@ impl Connection {
         })
     }
 
+    /// The sockets that this many concurrent requests keep to themselves.
+    pub const fn sockets_for(&self, requests: usize) -> usize {
+        match self {
+            Connection::Http(_) => requests,
+            Connection::Nats(_) => 0,
+            #[cfg(feature = "kafka")]
+            Connection::Kafka(_) => 0,
+            #[cfg(feature = "postgres")]
+            Connection::Postgres(_) => requests,
+        }
+    }
+
     /// Closes idle sockets, and returns when it must be replaced. `Ok` if its open requests can still end.
     pub async fn maintain(&self) -> Result<(), Failure> {
         match self {

@@ -3,6 +3,7 @@
 
 mod connection;
 mod health;
+mod overdue;
 mod turn;
 
 pub(super) use turn::{Standing, serve};
@@ -16,6 +17,7 @@ use mast_base::clock::Clock;
 use mast_base::shares::Turns;
 use mast_base::sync::lock;
 use mast_config::connector::Connector;
+use overdue::Overdue;
 use std::fmt;
 use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;
@@ -52,11 +54,17 @@ pub struct Pool {
     availability: watch::Sender<Availability>,
     /// Its receivers are woken only when an outage ends or the connection becomes suspect.
     health: watch::Sender<Health>,
+    /// A request gives up its turn once it is overdue.
     turns: Arc<Turns>,
+    /// A tenant whose last round was overdue needs one of these too, so that a slow target gets only `concurrency` requests.
+    slow_turns: Arc<Turns>,
+    overdue: Overdue,
     /// The turns that are held or awaited.
     demand: AtomicUsize,
-    /// Tenants whose last turn has failed hold at most half of the turns, because each can last until its timeout.
+    /// Tenants whose last turn has failed hold at most half of the turns.
     retries: Semaphore,
+    /// The same for tenants whose requests have hung. They wait separately, because each round can last until its timeout.
+    hung_retries: Semaphore,
     probe: Mutex<()>,
     /// The number of links that use it.
     members: watch::Sender<usize>,
@@ -134,6 +142,8 @@ impl Pool {
     pub fn new(target: Target, resources: &Arc<Resources>, clock: Clock) -> Arc<Pool> {
         let keys = &target.connector.keys;
         let per_tenant = turns_per_tenant(keys.concurrency);
+        let new_turns =
+            || Turns::unlisted(resources.shares(), "shared_connector", keys.concurrency, per_tenant);
         Arc::new(Pool {
             account: Account::new(resources, ACCOUNT, Arc::default()),
             clock,
@@ -144,9 +154,12 @@ impl Pool {
                 keys.retry_max,
                 2 * (keys.retry_max + keys.timeout),
             )),
-            turns: Turns::unlisted(resources.shares(), "shared_connector", keys.concurrency, per_tenant),
+            turns: new_turns(),
+            slow_turns: new_turns(),
+            overdue: Overdue::new(target.connector.kind, keys.concurrency),
             demand: AtomicUsize::new(0),
             retries: Semaphore::new(keys.concurrency.div_ceil(2)),
+            hung_retries: Semaphore::new(keys.concurrency.div_ceil(2)),
             probe: Mutex::new(()),
             members: watch::Sender::new(0),
             has_task: std::sync::Mutex::new(false),

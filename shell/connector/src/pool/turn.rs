@@ -1,9 +1,10 @@
 //! One tenant's use of a pool. In each turn it sends one round of requests, which hold only its own messages. Their time starts
 //! with the turn, so waiting for one is never a failure.
 
+use super::connection::Connection;
 use super::{Availability, Open, Pool, turns_per_tenant};
 use crate::requests::{self, Records, Sink};
-use crate::{Failure, Link, State, Target};
+use crate::{Account, Failure, Link, State, Target};
 use futures_util::FutureExt;
 use mast_base::shares::Turn;
 use mast_core::connector::Session;
@@ -13,6 +14,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 use tokio::sync::{MutexGuard, SemaphorePermit};
+use tokio::time::Instant;
 
 /// After a turn has hung, its tenant counts as failing for this many timeouts, even if it also has good messages.
 const HUNG_TIMEOUTS: u32 = 4;
@@ -23,6 +25,8 @@ pub(crate) struct Standing {
     /// The last one has failed, and the target has taken no message since.
     has_failed: bool,
     hung_until: Mono,
+    /// How long its latest requests took.
+    last_round: Duration,
 }
 
 /// Counts as one of a pool's turns that are held or awaited, until it is dropped.
@@ -43,7 +47,10 @@ impl Drop for Demand<'_> {
 
 /// The permission for one request at a time.
 struct RequestSlot<'a> {
-    _turn: Turn,
+    /// `None` once the request is overdue.
+    turn: Option<Turn>,
+    /// Only for a tenant whose last round was overdue.
+    slow_turn: Option<Turn>,
     _demand: Demand<'a>,
 }
 
@@ -58,22 +65,56 @@ fn until(link: &Link, time: Mono) -> Duration {
 }
 
 impl Pool {
-    async fn slot(&self, tenant: &str) -> Result<RequestSlot<'_>, Failure> {
+    async fn slot(&self, tenant: &str, last_round: Duration) -> Result<RequestSlot<'_>, Failure> {
         let demand = Demand::new(self);
-        Ok(RequestSlot { _turn: self.turns.wait(tenant).await.map_err(Failure::new)?, _demand: demand })
+        let mut slow_turn = None;
+        if last_round >= self.overdue.after() {
+            slow_turn = Some(self.slow_turns.wait(tenant).await.map_err(Failure::new)?);
+        }
+        let turn = self.turns.wait(tenant).await.map_err(Failure::new)?;
+        Ok(RequestSlot { turn: Some(turn), slow_turn, _demand: demand })
     }
 
     /// A further lane, if no other tenant wants it.
-    fn spare_slot(&self, tenant: &str) -> Option<RequestSlot<'_>> {
-        if self.demand.load(Ordering::Relaxed) >= self.target.connector.keys.concurrency {
-            return None;
+    fn spare_slot(&self, tenant: &str, last_round: Duration) -> Option<RequestSlot<'_>> {
+        self.slot(tenant, last_round).now_or_never()?.ok()
+    }
+
+    /// Runs beside a round. Once that is overdue, it charges the round's sockets to its tenant and passes its turns on.
+    async fn give_way(
+        &self,
+        lanes: &mut [RequestSlot<'_>],
+        connection: &Connection,
+        account: &Account,
+        last_round: Duration,
+    ) -> ! {
+        let started = Instant::now();
+        let _charges = loop {
+            tokio::time::sleep(self.overdue.after()).await;
+            if let Some(places) = self.overdue.admit(lanes.len())
+                && let Some(sockets) = account.try_sockets(connection.sockets_for(lanes.len()))
+            {
+                break (places, sockets);
+            }
+        };
+        loop {
+            // Repeated for a request that was still waiting for a connection.
+            account.notify_overdue();
+            let is_slower_than_usual = started.elapsed() >= 2 * last_round;
+            for lane in &mut *lanes {
+                drop(lane.turn.take());
+                if is_slower_than_usual {
+                    drop(lane.slow_turn.take());
+                }
+            }
+            tokio::time::sleep(self.overdue.after()).await;
         }
-        self.slot(tenant).now_or_never()?.ok()
     }
 
     /// Only a tenant that `has_failed` waits for the probe.
-    async fn retry(&self, link: &Link, has_failed: bool) -> Retry<'_> {
-        let permit = self.retries.acquire().await.ok();
+    async fn retry(&self, link: &Link, has_failed: bool, has_hung: bool) -> Retry<'_> {
+        let permits = if has_hung { &self.hung_retries } else { &self.retries };
+        let permit = permits.acquire().await.ok();
         if !has_failed || !self.health.borrow().is_outage(link.now()) {
             return Retry { _permit: permit, _probe: None };
         }
@@ -109,7 +150,8 @@ impl Pool {
         }
     }
 
-    fn note_success(&self) {
+    fn note_success(&self, duration: Duration) {
+        self.overdue.note_success(duration);
         self.health.send_if_modified(|health| health.succeeded(self.clock.mono()));
     }
 
@@ -195,10 +237,12 @@ impl Tenant<'_> {
     async fn take_turn(&mut self) -> Result<bool, Failure> {
         let Tenant { pool, link, target, .. } = *self;
         let tenant = &target.tenant;
-        let has_failed = self.standing.has_failed;
-        let is_restricted = has_failed || link.now() < self.standing.hung_until;
-        let _retry = if is_restricted { Some(pool.retry(link, has_failed).await) } else { None };
-        let mut lanes = vec![pool.slot(tenant).await?];
+        let timeout = target.connector.keys.timeout;
+        let Standing { has_failed, hung_until, last_round } = *self.standing;
+        let has_hung = last_round >= timeout / 2 || link.now() < hung_until;
+        let is_restricted = has_failed || has_hung;
+        let _retry = if is_restricted { Some(pool.retry(link, has_failed, has_hung).await) } else { None };
+        let mut lanes = vec![pool.slot(tenant, last_round).await?];
         let open = pool.up().await;
         let connection = &open.connection;
         let mut channel = connection.channel();
@@ -208,7 +252,7 @@ impl Tenant<'_> {
             let most = turns_per_tenant(target.connector.keys.concurrency).min(*count);
             let wanted = if is_restricted { 1 } else { (2 * pending / (*batch + 1)).min(most) };
             while lanes.len() < wanted
-                && let Some(slot) = pool.spare_slot(tenant)
+                && let Some(slot) = pool.spare_slot(tenant, last_round)
             {
                 lanes.push(slot);
             }
@@ -221,15 +265,26 @@ impl Tenant<'_> {
         let accepted_before = link.inspect(accepted);
         let started = link.now();
         // Its state is large, and all tenants can be waiting for a lane at once.
-        let round = requests::send_round(connection, link, target, self.records).boxed().await;
+        let sending = requests::send_round(connection, link, target, self.records).boxed();
+        let giving_way = pool.give_way(&mut lanes, connection, link.account(), last_round).boxed();
+        let round = tokio::select! {
+            biased;
+            round = sending => round,
+            never = giving_way => match never {},
+        };
         let round = round.map_err(|failure| Failure::new(format!("{}: {failure}", open.authority)));
-        let timeout = target.connector.keys.timeout;
-        if link.now() >= started.after(timeout / 2) {
+        let duration = Duration::from_micros(link.now().micros_since(started));
+        if duration >= timeout / 2 {
             self.standing.hung_until = link.now().after(HUNG_TIMEOUTS * timeout);
         }
-        if link.inspect(accepted) != accepted_before {
+        let has_succeeded = link.inspect(accepted) != accepted_before;
+        // A quick round without a result may have had no request.
+        if has_succeeded || round.is_err() || duration >= pool.overdue.after() {
+            self.standing.last_round = duration;
+        }
+        if has_succeeded {
             self.standing.has_failed = false;
-            pool.note_success();
+            pool.note_success(duration);
         } else if let Err(failure) = &round {
             self.standing.has_failed = true;
             pool.note_failure(tenant, failure.to_string(), lanes.len());

@@ -17,6 +17,7 @@ use mast_config::connector::Address;
 use mast_core::connector::dispatch::{Channel, Reply};
 use mast_net::egress::postgres::LoginError;
 use mast_net::egress::postgres::errors::{DATA_EXCEPTION, describe, describe_row_error};
+use std::pin::pin;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -42,6 +43,8 @@ pub(super) struct Database {
     /// One permit for each connection that may be open, and their number. It falls if the server refuses connections.
     permits: Semaphore,
     allowed: AtomicUsize,
+    /// Each overdue request holds a clone in place of its permit.
+    overdue: Arc<()>,
     target: Arc<Target>,
     address: Address,
     connections: Connections,
@@ -152,6 +155,7 @@ impl Database {
             resumes_at: Mutex::new(None),
             permits: Semaphore::new(connections.count()),
             allowed: connections.count().into(),
+            overdue: Arc::default(),
             target: Arc::clone(target),
             address: address.clone(),
             connections,
@@ -216,13 +220,22 @@ impl Database {
         let give_up_one =
             || self.allowed.try_update(Relaxed, Relaxed, |count| (count > 1).then(|| count - 1)).is_ok();
         loop {
-            let permit = self.permits.acquire().await.expect("the semaphore is never closed");
-            match self.write_on_any(account, records).await {
+            let mut permit = self.permits.acquire().await.ok();
+            let mut overdue = None;
+            let leave_pool = || overdue = permit.take().map(|_| Arc::clone(&self.overdue));
+            let written = account.run_request(pin!(self.write_on_any(account, records)), leave_pool).await;
+            // A refusal says nothing about the usual number of connections while further ones are open.
+            let has_overdue = overdue.is_some() || Arc::strong_count(&self.overdue) > 1;
+            match written {
                 Ok((writer, reply)) => {
                     self.release(writer, false).await;
                     return reply;
                 }
-                Err(LoginError::TooMany(_)) if give_up_one() => permit.forget(),
+                Err(LoginError::TooMany(_)) if !has_overdue && give_up_one() => {
+                    if let Some(permit) = permit.take() {
+                        permit.forget();
+                    }
+                }
                 Err(LoginError::TooMany(_)) if Instant::now() + turn::PAUSE < last_login => {
                     tokio::time::sleep(turn::retry_delay()).await;
                 }

@@ -190,7 +190,7 @@ section! {
         headers: Vec<String> = "", Kind::List;
         /// HTTP: the key of the HMAC-SHA-256 in the `Mast-Signature` header.
         hmac_secret: Option<String> = "", Kind::Secret;
-        /// HTTP, PostgreSQL: the most concurrent requests. Each topic has one at a time. A shared connector of any type: those of all its tenants on one edge.
+        /// HTTP, PostgreSQL: the most concurrent requests. Each topic has one at a time. A shared connector of any type: those of all its tenants on one edge, apart from overdue ones.
         concurrency: usize = "4", Kind::Int { min: 1, max: 64 };
         /// HTTP, Kafka: the token endpoint for OAuth 2.0 client credentials.
         oauth_token_url: Option<String> = "", Kind::Text;
