@@ -10,6 +10,8 @@ use mast_net::auth::foreign_hash::HashFormat;
 use std::collections::BTreeMap;
 
 const MAX_ROWS: usize = 250_000;
+/// Including blank ones, with which a spreadsheet can fill its 1,048,576 rows.
+const MAX_LINES: usize = 1_100_000;
 const MAX_COLUMNS: usize = 256;
 const COLUMNS: [&str; 8] =
     ["name", "password", "hash", "client_type", "groups", "client_id", "superuser", "enabled"];
@@ -66,6 +68,14 @@ pub(super) fn rejected(message: impl Into<String>) -> Problem {
     Problem::invalid(message, "nothing was imported; correct the file and send it again").at("csv")
 }
 
+fn too_many_columns() -> Problem {
+    rejected(format!("a row has more than {MAX_COLUMNS} columns"))
+}
+
+fn wrong_row_count() -> Problem {
+    rejected(format!("expected a header row and 1 to {MAX_ROWS} users"))
+}
+
 /// Completes the hashes of a table that, like EMQX's, has bare digests and their salts.
 pub(super) struct Digests {
     format: Option<HashFormat>,
@@ -119,7 +129,7 @@ pub(super) fn parse(
     };
     let delimiter =
         named.or_else(|| text.trim_start().bytes().find(|byte| b",;\t|".contains(byte))).unwrap_or(b',');
-    let text = without_padding(text, char::from(delimiter));
+    let text = without_padding(text, char::from(delimiter))?;
     let mut reader = csv::ReaderBuilder::new()
         .has_headers(false)
         .flexible(true)
@@ -132,7 +142,7 @@ pub(super) fn parse(
     let (mut row, mut header, mut rows) = (csv::StringRecord::new(), None, 0);
     while rows <= MAX_ROWS && reader.read_record(&mut row).map_err(|error| rejected(error.to_string()))? {
         if row.len() > MAX_COLUMNS {
-            return Err(rejected(format!("a row has more than {MAX_COLUMNS} columns")));
+            return Err(too_many_columns());
         }
         match &header {
             _ if row.as_slice().trim().is_empty() => {}
@@ -144,7 +154,7 @@ pub(super) fn parse(
         }
     }
     if !(1..=MAX_ROWS).contains(&rows) {
-        return Err(rejected(format!("expected a header row and 1 to {MAX_ROWS} users")));
+        return Err(wrong_row_count());
     }
     Ok(header.into_iter().flatten().filter(|column| is_unknown(column)).collect())
 }
@@ -162,13 +172,24 @@ fn is_ambiguous(column: &str, header: &[String]) -> bool {
 }
 
 /// Removes the spaces around quoted cells. If the header has spaces next to its delimiters, as in `name, password`, it also
-/// removes those around other cells. Otherwise they could belong to a password.
-fn without_padding(text: &str, delimiter: char) -> String {
+/// removes those around other cells. Otherwise they could belong to a password. Rows of only delimiters become empty
+/// lines. It stops at the first cell beyond the limits.
+fn without_padding(text: &str, delimiter: char) -> Result<String, Problem> {
     let header = text.trim_start().lines().next().unwrap_or_default();
     let padded = [format!("{delimiter} "), format!(" {delimiter}")].iter().any(|pair| header.contains(pair));
     let (mut out, mut rest) = (String::with_capacity(text.len()), text);
+    let (mut line, mut column) = (1, 1);
     while !rest.is_empty() {
-        let unpadded = rest.trim_start_matches(' ');
+        if line > MAX_LINES {
+            return Err(wrong_row_count());
+        }
+        if column > MAX_COLUMNS {
+            return Err(too_many_columns());
+        }
+        if column == 1 {
+            rest = without_empty_cells(rest, delimiter);
+        }
+        let unpadded = if delimiter == ' ' { rest } else { rest.trim_start_matches(' ') };
         let quoted = unpadded.starts_with('"');
         if quoted {
             // A doubled quote closes and reopens the cell.
@@ -186,10 +207,18 @@ fn without_padding(text: &str, delimiter: char) -> String {
             (false, false) => cell,
         });
         let mut after = after.chars();
-        out.extend(after.next());
+        let end = after.next();
+        (line, column) = if end == Some('\n') { (line + 1, 1) } else { (line, column + 1) };
+        out.extend(end);
         rest = after.as_str();
     }
-    out
+    Ok(out)
+}
+
+/// Skips to the end of the first row if all its cells are empty.
+fn without_empty_cells(text: &str, delimiter: char) -> &str {
+    let count = text.bytes().take(MAX_COLUMNS - 1).take_while(|byte| char::from(*byte) == delimiter).count();
+    if text[count..].starts_with('\n') { &text[count..] } else { text }
 }
 
 /// The standard spelling of a column's name.
@@ -357,4 +386,18 @@ fn is_total(user: &NewUser) -> bool {
     let label = user.name.split(':').next().unwrap_or_default().trim().to_lowercase();
     let has_password = user.password.as_ref().is_some_and(|text| text.parse::<f64>().is_err());
     TOTALS.contains(&&*label) && !has_password && user.hash.is_none()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_table_is_refused_at_its_first_cell_beyond_the_limits_and_blank_rows_keep_their_lines() {
+        let cleaned = |text: &str| without_padding(text, ',').map_err(|problem| problem.message);
+        assert_eq!(cleaned("name,\n,,\n,a\n"), Ok("name,\n\n,a\n".to_owned()));
+        assert_eq!(cleaned(&format!("{}\n", ",".repeat(MAX_COLUMNS - 1))), Ok("\n".to_owned()));
+        assert_eq!(cleaned(&format!("name\n{}\n", ",".repeat(MAX_COLUMNS))), Err(too_many_columns().message));
+        assert!(user_csv_cells::groups(&",".repeat(1000)).is_err());
+    }
 }

@@ -6,6 +6,8 @@ const NULLS: [&str; 7] = ["null", "\\n", "(null)", "[null]", "<null>", "<nil>", 
 const MISSING: [&str; 7] = ["nan", "na", "n/a", "none", "nil", "undefined", "-"];
 /// The errors of spreadsheets that do not end with `!` or `?`, in several languages.
 const ERRORS: [&str; 7] = ["#N/A", "#NV", "#N/D", "#N/B", "#Н/Д", "#SAKNAS", "#I/T"];
+/// Far more than a user's groups, so that a list is not split without end.
+const MAX_LIST_ITEMS: usize = 256;
 
 fn is_formula_error(text: &str) -> bool {
     let name = text.strip_prefix('#').and_then(|rest| rest.strip_suffix(['!', '?']));
@@ -42,7 +44,10 @@ fn enclosed(text: &str, pairs: [(char, char); 2]) -> &str {
 /// The groups of `a;b` or `a,b`, or of an array as PostgreSQL, JSON and Python write it.
 pub(super) fn groups(text: &str) -> Result<Vec<String>, String> {
     let mut groups = Vec::new();
-    for item in enclosed(text, [('{', '}'), ('[', ']')]).split([';', ',']) {
+    for (index, item) in enclosed(text, [('{', '}'), ('[', ']')]).split([';', ',']).enumerate() {
+        if index == MAX_LIST_ITEMS {
+            return Err("the cell lists too many groups".to_owned());
+        }
         let group = enclosed(item.trim(), [('"', '"'), ('\'', '\'')]).trim();
         if group.starts_with(['{', '[', '(', '"', '\'']) || group.contains('|') {
             return Err("the groups are not a plain list; write them as a;b".to_owned());

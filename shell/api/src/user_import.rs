@@ -16,6 +16,7 @@ use mast_base::model::records::UserObject;
 use mast_base::sync::lock;
 use mast_base::task;
 use mast_base::user_file::Limit;
+use mast_base::user_file::mistakes::MAX_SHOWN;
 use mast_net::auth::foreign_hash::{differ_in_format, quick_hash};
 use mast_net::auth::hash::StoredHash;
 use mast_obs::{budget, process};
@@ -50,7 +51,6 @@ const MAX_GENERATED: usize = 50_000;
 const GENERATE_ROWS: usize = 500;
 /// The header of [`Imported::credentials`].
 pub const CREDENTIAL_COLUMNS: [&str; 4] = ["name", "password", "login", "client_id"];
-const MAX_REPORTED: usize = 50;
 const RESUME: &str = "to import the rest, repeat it with --skip-existing (API: skip_existing)";
 
 #[derive(Serialize, Deserialize, utoipa::ToSchema)]
@@ -231,7 +231,7 @@ fn check(admin: &Admin, tenant: &str, body: Vec<u8>) -> Result<Checked, Problem>
         });
         match checked {
             Ok(user) => users.extend(user),
-            Err(problem) if mistakes.len() < MAX_REPORTED => {
+            Err(problem) if mistakes.len() < MAX_SHOWN => {
                 mistakes.push(format!("row {line}: {}", problem.message))
             }
             Err(_) => unreported += 1,

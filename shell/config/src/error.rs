@@ -1,5 +1,6 @@
 //! Configuration errors. Each says where the mistake is and, where possible, how to fix it.
 
+use mast_base::user_file::mistakes::{MAX_SHOWN, shortened};
 use std::{fmt, path::PathBuf};
 
 /// Where a value came from. In increasing precedence: default, file, environment, command line.
@@ -49,17 +50,20 @@ fn suggestion(nearest: &Option<String>) -> String {
     nearest.as_ref().map(|n| format!("; did you mean `{n}`?")).unwrap_or_default()
 }
 
-/// All errors found while loading a configuration.
+/// The errors found while loading a configuration.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ConfigErrors(pub Vec<ConfigError>);
 
 impl fmt::Display for ConfigErrors {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        for (i, error) in self.0.iter().enumerate() {
+        for (i, error) in self.0.iter().take(MAX_SHOWN).enumerate() {
             if i > 0 {
                 f.write_str("\n")?;
             }
-            f.write_str(&crate::cluster_token::mask(&error.to_string()))?;
+            f.write_str(&shortened(&crate::cluster_token::mask(&error.to_string())))?;
+        }
+        if self.0.len() > MAX_SHOWN {
+            write!(f, "\nonly the first {MAX_SHOWN} errors are shown")?;
         }
         Ok(())
     }

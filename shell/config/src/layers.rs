@@ -17,7 +17,7 @@ use super::{
     nearest::nearest,
     table::{Key, SectionDef, SectionValues},
 };
-use mast_base::user_file::lines::Lines;
+use mast_base::user_file::{lines::Lines, mistakes::MAX_SHOWN, toml_items};
 
 /// A value that was set, and its origin.
 #[derive(Debug, Clone, PartialEq)]
@@ -40,6 +40,11 @@ impl Layers {
     pub fn add_file(&mut self, path: &Path, text: &str) {
         let lines = Lines::of(text);
         let origin = |at: usize| Origin::File { path: path.to_owned(), line: lines.at(at) };
+        if let Err(error) = toml_items::check(text) {
+            let path = origin(error.offset).to_string();
+            self.errors.push(ConfigError::Unreadable { path, reason: error.to_string() });
+            return;
+        }
         match DeTable::parse(text) {
             Err(e) => self.errors.push(ConfigError::Syntax {
                 origin: origin(e.span().map_or(0, |s| s.start)),
@@ -52,6 +57,9 @@ impl Layers {
     fn add_table(&mut self, at: &mut Vec<String>, table: &DeTable<'_>, origin: &dyn Fn(usize) -> Origin) {
         let mut observed = Vec::new();
         for (name, value) in table {
+            if self.errors.len() > MAX_SHOWN {
+                break;
+            }
             at.push(name.get_ref().to_string());
             let place = origin(name.span().start);
             let is_table_path = SECTIONS.iter().any(|s| s.holds_prefix(at));

@@ -345,3 +345,16 @@ fn a_configuration_from_a_pipe_can_be_loaded_repeatedly() {
         assert_eq!(sources.load().expect("a configuration").store.durability, Durability::Memory);
     }
 }
+
+#[test]
+fn a_huge_mistake_and_many_mistakes_get_a_short_refusal() {
+    let long_array = errors(&format!("\n[admin]\nbind = [{}]", "0,".repeat(100_001)));
+    assert_eq!(
+        long_array,
+        "mast.toml:3: cannot read the configuration file: this value has more than 100000 items"
+    );
+    assert!(errors(&format!("{} = 1", "x".repeat(50_000))).len() < 3000);
+    let many = errors(&String::from_iter((0..500).map(|number| format!("k{number} = 1\n"))));
+    assert_eq!(many.lines().count(), 51);
+    assert!(many.ends_with("only the first 50 errors are shown"), "{many}");
+}

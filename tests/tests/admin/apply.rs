@@ -206,6 +206,24 @@ fn all_mistakes_are_reported_with_their_lines_before_anything_changes() {
     }
     assert_contains(&output, &["did you mean groups?", "did you mean connector?", "nothing was changed"]);
     assert!(!output.contains("clear"), "{output}");
+
+    let numbered = |start: &str, end: &str| String::from_iter((0..500).map(|n| format!("{start}{n}{end}\n")));
+    for (text, cause) in [
+        (
+            format!("[user.a]\ngroups = [{}]", "0,".repeat(100_001)),
+            "a.toml:2: this value has more than 100000 items",
+        ),
+        (numbered("key", " = 1"), "more than 50 mistakes"),
+        (numbered("key", " ="), "more than 50 mistakes"),
+        (numbered("[user.u", "]\ntypo = 1"), "more than 50 mistakes"),
+        (format!("[user.a]\n{}", numbered("key", " = 1")), "more than 50 mistakes"),
+        (format!("[user.{}]\ntypo = 1", "x".repeat(50_000)), "unknown key"),
+    ] {
+        put(&broker, "large/tenants/a.toml", &text);
+        let refusal = sh_fails(&broker, "mast apply -f large");
+        assert_contains(&refusal, &[cause, "nothing was changed"]);
+        assert!(refusal.len() < 30_000, "{cause}: {} bytes", refusal.len());
+    }
     assert_eq!(Api::bootstrap(&broker).get("/api/v1/tenants").items("name"), ["default"]);
 }
 

@@ -6,6 +6,7 @@ use crate::wire::Caller;
 use mast_admin::state::Kind;
 use mast_admin::{Admin, Batch};
 use mast_base::model::problem::Problem;
+use mast_base::user_file::mistakes::MAX_SHOWN;
 use mast_config::ConfigErrors;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -85,8 +86,15 @@ impl Mistakes {
         mistakes
     }
 
+    /// Whether it has more than a refusal shows, and ignores further ones.
+    pub const fn is_full(&self) -> bool {
+        self.0.len() > MAX_SHOWN
+    }
+
     pub fn add(&mut self, key: &str, message: impl Into<String>) {
-        self.0.extend(Mistakes::at(key, message).0);
+        if !self.is_full() {
+            self.0.extend(Mistakes::at(key, message).0);
+        }
     }
 
     /// Adds a failure, at `key` unless it names its own.

@@ -410,8 +410,10 @@ fn check_owner(caller: &Caller, kind: Kind, resource: &Resource) -> Result<(), M
 fn complete(kind: Kind, spec: &Spec, keep: &[String], stored: Option<&Spec>) -> (Spec, Mistakes) {
     let (mut known, mut mistakes) = (Spec::new(), Mistakes::default());
     for (key, value) in spec {
-        if mistakes.check(key, schema::check_key(kind, key)).is_some() {
+        if schema::has_key(kind, key) {
             known.insert(key.clone(), schema::as_list_if_needed(kind, key, value));
+        } else if !mistakes.is_full() {
+            mistakes.check(key, schema::check_key(kind, key));
         }
     }
     for key in keep {

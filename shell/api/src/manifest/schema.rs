@@ -134,16 +134,19 @@ pub fn unknown<'a>(what: &str, name: &str, known: impl IntoIterator<Item = &'a s
     format!("unknown {what} {name:.64?}; {hint}")
 }
 
-pub(super) fn check_key(kind: Kind, key: &str) -> Result<(), Mistakes> {
-    let known = &PROPERTIES[&kind];
-    let is_known = match kind {
+pub(super) fn has_key(kind: Kind, key: &str) -> bool {
+    match kind {
         Kind::Rule => key == RULES,
         Kind::Plan => plan_part(key).is_some(),
-        _ => known.contains_key(key),
-    };
-    is_known
-        .then_some(())
-        .ok_or_else(|| Mistakes::at(key, unknown("key", key, known.keys().map(String::as_str))))
+        _ => PROPERTIES[&kind].contains_key(key),
+    }
+}
+
+pub(super) fn check_key(kind: Kind, key: &str) -> Result<(), Mistakes> {
+    if has_key(kind, key) {
+        return Ok(());
+    }
+    Err(Mistakes::at(key, unknown("key", key, PROPERTIES[&kind].keys().map(String::as_str))))
 }
 
 /// As in the configuration file, one text can stand for a list.

@@ -1,6 +1,7 @@
 //! Errors of the admin API. Each has a stable code, a message and a hint.
 
 use super::consequences::{Consequences, NEEDS_CONFIRMATION};
+use crate::user_file::mistakes::shortened;
 use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use mast_core::store::port::{CommitResult, Refusal};
@@ -46,7 +47,7 @@ struct ProblemBody<'a> {
 impl Serialize for Problem {
     fn serialize<S: serde::Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         let Problem { code, message, hint, .. } = self;
-        let message = &crate::masking::mask_text(message);
+        let message = &shortened(&crate::masking::mask_text(message));
         let consequences = self.consequences.as_deref();
         ProblemBody { code, message, hint, field: self.field, consequences }.serialize(serializer)
     }

@@ -4,8 +4,10 @@
 mod bounded;
 pub mod invisible;
 pub mod lines;
+pub mod mistakes;
 pub mod pki;
 pub mod spreadsheet;
+pub mod toml_items;
 
 pub use bounded::{Input, Limit};
 use std::io;

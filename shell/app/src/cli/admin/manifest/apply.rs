@@ -18,6 +18,7 @@ use mast_api::manifest::format::{
     Action, Applied, ApplyRequest, Kind, MAX_RESOURCES, NOTHING_TO_KEEP, Outcome, RULES, Resource,
 };
 use mast_base::model::operators::Role;
+use mast_base::user_file::mistakes::MAX_SHOWN;
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
@@ -142,6 +143,7 @@ impl<'a> Planner<'a> {
             for one in read_plan(dir, name, &mut resolver, &mut report) {
                 declared.insert(id(one.kind, &one.resource), one);
             }
+            report.refuse_if_full()?;
         }
         for owner in is_whole.then_some(None).into_iter().chain(tenants.iter().map(|name| Some(&**name))) {
             for one in read(dir, owner, &mut resolver, &mut report) {
@@ -150,6 +152,7 @@ impl<'a> Planner<'a> {
                     None => drop(declared.insert(id(one.kind, &one.resource), one)),
                 }
             }
+            report.refuse_if_full()?;
         }
         let mut all = if is_whole { stored(job, list_route, None)? } else { Vec::new() };
         for name in tenants.iter().filter(|_| !is_whole) {
@@ -225,6 +228,9 @@ impl<'a> Planner<'a> {
                     .into_iter()
                     .zip(outcomes)
                     .for_each(|(resource, outcome)| self.note(kind, resource, outcome));
+                if self.report.is_full() {
+                    return Ok(());
+                }
                 progress.update(format_args!("checked {done} of {} resources", self.declared.len()));
             }
         }
@@ -250,6 +256,9 @@ impl<'a> Planner<'a> {
             };
             let entries = value.as_array().map_or(std::slice::from_ref(value), Vec::as_slice);
             for name in entries.iter().filter_map(Value::as_str) {
+                if self.report.is_full() {
+                    return;
+                }
                 let plan = (Kind::Plan, None, name.to_owned());
                 let is_known = *stays.entry(name).or_insert_with(|| {
                     // A tenant's token cannot read plans, and the broker refuses to change its plan.
@@ -272,6 +281,9 @@ impl<'a> Planner<'a> {
             else {
                 continue;
             };
+            if self.report.is_full() {
+                break;
+            }
             let tenant = (Kind::Tenant, Some(name.to_owned()), String::new());
             let stays = !(prune && self.extra.contains_key(&tenant));
             if !(self.declared.contains_key(&tenant)
@@ -312,6 +324,7 @@ impl<'a> Planner<'a> {
     fn report_unread(&self, prune: bool) -> Vec<String> {
         let deletes = prune && self.changes.iter().any(|change| change.action == Action::Delete);
         let mut refusals = Vec::new();
+        let mut warnings = Vec::new();
         for UnreadFile { path, may_declare } in &self.unread {
             let line = format!(
                 "{}: not read, because it is neither {BROKER_FILE}, plans/NAME.toml nor tenants/NAME.toml",
@@ -320,8 +333,12 @@ impl<'a> Planner<'a> {
             if deletes && *may_declare {
                 refusals.push(format!("{line}; rename or move it before using --prune"));
             } else {
-                eprintln!("mast: {line}");
+                warnings.push(line);
             }
+        }
+        warnings.iter().take(MAX_SHOWN).for_each(|line| eprintln!("mast: {line}"));
+        if warnings.len() > MAX_SHOWN {
+            eprintln!("mast: the same holds for {} more files", warnings.len() - MAX_SHOWN);
         }
         refusals
     }
@@ -364,17 +381,7 @@ impl<'a> Planner<'a> {
         self.check_limits(prune);
         self.check_cycles(prune);
         refusals.extend(self.report_unread(prune));
-        let mistakes = [self.report.into_lines(), refusals].concat();
-        if !mistakes.is_empty() {
-            mistakes.iter().for_each(|line| eprintln!("{line}"));
-            let count = if mistakes.len() == 1 {
-                "1 mistake".to_owned()
-            } else {
-                format!("{} mistakes", mistakes.len())
-            };
-            return Err(Failure::new(format!("{count}; nothing was changed")));
-        }
-
+        self.report.refuse_if_any(refusals)?;
         Ok((self.changes, self.declared.into_values().flat_map(Declared::into_missing_files).collect()))
     }
 }
@@ -383,6 +390,7 @@ pub fn run(args: ApplyArgs) -> Result<(), Failure> {
     let job = args.access.job()?;
     let mut planner = Planner::load(&job, &args)?;
     planner.check(args.prune)?;
+    planner.report.refuse_if_full()?;
     let route = planner.route;
     let (mut changes, kept) = planner.finish(args.prune)?;
     for change in changes.iter_mut().filter(|change| args.prune && change.action == Action::Delete) {

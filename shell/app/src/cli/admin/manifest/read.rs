@@ -1,33 +1,62 @@
 //! Reads the files of `mast apply`, resolves their references, and remembers the line of each key.
 
 use super::references::{Field, Resolved, Resolver};
-use super::{file_of, file_of_plan};
+use super::{Failure, file_of, file_of_plan};
+use crate::cli::admin::report::counted;
 use mast_api::manifest::format::{KeyChange, needs_reference};
 use mast_api::manifest::format::{Kind, Layout, PLAN_PARTS, RULES, Resource, Spec, ban_name};
 use mast_api::manifest::schema::unknown;
 use mast_base::user_file::lines::Lines;
-use mast_base::user_file::{self};
+use mast_base::user_file::mistakes::{MAX_SHOWN, shortened};
+use mast_base::user_file::{self, toml_items};
 use serde_json::{Value, json};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
 use toml::Spanned;
 use toml::de::{DeTable, DeValue};
 
-/// Mistakes, which are shown in the order of their files and lines.
+/// A larger file reports only its first syntax error, because each byte could be another.
+const MAX_RECOVERED_BYTES: usize = 256 << 10;
+
+/// Mistakes, which are shown in the order of their files and lines. It keeps one more than it shows.
 #[derive(Default)]
-pub(super) struct Report(Vec<(Rc<Path>, usize, String)>);
+pub(super) struct Report(BTreeSet<(Rc<Path>, usize, String)>);
 
 impl Report {
     pub fn add(&mut self, declared: &Declared, key: &str, message: &str) {
         let text = format!("{}: {}", declared.label(), declared.concealed(key, message));
-        self.0.push((Rc::clone(&declared.file), declared.line_of(key), text));
+        self.add_at(&declared.file, declared.line_of(key), &text);
     }
 
-    pub fn into_lines(mut self) -> Vec<String> {
-        self.0.sort();
-        self.0.dedup();
-        self.0.into_iter().map(|(file, line, text)| format!("{}:{line}: {text}", file.display())).collect()
+    fn add_at(&mut self, file: &Rc<Path>, line: usize, text: &str) {
+        self.0.insert((Rc::clone(file), line, shortened(text)));
+        if self.0.len() > MAX_SHOWN + 1 {
+            self.0.pop_last();
+        }
+    }
+
+    /// Whether it is useless to look for further mistakes.
+    pub fn is_full(&self) -> bool {
+        self.0.len() > MAX_SHOWN
+    }
+
+    pub fn refuse_if_full(&self) -> Result<(), Failure> {
+        if self.is_full() { self.refuse_if_any(Vec::new()) } else { Ok(()) }
+    }
+
+    /// Prints the mistakes, and then `others`, which have no line.
+    pub fn refuse_if_any(&self, others: Vec<String>) -> Result<(), Failure> {
+        let count = match self.0.len() + others.len() {
+            0 => return Ok(()),
+            count if count > MAX_SHOWN => format!("more than {MAX_SHOWN} mistakes"),
+            count => counted(count, "mistake"),
+        };
+        let located = self.0.iter().map(|(file, line, text)| format!("{}:{line}: {text}", file.display()));
+        for line in located.chain(others).take(MAX_SHOWN) {
+            eprintln!("{line}");
+        }
+        Err(Failure::new(format!("{count}; nothing was changed")))
     }
 }
 
@@ -136,7 +165,14 @@ struct Reader<'a, 'b> {
 
 impl Reader<'_, '_> {
     fn mistake(&mut self, offset: usize, message: String) {
-        self.report.0.push((Rc::clone(&self.file), self.lines.at(offset), message));
+        self.report.add_at(&self.file, self.lines.at(offset), &message);
+    }
+
+    fn syntax_error(&mut self, text: &str, error: &toml::de::Error) {
+        let span = error.span().unwrap_or_default();
+        let unusual = text.get(span.clone()).unwrap_or_default().replace(['\t', '\n'], "");
+        let cause = user_file::invisible::check(&unusual).err().map(|found| found.to_string());
+        self.mistake(span.start, cause.unwrap_or_else(|| error.message().replace('\n', ", ")));
     }
 
     fn declare(&self, kind: Kind, name: &str, offset: usize) -> Declared {
@@ -175,7 +211,10 @@ impl Reader<'_, '_> {
         let Ok(names) = mast_config::rule_forms::list(json_of(node)) else {
             return self.mistake(node.span().start, "observe takes a list of limits".to_owned());
         };
-        for name in names {
+        for name in BTreeSet::from_iter(names) {
+            if self.report.is_full() {
+                return;
+            }
             match self.found.iter_mut().find(|one| one.kind == Kind::Limit && one.resource.name == name) {
                 Some(limit) => drop(
                     limit.resource.spec.get_or_insert_default().insert("observe".to_owned(), json!(true)),
@@ -284,6 +323,9 @@ impl Reader<'_, '_> {
                 .map(|kind| (kind.table(), kind)),
         );
         for (key, node) in document {
+            if self.report.is_full() {
+                break;
+            }
             // Two kinds can have the same table, if their owners differ.
             let candidates = tables.iter().filter(|(name, _)| name == key.get_ref());
             match candidates.max_by_key(|(_, kind)| kind.exists_in(of_tenant)) {
@@ -318,6 +360,9 @@ impl Reader<'_, '_> {
         let parts = PLAN_PARTS.into_iter().filter(|kind| *kind != Kind::Tenant);
         let tables = Vec::from_iter(parts.map(|kind| (kind.table(), kind)));
         for (key, node) in document {
+            if self.report.is_full() {
+                break;
+            }
             match tables.iter().find(|(name, _)| name == key.get_ref()) {
                 Some((_, kind)) => self.section(*kind, node),
                 None if key.get_ref() == "description" => self.set(&mut plan, "description", node),
@@ -382,20 +427,26 @@ fn read_file(
     let text = match user_file::read_text(&file) {
         Ok(text) => text.replace("\r\n", "\n"),
         Err(error) => {
-            report.0.push((file, 1, error.to_string()));
+            report.add_at(&file, 1, &error.to_string());
             return Vec::new();
         }
     };
     let mut reader = Reader { resolver, file, tenant, lines: Lines::of(&text), report, found: Vec::new() };
-    let (document, errors) = DeTable::parse_recoverable(&text);
-    for error in &errors {
-        let span = error.span().unwrap_or_default();
-        let unusual = text.get(span.clone()).unwrap_or_default().replace(['\t', '\n'], "");
-        let cause = user_file::invisible::check(&unusual).err().map(|found| found.to_string());
-        reader.mistake(span.start, cause.unwrap_or_else(|| error.message().replace('\n', ", ")));
+    if let Err(error) = toml_items::check(&text) {
+        reader.mistake(error.offset, error.to_string());
+        return Vec::new();
     }
-    if errors.is_empty() {
-        interpret(&mut reader, document.get_ref());
+    match parse(&text) {
+        Ok(document) => interpret(&mut reader, document.get_ref()),
+        Err(errors) => errors.iter().for_each(|error| reader.syntax_error(&text, error)),
     }
     reader.found
+}
+
+fn parse(text: &str) -> Result<Spanned<DeTable<'_>>, Vec<toml::de::Error>> {
+    if text.len() > MAX_RECOVERED_BYTES {
+        return DeTable::parse(text).map_err(|error| vec![error]);
+    }
+    let (document, errors) = DeTable::parse_recoverable(text);
+    if errors.is_empty() { Ok(document) } else { Err(errors) }
 }
