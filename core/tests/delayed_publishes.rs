@@ -278,7 +278,10 @@ fn a_purge_counts_each_waiting_message_once_and_as_purged() {
     let queue = stored_sessions(&node).pop().expect("a queue");
     let purge = Inspection::Purge { tenant: TenantId(0), client: queue.into() };
     let response = node.request(0, AdminRequest::Inspect(purge));
-    assert!(matches!(response, AdminResponse::Inspected(Inspected::Count(2))), "{response:?}");
+    assert!(
+        matches!(response, AdminResponse::Inspected(Inspected::Purged(counts)) if counts.dropped == 2),
+        "{response:?}"
+    );
     node.advance_ms(8000);
     assert_eq!(node.messages(lamp), ["published"]);
     let drops = [Drop::Purged, Drop::LogTrimmed].map(|reason| node.counters()[0].drops[reason as usize]);

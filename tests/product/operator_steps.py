@@ -66,7 +66,11 @@ def purge(world, of):
         account.may_drop("purged", [*account.owed, *account.live])
         # A purge also cancels a rewind.
         account.release(world.tenant.replayed[of])
-    world.insist("DELETE", f"{TENANT}/{'groups' if of in GROUPS else 'sessions'}/{of}/queue")
+    response = world.insist("DELETE", f"{TENANT}/{'groups' if of in GROUPS else 'sessions'}/{of}/queue")
+    if of not in GROUPS:
+        with world:
+            # These count as dropped, although a connected client may still acknowledge them.
+            account.slack += response["inflight"]
 
 
 @step("purges", routes=["POST sessions/{client}/disconnect"], client=DEVICES)

@@ -159,13 +159,16 @@ class World:
         return response
 
     def insist(self, method, path):
-        """Repeats a request that is refused while its subject is busy."""
+        """Repeats a request that is refused while its subject is busy, and returns its response."""
+        response = None
 
         def refusal():
+            nonlocal response
             status, response = self.deployment.call(method, path)
             return status >= 300 and response
 
         wait_while("API", refusal)
+        return response
 
     def password_of(self, client_id, edge):
         """During a rotation, the clients of the first edge use the old password."""

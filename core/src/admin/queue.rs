@@ -2,13 +2,13 @@
 
 use crate::admin::stored_purge;
 use crate::admin_request::AdminResponse;
-use crate::admin_request::inspect::{HistoryPage, Inspected, MAX_SHOWN};
+use crate::admin_request::inspect::{HistoryPage, Inspected, MAX_SHOWN, PurgeCounts};
 use crate::clients::{Clients, Followup};
 use crate::context::Context;
-use crate::delivery::{offline, pages};
+use crate::delivery::{flow_control, offline, pages};
 use crate::ids::{OpId, SessionId};
 use crate::pending::ops::{AdminRead, Op, PeekProgress};
-use crate::persistence::Persistence;
+use crate::persistence::{Persistence, store_pending};
 use crate::quota::Quotas;
 use crate::session::feed::{Queued, Source};
 use crate::store::position::Position;
@@ -95,7 +95,7 @@ fn shown(
         .iter()
         .map(|queued| &queued.message)
         .chain(unread.map(|entry| &entry.message));
-    let inflight = session.window().inflight().iter().filter_map(|entry| {
+    let inflight = session.window().inflight().iter().filter(|entry| !entry.is_purged).filter_map(|entry| {
         let stored = || bodies.iter().find(|body| entry.pos.is_some_and(|(_, seq)| seq == body.seq));
         Some((entry.message.clone().or_else(|| Some(stored()?.message.clone()))?, true))
     });
@@ -138,6 +138,9 @@ fn purge_log(
         cx.clients.session(id)?.feed_mut().begin_read(op);
         return None;
     }
+    // Only now, because a page skips the messages in flight and would otherwise count them again.
+    let counts = purge_inflight(cx, id, count)?;
+    let session = cx.clients.session(id)?;
     if session.conn().is_none() {
         session.stored_mut().mark_changed_offline();
         persistence.store_if_changed_offline(cx, id);
@@ -147,13 +150,28 @@ fn purge_log(
         cx.clients.followups.push(Followup::Moved(id));
     }
     if cx.clients.is_attached(id) {
+        store_pending(cx, id);
         cx.clients.pump(id);
     }
     if cx.clients.session(id).is_some_and(|session| session.is_stored()) {
-        stored_purge::begin(cx, token, id, count);
+        stored_purge::begin(cx, token, id, counts);
         return None;
     }
-    Some(AdminResponse::Inspected(Inspected::Count(count)))
+    Some(AdminResponse::Inspected(Inspected::Purged(counts)))
+}
+
+/// Drops the messages in flight, and adds them to the `unsent` ones. That includes those of a connected client, whose link may
+/// have died unnoticed. A running connector has its messages, and finishes them.
+fn purge_inflight(cx: &mut Context, id: SessionId, unsent: u64) -> Option<PurgeCounts> {
+    let is_running_connector = flow_control::applies(&mut cx.clients, id);
+    let session = cx.clients.session(id)?;
+    let marked = if is_running_connector { 0 } else { session.window_mut().mark_purged() };
+    let next_write = session.stored().version() + 1;
+    session.window_mut().end_purged(next_write);
+    let inflight =
+        session.window().inflight().iter().filter(|entry| entry.is_unacknowledged()).count() as u64;
+    cx.clients.dropped_of(id, Role::Receiver, Drop::Purged, &Lost::unseen(marked, None));
+    Some(PurgeCounts { dropped: unsent + marked, inflight })
 }
 
 /// Continues an admin request after its read. Returns `None` if another read follows. A purge counts a message if `was_waiting`.

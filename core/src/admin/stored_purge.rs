@@ -1,7 +1,7 @@
 //! Delays the response to a session's purge until its cursor is stored. A crash before that would bring the messages back.
 
 use crate::admin_request::AdminResponse;
-use crate::admin_request::inspect::Inspected;
+use crate::admin_request::inspect::{Inspected, PurgeCounts};
 use crate::context::Context;
 use crate::ids::SessionId;
 use crate::pending::ops::{AdminCommit, Op, PendingPurge};
@@ -11,8 +11,8 @@ use crate::store::port::{CommitResult, Durability, Refusal};
 /// A disconnect or reconnect of the client can delay the write of the cursor by a few commits.
 const MAX_ATTEMPTS: u8 = 4;
 
-pub(super) fn begin(cx: &mut Context, token: u64, session: SessionId, count: u64) {
-    commit(cx, token, PendingPurge { session, count, attempts: 0, has_cursor: false });
+pub(super) fn begin(cx: &mut Context, token: u64, session: SessionId, counts: PurgeCounts) {
+    commit(cx, token, PendingPurge { session, counts, attempts: 0, has_cursor: false });
 }
 
 fn commit(cx: &mut Context, token: u64, mut purge: PendingPurge) {
@@ -45,7 +45,7 @@ pub(crate) fn committed(
             None => !is_clustered,
         };
     if is_done && is_stored {
-        return Some(AdminResponse::Inspected(Inspected::Count(purge.count)));
+        return Some(AdminResponse::Inspected(Inspected::Purged(purge.counts)));
     }
     let may_succeed = is_done || matches!(result, CommitResult::Refused(Refusal::Conflict { .. }));
     if may_succeed && session.is_some() && purge.attempts < MAX_ATTEMPTS {

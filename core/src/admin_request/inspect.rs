@@ -28,7 +28,7 @@ pub enum Inspection {
     GroupLag { tenant: TenantId, name: Box<str>, filter: Box<str> },
     /// The first messages that a session is owed.
     Queue { tenant: TenantId, client: Box<str> },
-    /// Drops a session's unsent messages, and counts them.
+    /// Drops a session's unacknowledged messages. Answered with [`Inspected::Purged`].
     Purge { tenant: TenantId, client: Box<str> },
     /// Adds the traffic of the connections from slot `from` on to their tenants' meters.
     CollectTraffic { from: u32 },
@@ -57,7 +57,7 @@ pub enum GroupAction {
     Show,
     /// Answered with [`Inspected::Queue`].
     Peek,
-    /// Drops the messages that no member has, and counts them.
+    /// Drops the messages that no member has. Answered with [`Inspected::Purged`].
     Purge,
     /// Delivers the messages since this time again. Answered with `AdminResponse::Done`.
     Rewind(Wall),
@@ -84,6 +84,7 @@ pub enum Inspected {
     /// Each message with whether it is in flight.
     Queue(Vec<(Arc<Message>, bool)>),
     Count(u64),
+    Purged(PurgeCounts),
     /// The meters that are not all zero, and the value of `from` with which to continue.
     Meters(Vec<(TenantId, Meters)>, Option<u32>),
     Group(GroupState),
@@ -97,6 +98,16 @@ pub enum Inspected {
     /// The sessions, and the slot at which to continue.
     Subscribers(Vec<Subscriber>, Option<u32>),
 }
+
+/// The outcome of a purge.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct PurgeCounts {
+    pub dropped: u64,
+    /// The messages in flight that may still arrive. Those on a session's current connection also count as dropped.
+    pub inflight: u64,
+}
+
+crate::field::fields! { PurgeCounts { dropped, inflight } }
 
 /// A session, and its filters with the requests that ask the authorization service about them.
 #[derive(Clone, Debug)]

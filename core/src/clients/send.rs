@@ -211,6 +211,7 @@ impl Clients {
                         stage: Stage::Sent,
                         is_command,
                         sent: true,
+                        is_purged: false,
                         needs: 0,
                     });
                 } else {
@@ -493,6 +494,7 @@ impl Clients {
                 stage,
                 is_command,
                 sent: !reserve,
+                is_purged: false,
                 needs,
             });
         }

@@ -4,6 +4,7 @@ use super::confirmations::Change;
 use super::order::Keys;
 use super::reservation::is_history_only;
 use crate::admin_request::AdminResponse;
+use crate::admin_request::inspect::PurgeCounts;
 use crate::store::position::Position;
 use alloc::vec::Vec;
 
@@ -16,7 +17,7 @@ use crate::message::QoS;
 use crate::pending::ops::{GroupRead, Op};
 use crate::policy::gap::is_stopped;
 use crate::session::feed::Queued;
-use crate::store::read::{Measured, Measurement, ReadResult};
+use crate::store::read::{Measured, Measurement, Read, ReadResult};
 use crate::sys::Drop;
 use crate::sys::discards::Cause;
 use crate::sys::drops::{Lost, Party, Role};
@@ -154,9 +155,8 @@ impl Group {
         }
     }
 
-    /// Measures the backlog in place of the next page.
-    fn measure(&mut self, cx: &mut Context, id: (u32, u32), measurement: Measurement, purpose: GroupRead) {
-        let read = self.measurement(&cx.clients, measurement);
+    /// Starts a read in place of the next page, so that the group keeps its read position.
+    pub(super) fn read_instead(&mut self, cx: &mut Context, id: (u32, u32), purpose: GroupRead, read: Read) {
         self.feed.begin_read(cx.read(Op::GroupRead { id, purpose }, read));
     }
 
@@ -195,7 +195,8 @@ impl Group {
         if is_due && at_most.is_none_or(|logged| self.exceeds_limits(logged)) {
             // The measurement may miss the messages that arrive from now on, so they are added to its result.
             self.replace_estimate(Estimate { at_most: Some((0, 0)), due: Mono(u64::MAX) });
-            self.measure(cx, id, limits, GroupRead::Limits);
+            let read = self.measurement(&cx.clients, limits);
+            self.read_instead(cx, id, GroupRead::Limits, read);
         }
     }
 
@@ -230,18 +231,19 @@ impl Group {
         });
     }
 
-    /// Drops all messages that no member has, and returns their number. `None` if a read has to count them first.
-    pub(super) fn purge(&mut self, cx: &mut Context, id: (u32, u32), token: u64) -> Option<u64> {
+    /// Drops all messages that no member has. `None` if reads have to count them first.
+    pub(super) fn purge(&mut self, cx: &mut Context, id: (u32, u32), token: u64) -> Option<PurgeCounts> {
         if self.feed.is_behind() {
-            // The rest of a rewind is cancelled. Its messages were delivered before, so they are not drops.
-            let base = self.finished.base.clone();
-            self.finish_rewinds();
-            self.measure(cx, id, Measurement::Purge, GroupRead::Purge(token));
-            // The read can still fail.
-            self.finished.base = base;
+            self.count_for_purge(cx, id, token);
             return None;
         }
-        Some(self.drop_waiting(cx, Drop::Purged))
+        Some(self.purge_waiting(cx, 0))
+    }
+
+    /// Drops the messages in memory, and adds them to the `logged` ones.
+    fn purge_waiting(&mut self, cx: &mut Context, logged: u64) -> PurgeCounts {
+        let dropped = logged + self.drop_waiting(cx, Drop::Purged);
+        PurgeCounts { dropped, inflight: self.outstanding.len() as u64 }
     }
 
     /// Counts the backlog of a group that is ending. The rest of a replay or rewind stays in its history.
@@ -265,12 +267,12 @@ impl Group {
         self.rewinds.ends().for_each(|end| self.finished.base.raise_to(end));
     }
 
-    fn purge_measured(&mut self, cx: &mut Context, measured: &Measured) -> u64 {
+    /// Ends a purge. It cancels the rest of a rewind, which had `repeats` messages left before the measured ones.
+    fn purge_measured(&mut self, cx: &mut Context, measured: &Measured, repeats: u64) -> PurgeCounts {
         self.finish_rewinds();
-        let logged = measured.dropped + measured.kept + self.skip_to(&measured.upto);
+        let logged = repeats + measured.dropped + measured.kept + self.skip_to(&measured.upto);
         self.count_skipped(cx, Drop::Purged, logged);
-
-        logged + self.drop_waiting(cx, Drop::Purged)
+        self.purge_waiting(cx, logged)
     }
 
     /// Moves the read position back to where the store has found `since`.
@@ -333,8 +335,14 @@ impl Groups {
         let Some(group) = self.get(id) else {
             let count = result.into_measured().map_or(0, |measured| measured.dropped + measured.kept);
             match purpose {
-                GroupRead::Purge(token) | GroupRead::Peek(token) | GroupRead::Rewind(token, _) => {
+                GroupRead::Purge(token, _) | GroupRead::Rewind(token, _) => {
                     cx.effects.push(Effect::AdminResponse { token, response: AdminResponse::Missing });
+                }
+                GroupRead::Survey(survey) => {
+                    cx.effects.push(Effect::AdminResponse {
+                        token: survey.token,
+                        response: AdminResponse::Missing,
+                    });
                 }
                 GroupRead::Discarded(tenant, name) => note_discarded(cx, tenant, &name, count),
                 GroupRead::Unsubscribed(tenant, name) => {
@@ -359,11 +367,11 @@ impl Groups {
                     group.cursor.request_flush(cx);
                 }
             }
-            GroupRead::Purge(token) => match result.into_measured() {
+            GroupRead::Purge(token, repeats) => match result.into_measured() {
                 Some(measured) if is_current => {
-                    let purged = group.purge_measured(cx, &measured);
+                    let counts = group.purge_measured(cx, &measured, repeats);
                     group.look_up_keys(cx, id);
-                    self.confirm(cx, id, token, Change::Purge { dropped: purged });
+                    self.confirm(cx, id, token, Change::Purge(counts));
                 }
                 _ => cx.effects.push(Effect::AdminResponse { token, response: failed }),
             },
@@ -378,9 +386,10 @@ impl Groups {
                 debug_assert!(false, "the group has ended")
             }
             GroupRead::Keys(positions) => group.keys_read(&positions, result),
-            GroupRead::Peek(token) => {
-                let response = result.into_page().map_or(failed, |page| group.oldest(cx, &page.entries));
-                cx.effects.push(Effect::AdminResponse { token, response });
+            GroupRead::Survey(survey) => {
+                let token = survey.token;
+                let response = group.survey_read(cx, id, *survey, is_current, result);
+                cx.effects.extend(response.map(|response| Effect::AdminResponse { token, response }));
             }
         }
         self.assign(cx, id);

@@ -2,7 +2,7 @@
 //! An ordered group also delays its deliveries after a drop. The dropped message could otherwise return, and follow a later one.
 
 use crate::admin_request::AdminResponse;
-use crate::admin_request::inspect::Inspected;
+use crate::admin_request::inspect::{Inspected, PurgeCounts};
 use crate::effect::Effect;
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
@@ -13,10 +13,10 @@ const MAX_WAITING: usize = 64;
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Change {
     Rewind,
-    Purge { dropped: u64 },
+    Purge(PurgeCounts),
 }
 
-crate::field::variants! { Change { 0 Rewind, 1 Purge { dropped } } }
+crate::field::variants! { Change { 0 Rewind, 1 Purge(counts) } }
 
 #[derive(Debug)]
 struct Request {
@@ -106,7 +106,7 @@ impl Confirmations {
 pub(super) fn response(token: u64, change: Change) -> Effect {
     let response = match change {
         Change::Rewind => AdminResponse::Done,
-        Change::Purge { dropped } => AdminResponse::Inspected(Inspected::Count(dropped)),
+        Change::Purge(counts) => AdminResponse::Inspected(Inspected::Purged(counts)),
     };
     Effect::AdminResponse { token, response }
 }

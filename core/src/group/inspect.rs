@@ -6,7 +6,7 @@ use crate::context::Context;
 use crate::group::{Group, Groups};
 use crate::ids::SessionUid;
 use crate::peer::GroupName;
-use crate::pending::ops::{GroupRead, Op};
+use crate::pending::ops::{GroupRead, Op, SurveyGoal};
 use crate::session::feed::Queued;
 use crate::store::read::LogEntry;
 use crate::time::Wall;
@@ -51,18 +51,11 @@ impl Group {
         }
     }
 
-    /// The first messages of the backlog, given the next page of the log.
-    pub(super) fn oldest(&self, cx: &Context, logged: &[LogEntry]) -> AdminResponse {
-        // This collects what the page itself rereads.
-        let mut rewinds = self.rewinds.without_reread();
-        let is_unread = |entry: &&LogEntry| {
-            let is_read = self.feed.read_pos().covers(entry.seq.partition(), entry.seq)
-                || (entry.spilled && self.rewinds.has_reread(&entry.message));
-            !is_read && !self.skips(cx, entry) && self.finished.admit(cx, self.uid, &mut rewinds, entry)
-        };
+    /// The first messages of the backlog, given the first unread ones of the log.
+    pub(super) fn first_messages(&self, unread: &[LogEntry]) -> AdminResponse {
         let sent = self.outstanding.values().map(|sent| (&sent.queued.message, true));
         let waiting = self.parked().chain(self.feed.pending()).map(|queued| &queued.message);
-        let waiting = waiting.chain(logged.iter().filter(is_unread).map(|entry| &entry.message));
+        let waiting = waiting.chain(unread.iter().map(|entry| &entry.message));
         let all = sent.chain(waiting.map(|message| (message, false))).take(MAX_SHOWN);
         AdminResponse::Inspected(Inspected::Queue(
             all.map(|(message, is_sent)| (Arc::clone(message), is_sent)).collect(),
@@ -81,20 +74,19 @@ impl Groups {
     ) -> Option<AdminResponse> {
         let Some(id) = self.leadership.id_of(name) else { return Some(AdminResponse::Missing) };
         let Some(group) = self.live(id) else { return Some(AdminResponse::Missing) };
-        let (purpose, read) = match action {
+        match action {
             GroupAction::Show => return Some(AdminResponse::Inspected(Inspected::Group(group.state()))),
-            GroupAction::Peek if !group.feed.is_behind() => return Some(group.oldest(cx, &[])),
-            GroupAction::Peek => (GroupRead::Peek(token), group.next_page(cx)),
+            GroupAction::Peek if !group.feed.is_behind() => return Some(group.first_messages(&[])),
+            GroupAction::Peek => group.begin_survey(cx, id, token, SurveyGoal::Peek),
             GroupAction::Purge => {
-                let purged = group.purge(cx, id, token)?;
-                self.confirm(cx, id, token, super::confirmations::Change::Purge { dropped: purged });
-                return None;
+                let counts = group.purge(cx, id, token)?;
+                self.confirm(cx, id, token, super::confirmations::Change::Purge(counts));
             }
             GroupAction::Rewind(since) => {
-                (GroupRead::Rewind(token, since), group.reader(&cx.clients).seek(since))
+                let read = group.reader(&cx.clients).seek(since);
+                cx.read(Op::GroupRead { id, purpose: GroupRead::Rewind(token, since) }, read);
             }
-        };
-        cx.read(Op::GroupRead { id, purpose }, read);
+        }
         None
     }
 }

@@ -71,9 +71,25 @@ impl Group {
 
     /// Measures the backlog in the log. Before the stored cursor, that is only [`Group::unread`].
     pub(crate) fn measurement(&self, clients: &Clients, measurement: Measurement) -> Read {
+        self.reader_from(clients, &self.measurement_start()).bound(measurement)
+    }
+
+    pub(super) fn measurement_start(&self) -> Position {
         let mut from = self.feed.read_pos().clone();
         from.raise_to(&self.finished.base);
-        self.reader_from(clients, &from).bound(measurement)
+        from
+    }
+
+    /// The messages that a page must not queue, because a member has them or they are parked. Ascending.
+    pub(super) fn known(&self) -> Vec<Seq> {
+        let outstanding = self.outstanding.values().filter_map(|o| o.queued.pos);
+        let held = self.members.iter().flat_map(|m| m.holds.iter().copied());
+        let held = held.filter(|(_, seq)| !self.rewound_holds.contains(*seq));
+        let is_rewound = !self.rewinds.is_empty();
+        let parked = is_rewound.then(|| self.parked().filter_map(|queued| queued.pos)).into_iter().flatten();
+        let mut known: Vec<Seq> = outstanding.chain(held).chain(parked).map(|(_, seq)| seq).collect();
+        known.sort_unstable();
+        known
     }
 
     /// The unfinished messages of the stored cursor that have not been read again yet, except those that a member holds.
@@ -95,7 +111,7 @@ impl Group {
         self.in_memory().0 + self.unread().count() as u64
     }
 
-    fn reader_from(&self, clients: &Clients, from: &Position) -> Reader {
+    pub(super) fn reader_from(&self, clients: &Clients, from: &Position) -> Reader {
         let (feed, now) = (&self.feed, clients.now.wall);
         let (max_messages, max_bytes) =
             (clients.settings.queue_messages / 2, clients.settings.queue_bytes / 2);
@@ -134,9 +150,8 @@ impl Group {
         base
     }
 
-    /// The read of the next page. A replay or a rewind can go back into the history of a stream.
-    pub(super) fn next_page(&self, cx: &Context) -> Read {
-        let reader = self.reader(&cx.clients);
+    /// The read of a page. A replay or a rewind can go back into the history of a stream.
+    pub(super) fn page_of(&self, cx: &Context, reader: Reader) -> Read {
         if self.kind.is_replay()
             || (self.kind.is_declared() && cx.policies.of(self.tenant).is_in_stream(&self.filter))
         {
@@ -229,7 +244,7 @@ impl Groups {
         if group.roster.is_waiting() || awaits_claims && !group.finished.unfinished.is_empty() {
             return;
         }
-        let read = group.next_page(cx);
+        let read = group.page_of(cx, group.reader(&cx.clients));
         let op = cx.read(Op::GroupPage { idx: id.0, generation: id.1 }, read);
         if let Some(group) = self.get(id) {
             group.feed.begin_read(op);
@@ -251,13 +266,7 @@ impl Groups {
         };
         let mut replayed = 0;
         // Collect these once per page, because members may hold thousands of messages.
-        let outstanding = group.outstanding.values().filter_map(|o| o.queued.pos);
-        let held = group.members.iter().flat_map(|m| m.holds.iter().copied());
-        let held = held.filter(|(_, seq)| !group.rewound_holds.contains(*seq));
-        let is_rewound = !group.rewinds.is_empty();
-        let parked = is_rewound.then(|| group.parked().filter_map(|queued| queued.pos)).into_iter().flatten();
-        let mut known: Vec<Seq> = outstanding.chain(held).chain(parked).map(|(_, seq)| seq).collect();
-        known.sort_unstable();
+        let known = group.known();
         let is_known =
             |group: &Group, seq: Seq| group.finished.contains(seq) || known.binary_search(&seq).is_ok();
         // The store counts all messages in a gap. A group that rereads below its cursor has finished most of them.

@@ -36,6 +36,7 @@ mod requeue;
 mod reservation;
 mod rewound_holds;
 mod roster;
+mod survey;
 
 use crate::context::Context;
 use crate::erasure::{Erasure, erase_in_group};

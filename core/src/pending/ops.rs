@@ -1,6 +1,7 @@
 //! Pending operations and the state needed to complete them. Each has a deadline, so it completes even
 //! without a response.
 
+use crate::admin_request::inspect::PurgeCounts;
 use crate::conn::handshake::Admission;
 use crate::ids::{ConnId, NodeId, OpId, SessionId, TenantId};
 use crate::message::Message;
@@ -298,15 +299,14 @@ pub(crate) enum AdminCommit {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct PendingPurge {
     pub session: SessionId,
-    /// The number of dropped messages.
-    pub count: u64,
+    pub counts: PurgeCounts,
     /// The number of commits so far.
     pub attempts: u8,
     /// The latest commit writes the cursor.
     pub has_cursor: bool,
 }
 
-crate::field::fields! { PendingPurge { session, count, attempts, has_cursor } }
+crate::field::fields! { PendingPurge { session, counts, attempts, has_cursor } }
 
 /// The purpose of a read for an admin request.
 #[derive(Clone, Debug)]
@@ -343,8 +343,9 @@ crate::field::fields! { PeekProgress { bodies, queued, further_pages } }
 pub(crate) enum GroupRead {
     /// Measures the backlog against the group's limits.
     Limits,
-    Purge(u64),
-    Peek(u64),
+    /// Measures the backlog that a purge drops. Includes the number of messages that a rewind would have repeated before it.
+    Purge(u64, u64),
+    Survey(Box<Survey>),
     /// Finds the position of a time.
     Rewind(u64, crate::time::Wall),
     /// Counts the backlog with which the group of this name has ended.
@@ -355,13 +356,38 @@ pub(crate) enum GroupRead {
     Keys(Vec<(Partition, Seq)>),
 }
 
+/// An admin request that reads a group's backlog in the log, without moving the group.
+#[derive(Debug)]
+pub(crate) struct Survey {
+    pub token: u64,
+    pub goal: SurveyGoal,
+    /// The next page follows this.
+    pub position: Position,
+    /// The end of the log when the request arrived.
+    pub end: Position,
+    /// The number of pages requested so far.
+    pub pages: u64,
+}
+
+/// The purpose of a [`Survey`], with its result so far.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum SurveyGoal {
+    /// Lists the first messages.
+    Peek,
+    /// Counts the messages that a rewind has yet to repeat, before a purge cancels it.
+    Repeats(u64),
+}
+
+crate::field::fields! { Survey { token, goal, position, end, pages } }
+
 crate::field::variants! {
+    SurveyGoal { 0 Peek, 1 Repeats(count) }
     AdminRead {
         0 Count, 1 Peek(session), 2 Purge(session, end, count), 3 History(end), 4 Bodies(session),
         5 PeekWithBodies(session, bodies), 6 PeekFurther(session, progress)
     }
     GroupRead {
-        0 Limits, 1 Purge(token), 2 Peek(token), 3 Rewind(token, since), 4 Discarded(tenant, name),
+        0 Limits, 1 Purge(token, repeats), 2 Survey(survey), 3 Rewind(token, since), 4 Discarded(tenant, name),
         5 Unsubscribed(tenant, name), 6 Keys(positions)
     }
 }

@@ -328,6 +328,8 @@ fn cursor_record(cx: &mut Context, id: SessionId) -> Option<CursorRecord> {
             !matches!(entry.source, Source::Group { delivery, .. } if delivery.is_ordered())
                 || entry.qos == QoS::ExactlyOnce
         })
+        // A purged message is never sent again. At QoS 2, its PUBREL remains.
+        .filter(|entry| !entry.is_purged || entry.qos == QoS::ExactlyOnce)
         .filter_map(|entry| {
             // The client may know the packet ID of an unlogged QoS 2 message, so the ID must not be reused.
             let unlogged = (entry.qos == QoS::ExactlyOnce).then_some((EMBEDDED, Seq(0)));
@@ -336,7 +338,8 @@ fn cursor_record(cx: &mut Context, id: SessionId) -> Option<CursorRecord> {
                 pos: entry.pos.or(unlogged)?,
                 qos: entry.qos,
                 retain: entry.retain,
-                released: matches!(entry.stage, Stage::Releasing | Stage::Released | Stage::Completed),
+                released: entry.is_purged
+                    || matches!(entry.stage, Stage::Releasing | Stage::Released | Stage::Completed),
                 apart: entry.source != Source::Log,
                 sub_ids: entry.sub_ids.to_vec(),
                 name: retained_topic_of(entry),

@@ -52,7 +52,7 @@ fields! {
     SubKey { idx, generation }
 
     Queued { message, pos, source, qos, retain, sub_ids }
-    Inflight { packet_id, serial, message, pos, source, qos, retain, sub_ids, stage, is_command, sent, needs }
+    Inflight { packet_id, serial, message, pos, source, qos, retain, sub_ids, stage, is_command, sent, is_purged, needs }
     Grant { qos, retain, sub_ids }
     Replay { filter, number, fence, after, queued, scanned }
     Will { qos, was_routed, retain, delay_secs, expiry_secs, topic, props; payload(put_will, take_will) }

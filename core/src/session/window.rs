@@ -49,6 +49,8 @@ pub(crate) struct Inflight {
     pub is_command: bool,
     /// Sent on the current connection.
     pub sent: bool,
+    /// A purge has dropped it. The client can still acknowledge it on the current connection, but it is never sent again.
+    pub is_purged: bool,
     /// In the `Reserving` and `Releasing` stages, the number of the cursor write that must be stored before
     /// the next packet of this exchange is sent.
     pub needs: u64,
@@ -61,12 +63,20 @@ impl Inflight {
         self.source == Source::Log && self.pos == Some(pos)
     }
 
+    /// Whether its PUBLISH has yet to be sent or acknowledged.
+    pub fn is_unacknowledged(&self) -> bool {
+        matches!(self.stage, Stage::Reserving | Stage::Sent)
+    }
+
+    /// Whether a group has sent it. Such a delivery is restored as a live one with a position.
+    fn is_of_group(&self) -> bool {
+        matches!(self.source, Source::Group { .. }) || self.source == Source::Live && self.pos.is_some()
+    }
+
     /// Whether its outcome can have a receipt. That is unknown while the body is missing.
     pub fn may_be_command(&self) -> bool {
-        // A group's delivery is restored as a live one with a position.
-        let is_of_group =
-            matches!(self.source, Source::Group { .. }) || self.source == Source::Live && self.pos.is_some();
-        !is_of_group && self.message.as_ref().is_none_or(|message| origin::is_command(message.stored_props()))
+        !self.is_of_group()
+            && self.message.as_ref().is_none_or(|message| origin::is_command(message.stored_props()))
     }
 }
 
@@ -180,6 +190,34 @@ impl DeliveryWindow {
         earlier.any(|entry| entry.qos == QoS::ExactlyOnce && entry.stage == Stage::Confirming)
     }
 
+    /// Marks the unacknowledged messages as purged, and returns how many were not before. Retained messages and those of
+    /// groups stay, because their senders track them.
+    pub fn mark_purged(&mut self) -> u64 {
+        let mut count = 0;
+        for entry in self.entries_mut().filter(|entry| entry.is_unacknowledged() && !entry.is_purged) {
+            if !entry.is_of_group() && !matches!(entry.source, Source::Retained { .. }) {
+                entry.is_purged = true;
+                count += 1;
+            }
+        }
+        count
+    }
+
+    /// Ends the purged exchanges that the current connection has not begun. The client may have recorded a QoS 2 packet ID,
+    /// so that exchange ends with a PUBREL, after the cursor write `next_write`.
+    pub fn end_purged(&mut self, next_write: u64) {
+        let Some(inflight) = self.inflight.if_allocated() else { return };
+        inflight.retain_mut(|entry| {
+            if !entry.is_purged || entry.sent || !entry.is_unacknowledged() {
+                return true;
+            }
+            let needs_release = entry.qos == QoS::ExactlyOnce && entry.stage == Stage::Sent;
+            (entry.stage, entry.needs, entry.message) = (Stage::Releasing, next_write, None);
+            needs_release
+        });
+        self.free_if_empty();
+    }
+
     /// Records that the connection has ended.
     pub(super) fn mark_all_unsent(&mut self) {
         self.entries_mut().for_each(|entry| entry.sent = false);
@@ -284,6 +322,7 @@ mod tests {
             stage: Stage::Sent,
             is_command: false,
             sent: true,
+            is_purged: false,
             needs: 0,
         }
     }

@@ -113,6 +113,8 @@ impl Shard {
         discards::count_live_only(&mut self.cx, id);
         let Some(session) = self.cx.clients.live_session(id) else { return };
         let lost = Lost::unseen(session.suspend_deliveries(&head), Some(QoS::AtMostOnce));
+        let next_write = session.stored().version() + 1;
+        session.window_mut().end_purged(next_write);
         self.cx.clients.dropped_of(id, Role::Receiver, Drop::OfflineQos0, &lost);
         // A connector is offline only while it restarts. It stays a subscriber, so the QoS 0 messages of that time are counted.
         if !self.cx.clients.conn(conn).is_some_and(|conn| conn.controls_flow()) {

@@ -42,9 +42,17 @@ impl Reader {
         Read::Seek { read: self.read, since }
     }
 
-    /// Reads a large page after `position`, for a caller that expects to skip most of it.
-    pub fn search_after(self, position: Position) -> Read {
-        self.page_after(position, SEARCH_MESSAGES, SEARCH_BYTES)
+    /// Makes its page large, for a caller that expects to skip or only count most of it.
+    pub fn searching(mut self) -> Reader {
+        self.read.max_entries = SEARCH_MESSAGES;
+        self.read.max_bytes = SEARCH_BYTES;
+        self
+    }
+
+    /// Reads a [large](Reader::searching) page after `position`.
+    pub fn search_after(mut self, position: Position) -> Read {
+        self.read.after = position;
+        self.searching().page()
     }
 
     /// Reads a page after `position` instead of the reader's own.

@@ -323,7 +323,7 @@ async fn peek_group(
     Group::select(&caller, (&tenant, &name), selection.filter)?.respond(&caller, GroupAction::Peek).await
 }
 
-/// Drops the messages that no member has received, and counts them as `purged`.
+/// Drops the messages that no member has, including the rest of a rewind, and counts them as `purged`.
 #[utoipa::path(delete, path = "/api/v1/tenants/{tenant}/groups/{name}/queue", tag = "groups",
     params(("tenant" = String, Path, description = "The tenant"), ("name" = String, Path, description = "The group"), Selection),
     responses((status = 200, body = Purged), (status = "4XX", body = Problem)))]

@@ -40,7 +40,11 @@ pub(super) struct QueuedMessage {
 
 #[derive(Serialize, Deserialize, utoipa::ToSchema)]
 pub struct Purged {
+    /// The number of dropped messages.
     pub purged: u64,
+    /// Messages in flight that may still arrive.
+    #[serde(default)]
+    pub inflight: u64,
 }
 
 pub(super) fn routes(handle: &AdminHandle) -> Routes {
@@ -80,7 +84,9 @@ pub(super) fn response(
     let clock = caller.admin.timeline().current();
     match found {
         AdminResponse::Done => Ok(done()),
-        AdminResponse::Inspected(Inspected::Count(purged)) => Ok(json_response(200, &Purged { purged })),
+        AdminResponse::Inspected(Inspected::Purged(counts)) => {
+            Ok(json_response(200, &Purged { purged: counts.dropped, inflight: counts.inflight }))
+        }
         AdminResponse::Inspected(Inspected::Queue(messages)) => {
             let found = messages.len();
             let items = messages.into_iter().filter(|(message, _)| access.may_read(message)).map(
@@ -134,7 +140,8 @@ async fn peek_queue(
     respond(&caller, tenant, &client, Inspection::Queue { tenant, client: client.as_str().into() }).await
 }
 
-/// Drops a session's unsent messages, and counts them as `purged`. Messages in flight and those of shared groups stay.
+/// Drops a session's unacknowledged messages, and counts them as `purged`. Those in flight are not sent again. Retained
+/// messages that a SUBSCRIBE has requested, and those of shared groups, stay.
 #[utoipa::path(delete, path = "/api/v1/tenants/{tenant}/sessions/{client}/queue", tag = "sessions",
     params(("tenant" = String, Path, description = "The tenant"), ("client" = String, Path, description = "Client id")),
     responses((status = 200, body = Purged), (status = "4XX", body = Problem)))]

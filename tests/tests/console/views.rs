@@ -54,7 +54,7 @@ fn clients_can_be_searched_and_sorted_and_their_queues_shown_and_purged() {
         broker.until("its backlog", || get(&broker, "sessions/stalled")["queued"] == 2999);
         assert_contains(
             &sh(&broker, "mast session purge stalled; mast publish t later; mast publish pump-b later"),
-            &["purged: 2999"],
+            &["purged: 3000", "inflight: 1"],
         );
         ["0", "later"].into_iter().for_each(|text| assert_eq!(stalled.message().text(), text));
         assert_contains(

@@ -134,6 +134,17 @@ fn a_rewind_delivers_the_history_again() {
         sh(&broker, "mast group rewind g --to earliest");
         assert_eq!(numbers(&reader.messages(400)), Vec::from_iter(0..400));
         reader.assert_quiet();
+        until_group(&broker, "the acknowledgements", |group| group["inflight"] == 0);
+        reader.disconnect();
+        until_group(&broker, "no member", |group| group["members"] == json!([]));
+
+        // The store finds a time only roughly, so more than a page of older messages can precede the rewind.
+        sh(&broker, &format!("mast group rewind g --to {middle}"));
+        let api = Api::bootstrap(&broker);
+        assert_eq!(api.get(&format!("{GROUP}/queue")).ok()["items"][0]["payload"], "MzAw");
+        assert_eq!(api.delete(&format!("{GROUP}/queue")).ok()["purged"], 100);
+        send(&broker, 400..401, |_| "m/1".into());
+        assert_eq!(member(&broker, "late", 10).message().text(), "400");
     }
 }
 

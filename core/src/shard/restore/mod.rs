@@ -445,6 +445,7 @@ impl Shard {
                 stage: if entry.released { Stage::Released } else { Stage::Sent },
                 is_command: false,
                 sent: false,
+                is_purged: false,
                 needs: 0,
             });
         }

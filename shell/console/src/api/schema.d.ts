@@ -3578,6 +3578,7 @@ export interface components {
             message: string;
         };
         Purged: {
+            inflight?: number;
             purged: number;
         };
         QueuedMessage: {

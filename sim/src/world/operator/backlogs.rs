@@ -56,12 +56,12 @@ impl World {
         change.stop_waiting_for(shard, self.now);
         match response {
             AdminResponse::Done => self.marks.hit("a group was rewound"),
-            AdminResponse::Inspected(Inspected::Count(count)) => {
-                change.purged += count;
+            AdminResponse::Inspected(Inspected::Purged(counts)) => {
+                change.purged += counts.dropped;
                 if self.scenario.groups().any(|group| group == change.receiver) {
-                    self.marks.many("a group's message was purged", *count);
+                    self.marks.many("a group's message was purged", counts.dropped);
                 } else {
-                    self.marks.many("a session's message was purged", *count);
+                    self.marks.many("a session's message was purged", counts.dropped);
                 }
             }
             _ => return,

@@ -398,7 +398,7 @@ pub enum SessionCommand {
         /// The client ID.
         client: String,
     },
-    /// Drop a session's unsent messages.
+    /// Drop a session's unacknowledged messages.
     Purge {
         /// The client ID.
         client: String,

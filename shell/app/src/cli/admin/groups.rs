@@ -3,11 +3,10 @@
 use super::args::{Access, TenantArg};
 use super::http::escape;
 use super::plans::{Plan, PlanArg};
-use super::report::{counted, its};
+use super::report::its;
 use super::{Job, queue, settings_body, show};
 use crate::cli::{Failure, print};
 use clap::{Args, Subcommand};
-use mast_api::queue::Purged;
 use serde_json::{Value, json};
 
 #[derive(Debug, Args)]
@@ -166,11 +165,7 @@ pub fn run(args: GroupArgs) -> Result<(), Failure> {
             let columns = ["origin.time", "topic", "origin.client_id", "qos", "inflight", "size"];
             queue::list(&job, &select(group.clone(), "/queue"), &columns, &select(group, ""), "backlog")
         }
-        GroupCommand::Purge(group) => {
-            job.change_with("DELETE", &select(group, "/queue"), &(), |done: Purged| {
-                format!("dropped {} that waited for the group", counted(done.purged, "message"))
-            })
-        }
+        GroupCommand::Purge(group) => queue::purge(&job, &select(group, "/queue"), "the group"),
         GroupCommand::Rewind { name, to } => job.change(
             "POST",
             &format!("{}/rewind?to={}", at(&name), escape(&to)),

@@ -65,7 +65,6 @@ use mast_api::lockout::Suspension;
 use mast_api::nodes::Gathered;
 use mast_api::overview::Overview;
 use mast_api::presence::PresenceChange;
-use mast_api::queue::Purged;
 use mast_api::receipts::ReceiptsChange;
 use mast_api::retained::RetainedMessage;
 use mast_api::sparkplug::Sparkplug;
@@ -526,11 +525,7 @@ pub fn session(args: SessionArgs) -> Result<(), Failure> {
             let columns = ["topic", "qos", "inflight", "size", "expires"];
             queue::list(&job, &format!("{}/queue", at(&client)), &columns, &at(&client), "queued")
         }
-        SessionCommand::Purge { client } => {
-            job.change_with("DELETE", &format!("{}/queue", at(&client)), &(), |done: Purged| {
-                format!("dropped {} that waited for {client}", counted(done.purged, "message"))
-            })
-        }
+        SessionCommand::Purge { client } => queue::purge(&job, &format!("{}/queue", at(&client)), &client),
         SessionCommand::Show { client } => job.get(&at(&client)),
         SessionCommand::Subscriptions { client } => {
             let columns = ["filter", "qos", "no_local", "retain_as_published", "retain_handling", "id"];

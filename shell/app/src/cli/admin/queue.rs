@@ -1,6 +1,8 @@
-//! Lists the first messages that wait for a session or a group.
+//! Lists and purges the messages that wait for a session or a group.
 
+use super::report::counted;
 use super::{Failure, Job, warn_withheld};
+use mast_api::queue::Purged;
 use mast_api::wire::Page;
 use serde_json::Value;
 
@@ -22,4 +24,15 @@ pub(super) fn list(
         eprintln!("mast: the list ends after {read} of {total} messages");
     }
     Ok(())
+}
+
+/// Purges the queue at `path`, which belongs to `receiver`.
+pub(super) fn purge(job: &Job, path: &str, receiver: &str) -> Result<(), Failure> {
+    job.change_with("DELETE", path, &(), |done: Purged| {
+        let dropped = format!("dropped {} that waited for {receiver}", counted(done.purged, "message"));
+        match done.inflight {
+            0 => dropped,
+            count => format!("{dropped}; {} in flight may still arrive", counted(count, "message")),
+        }
+    })
 }

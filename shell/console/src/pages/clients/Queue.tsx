@@ -45,11 +45,21 @@ export function QueueTable({
   );
 }
 
+export function PurgeResult({ title, result }: { title: string; result: Schemas["Purged"] }) {
+  const { purged, inflight = 0 } = result;
+  return (
+    <Dialog title={title}>
+      Messages dropped: {formatCount(purged)}
+      {inflight > 0 && `. Messages in flight that may still arrive: ${formatCount(inflight)}`}
+    </Dialog>
+  );
+}
+
 export function Queue({ client }: { client: string }) {
   const params = { path: { tenant: useScope().tenant, client } };
   async function purge() {
-    const { purged } = await bodyOf(api.DELETE("/tenants/{tenant}/sessions/{client}/queue", { params }));
-    return <Dialog title="Queue purged">Messages dropped: {formatCount(purged)}</Dialog>;
+    const result = await bodyOf(api.DELETE("/tenants/{tenant}/sessions/{client}/queue", { params }));
+    return <PurgeResult title="Queue purged" result={result} />;
   }
   return (
     <>
@@ -57,7 +67,7 @@ export function Queue({ client }: { client: string }) {
         <RefreshButton />
         <DialogButton label="Purge" color="red" variant="light" needs={isInternal(client) ? "admin" : "operator"}>
           <FormDialog danger title={`Purge the queue of ${client}?`} verb="Purge" submit={purge}>
-            Unsent messages are permanently dropped. Messages in flight and those of shared groups stay.
+            Unacknowledged messages are permanently dropped. Retained messages and those of shared groups stay.
           </FormDialog>
         </DialogButton>
         <Note>Up to 100 of the oldest messages. Viewing does not remove them.</Note>

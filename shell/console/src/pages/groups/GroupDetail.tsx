@@ -5,7 +5,7 @@ import { href } from "../../app/route";
 import { useScope } from "../../app/scope";
 import { ErrorAlert, Warning } from "../../ui/alerts";
 import { DataTable } from "../../ui/DataTable";
-import { Dialog, DialogButton, FormDialog } from "../../ui/dialog";
+import { DialogButton, FormDialog } from "../../ui/dialog";
 import type { FormValues } from "../../ui/form";
 import { formatAge, formatCount, formatDuration } from "../../ui/format";
 import { Heading, Loading, Note, Page } from "../../ui/Page";
@@ -13,7 +13,7 @@ import { printable } from "../../ui/printable";
 import { RefreshButton } from "../../ui/RefreshButton";
 import { ConnectionState, Facts, Literal, lockOf } from "../../ui/values";
 import { ClientLink } from "../clients/ClientLink";
-import { QueueTable } from "../clients/Queue";
+import { PurgeResult, QueueTable } from "../clients/Queue";
 import { settingOf, type Declaration } from "../streams/declaration";
 import { covers, useStreamFilters } from "../streams/filters";
 import { RewindField } from "../streams/RewindField";
@@ -60,8 +60,8 @@ function Actions({ group }: { group: Group }) {
   const declared = declarationOf(group);
   const lacksStream = useStreamFilters()?.every((stream) => !covers(stream, filter));
   async function purge() {
-    const { purged } = await bodyOf(api.DELETE(`${ROUTE}/queue`, { params: { path, query: { filter } } }));
-    return <Dialog title="Backlog purged">Messages dropped: {formatCount(purged)}</Dialog>;
+    const result = await bodyOf(api.DELETE(`${ROUTE}/queue`, { params: { path, query: { filter } } }));
+    return <PurgeResult title="Backlog purged" result={result} />;
   }
   const rewind = (form: FormValues) =>
     api.POST(`${ROUTE}/rewind`, { params: { path, query: { to: form.text("to").trim() } } });
