@@ -20,7 +20,7 @@ use crate::codec::{
     self, AckKind, Connect, Packet, Property, Props, PropsBuf, Publish, Reason, SubOptions, Version,
 };
 use crate::conn::flow_control::PreviewMark;
-use crate::connector::dispatch::{Dispatcher, Outcome};
+use crate::connector::dispatch::{Dispatcher, Outcome, RejectionCause};
 use crate::connector::next_id;
 use crate::message::QoS;
 use crate::settings::Settings;
@@ -92,10 +92,12 @@ pub struct Counts {
     pub delivered: u64,
     /// Received from the target and stored.
     pub received: u64,
-    /// Rejected by the target and stored as dead letters.
+    /// Rejected and stored as dead letters.
     pub dead_lettered: u64,
     /// Rejected by either side, or expired.
     pub dropped: u64,
+    /// That of the latest rejected message among these.
+    pub rejection_cause: Option<RejectionCause>,
 }
 
 /// The outcome of [`Session::publish`].
@@ -425,12 +427,12 @@ impl Session {
             let Some(outcome) = self.dispatcher.front_outcome() else { return };
             match outcome {
                 Outcome::Delivered => self.confirm(),
-                Outcome::Rejected(why) => {
-                    let why = why.clone();
+                Outcome::Rejected(cause, why) => {
+                    let (cause, why) = (*cause, why.clone());
                     if self.rejected.is_full() || !self.can_reject() {
                         return;
                     }
-                    self.reject(why);
+                    self.reject(cause, why);
                 }
                 Outcome::Expired => self.expire(),
                 Outcome::Skipped if self.pending.front().is_some_and(Delivery::is_erased) => {

@@ -8,6 +8,7 @@ use mast_admin::jobs::unloaded_tenants;
 use mast_admin::objects::alarms::Alarm;
 use mast_config::connector::Connector;
 use mast_config::connector::shared::unmarked_name;
+use mast_core::connector::dispatch::RejectionCause;
 use mast_core::identity::ALARM_TOPIC;
 use mast_core::tenant::limits::Row;
 use mast_core::time::Wall;
@@ -142,6 +143,12 @@ fn connector_alarms(admin: &Admin, only: Option<&str>) -> Vec<Alarm> {
         let subject = format!("{}/{}", target.tenant, target.connector.name);
         let stalled_since = status.alarming_stall(&target, admin.now());
         let is_rejecting = status.is_rejecting();
+        let cause = match status.rejection_cause() {
+            Some(RejectionCause::Target) => "its target rejects the messages",
+            Some(RejectionCause::Expression) => "one of its expressions fails",
+            Some(RejectionCause::Unsendable) => "it cannot send the messages",
+            None => "its messages are dropped",
+        };
         let error = status.last_error.map(|(error, _)| format!(": {error}")).unwrap_or_default();
         let message = match stalled_since.map(|since| admin.now().saturating_sub(since) / 1000) {
             Some(seconds) => {
@@ -150,7 +157,7 @@ fn connector_alarms(admin: &Admin, only: Option<&str>) -> Vec<Alarm> {
             None if status.state == mast_connector::State::Retrying => {
                 format!("connector {subject} cannot reach its target{error}")
             }
-            None if is_rejecting => format!("connector {subject} delivers nothing, because its messages are rejected{error}"),
+            None if is_rejecting => format!("connector {subject} delivers nothing, because {cause}{error}"),
             None if has_lost_node_alarms(admin, &target.connector) => {
                 format!("connector {subject} does not receive the node's alarms, because there are several tenants; set alarms.tenant")
             }

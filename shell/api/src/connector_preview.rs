@@ -197,7 +197,7 @@ fn preview(caller: &Caller, tenant: &str, name: &str, sample: ConnectorSample) -
             ..ConnectorPreview::default()
         },
         Err(Outcome::Filtered) => without_body(PreviewOutcome::Filtered, None),
-        Err(Outcome::Rejected(reason)) => without_body(PreviewOutcome::Rejected, Some(reason)),
+        Err(Outcome::Rejected(_, reason)) => without_body(PreviewOutcome::Rejected, Some(reason)),
         Err(_) => without_body(PreviewOutcome::NoRoute, None),
     };
     Ok(json_response(200, &preview))

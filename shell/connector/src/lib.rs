@@ -169,7 +169,7 @@ impl Target {
             let mut outcomes = Vec::new();
             for address in &self.connector.addresses {
                 let outcome = match &sample {
-                    Some(Err(Outcome::Rejected(reason))) => Err(Failure::of_sample(reason)),
+                    Some(Err(Outcome::Rejected(_, reason))) => Err(Failure::of_sample(reason)),
                     Some(Ok(record)) => self.test_address(&account, address, Some(record)).await,
                     Some(Err(_)) | None => self.test_address(&account, address, None).await,
                 };

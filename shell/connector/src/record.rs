@@ -8,7 +8,7 @@ use bytes::Bytes;
 use mast_config::connector::{Connector, ConnectorType, Format};
 use mast_config::mapping::Layout;
 use mast_core::codec::Publish;
-use mast_core::connector::dispatch::Outcome;
+use mast_core::connector::dispatch::{Outcome, RejectionCause};
 use mast_core::connector::{ClientEvent, Delivery, EVENT_TOPIC};
 use mast_core::time::Wall;
 use mast_expression::{Field, Input, Value};
@@ -188,11 +188,13 @@ impl Record {
     /// Like [`Record::new`], for a message that is not a client event.
     pub fn of_message(connector: &Connector, input: &Input<'_>, work: &mut usize) -> Result<Record, Outcome> {
         let (topic, _) = connector.routes.forward(&input.publish).ok_or(Outcome::Skipped)?;
-        let row =
-            connector.mapping.apply(input, work).map_err(|error| Outcome::Rejected(error.to_string()))?;
+        let row = connector
+            .mapping
+            .apply(input, work)
+            .map_err(|error| Outcome::Rejected(RejectionCause::Expression, error.to_string()))?;
         let (row, fields) = (row.ok_or(Outcome::Filtered)?, connector.mapping.fields());
         if input.size() > connector.keys.max_message_size as usize {
-            return Err(Outcome::Rejected("it exceeds max_message_size".into()));
+            return Err(Outcome::unsendable("it exceeds max_message_size"));
         }
         let time = input.origin.map(|origin| origin.time);
         let topic = connector.topic_for(input.tenant, topic);
@@ -236,7 +238,7 @@ impl Record {
                     })
                     .collect();
                 record.points = row.len() / fields.len();
-                record.body = lines.map_err(Outcome::Rejected)?.join("\n").into();
+                record.body = lines.map_err(Outcome::unsendable)?.join("\n").into();
             }
             Layout::Copy => {
                 let copies = super::local::copies::of_values(connector, input, &record.topic, &row)?;
@@ -244,7 +246,7 @@ impl Record {
                 record.topic = copies.into_iter().next().map(|copy| copy.topic).unwrap_or_default();
             }
             Layout::DefaultRow | Layout::Row { .. } => {
-                check_row(connector, &row, input.publish.payload).map_err(Outcome::Rejected)?;
+                check_row(connector, &row, input.publish.payload).map_err(Outcome::unsendable)?;
                 record.row = row;
             }
         }
@@ -252,7 +254,7 @@ impl Record {
         if connector.kind == ConnectorType::Kafka
             && record.kafka_bytes() > connector.keys.max_message_size as usize
         {
-            return Err(Outcome::Rejected("its encoded record exceeds max_message_size".into()));
+            return Err(Outcome::unsendable("its encoded record exceeds max_message_size"));
         }
         Ok(record)
     }

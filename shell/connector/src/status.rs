@@ -1,6 +1,7 @@
 //! A connector's state, counters and last error, for the admin API and metrics.
 
 use mast_core::connector::Counts;
+use mast_core::connector::dispatch::RejectionCause;
 use serde::{Deserialize, Serialize};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 
@@ -70,6 +71,9 @@ impl Snapshot {
         self.counts.received += counts.received;
         self.counts.dead_lettered += counts.dead_lettered;
         self.counts.dropped += counts.dropped;
+        if counts.dead_lettered + counts.dropped > 0 {
+            self.counts.rejection_cause = counts.rejection_cause;
+        }
     }
 
     /// Whether it only writes dead letters: it has never delivered a message, or none of the last few.
@@ -77,6 +81,11 @@ impl Snapshot {
         const TOLERATED: u64 = 2;
         let tolerated = if self.counts.delivered + self.counts.received == 0 { 0 } else { TOLERATED };
         self.state == State::Connected && self.rejected_in_a_row > tolerated
+    }
+
+    /// Why it [is rejecting](Snapshot::is_rejecting). `None` if it is not, or if its latest message was dropped for another reason.
+    pub fn rejection_cause(&self) -> Option<RejectionCause> {
+        self.counts.rejection_cause.filter(|_| self.is_rejecting())
     }
 
     /// [`Snapshot::stalled_since`], if that is long enough ago to be an alarm.

@@ -30,6 +30,15 @@ fn a_webhook_gets_the_selected_messages_as_their_fields() {
         &json!(dead_letters(&api)).to_string(),
         &["where: the payload is not JSON", "where: wrong type: >"],
     );
+
+    for _ in 0..3 {
+        writer.publish("dev/7", "on", 1);
+    }
+    broker.until("the cause", || api.get(PATH).ok()["rejection_cause"] == "expression");
+    assert_contains(
+        &sh(&broker, "mast connector list; mast status"),
+        &["rejecting (expression)", "one of its expressions fails"],
+    );
 }
 
 #[test]

@@ -184,7 +184,7 @@ fn a_webhook_that_rejects_everything_fails_its_test_and_is_not_shown_as_working(
     assert_contains(&sh_fails(&broker, "mast connector test chat"), &["400", "discord"]);
     broker.client("sender").publish("t", "x", 1);
     broker.until("the state", || sh(&broker, "mast connector list").contains("rejecting"));
-    assert_contains(&sh(&broker, "mast status"), &["delivers nothing"]);
+    assert_contains(&sh(&broker, "mast status"), &["delivers nothing, because its target rejects"]);
     sh(&broker, "mast connector set chat format=discord; mast connector resend chat");
     broker.until("the recovery", || sh(&broker, "mast connector list").contains("connected"));
 }

@@ -228,7 +228,7 @@ impl Bridge {
         match delivery.prepared() {
             _ if qos.is_none() => (message, Some(Outcome::Skipped)),
             _ if self.loops.has_returned(publish.props) => {
-                (message, Some(Outcome::Rejected(loops::RETURNED.into())))
+                (message, Some(Outcome::unsendable(loops::RETURNED)))
             }
             Some(Prepared::Ended(outcome)) => (message, Some(outcome.clone())),
             Some(Prepared::Unchanged | Prepared::Payload(_)) | None => (message, None),

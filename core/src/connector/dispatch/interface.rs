@@ -120,19 +120,38 @@ impl Message {
     }
 }
 
+/// Why a message can never be delivered.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum RejectionCause {
+    /// The target has refused it.
+    Target,
+    /// One of the connector's expressions has failed.
+    Expression,
+    /// The connector cannot send it, for example because of its size or its format.
+    Unsendable,
+}
+
 /// How a message has ended.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Outcome {
     /// The target has it.
     Delivered,
-    /// The target will never take it, for this reason.
-    Rejected(String),
+    /// The target will never get it, for this reason.
+    Rejected(RejectionCause, String),
     /// It expired before it was delivered.
     Expired,
     /// It is not meant for the target.
     Skipped,
     /// The connector's condition has not selected it.
     Filtered,
+}
+
+impl Outcome {
+    /// A rejection with [`RejectionCause::Unsendable`].
+    #[must_use]
+    pub fn unsendable(reason: impl Into<String>) -> Outcome {
+        Outcome::Rejected(RejectionCause::Unsendable, reason.into())
+    }
 }
 
 /// Identifies a request. Later requests have higher IDs.

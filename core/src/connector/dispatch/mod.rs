@@ -17,7 +17,9 @@ mod queue;
 mod rejections;
 mod sweep;
 
-pub use interface::{Channel, DeliveryBug, Item, Message, Outcome, Policy, Reply, Request, RequestId};
+pub use interface::{
+    Channel, DeliveryBug, Item, Message, Outcome, Policy, RejectionCause, Reply, Request, RequestId,
+};
 pub(super) use sweep::Search;
 
 use crate::time::Mono;
@@ -339,7 +341,7 @@ impl Dispatcher {
             Reply::Rejected(reason) | Reply::Partial { reason, .. } if is_alone => {
                 self.rejected(now, request, first, reason, channel)
             }
-            Reply::Unsendable(reason) if is_alone => self.queue.reject(first, reason),
+            Reply::Unsendable(reason) if is_alone => self.queue.give_up(first, Outcome::unsendable(reason)),
             Reply::Rejected(_) | Reply::Unsendable(_) | Reply::Partial { .. } => {
                 flight.seqs.iter().for_each(|seq| _ = self.queue.unsend(*seq));
                 self.window.halve_batch(flight.seqs.len());

@@ -5,7 +5,7 @@
 //! store a retry, so there the positions that it reports show which messages have overtaken which.
 
 use super::evidence::Suspicion;
-use super::interface::{Item, Message, Outcome};
+use super::interface::{Item, Message, Outcome, RejectionCause};
 use crate::time::Mono;
 use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -316,10 +316,16 @@ impl Queue {
         was_sent
     }
 
+    /// Ends a message that the target has refused.
     pub fn reject(&mut self, seq: u64, reason: String) {
+        self.give_up(seq, Outcome::Rejected(RejectionCause::Target, reason));
+    }
+
+    /// Ends a message, unless it has been delivered.
+    pub fn give_up(&mut self, seq: u64, outcome: Outcome) {
         let entry = self.entry_mut(seq);
         if !entry.is_delivered() {
-            entry.state = State::Done(Outcome::Rejected(reason));
+            entry.state = State::Done(outcome);
         }
     }
 
@@ -333,7 +339,7 @@ impl Queue {
     /// Makes the rejected messages that were returned to the broker wait again.
     pub fn retry_returned(&mut self) {
         for entry in self.returned.values_mut() {
-            if matches!(entry.state, State::Refused(_) | State::Done(Outcome::Rejected(_))) {
+            if matches!(entry.state, State::Refused(_) | State::Done(Outcome::Rejected(..))) {
                 entry.state = State::Waiting;
             }
         }
@@ -368,7 +374,7 @@ impl Queue {
     pub fn reject_refused(&mut self) {
         for entry in self.all_mut() {
             if let State::Refused(reason) = &mut entry.state {
-                entry.state = State::Done(Outcome::Rejected(core::mem::take(reason)));
+                entry.state = State::Done(Outcome::Rejected(RejectionCause::Target, core::mem::take(reason)));
             }
         }
     }

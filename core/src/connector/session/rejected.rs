@@ -5,6 +5,7 @@
 
 use super::{Awaited, DeadLetter, Delivery, Session, SessionError};
 use crate::codec::{Publish, Reason};
+use crate::connector::dispatch::RejectionCause;
 use crate::erasure::Erasure;
 use crate::message::QoS;
 use crate::origin::Origin;
@@ -32,6 +33,7 @@ enum Destination {
 struct Rejection {
     number: u64,
     delivery: Delivery,
+    cause: RejectionCause,
     reason: String,
     time: Wall,
     destination: Destination,
@@ -74,27 +76,32 @@ impl Rejected {
         self.bytes = self.all.iter().map(|rejection| rejection.delivery.size()).sum();
     }
 
-    fn remove(&mut self, index: usize) -> Option<Delivery> {
-        let delivery = self.all.remove(index)?.delivery;
-        self.bytes -= delivery.size();
+    fn remove(&mut self, index: usize) -> Option<Rejection> {
+        let rejection = self.all.remove(index)?;
+        self.bytes -= rejection.delivery.size();
         if self.all.is_empty() {
             *self = Rejected::default();
         }
-        Some(delivery)
+        Some(rejection)
     }
 }
 
 impl Session {
-    /// The target will never accept the oldest pending message. It is acknowledged once its dead letter is stored.
-    pub(super) fn reject(&mut self, reason: String) {
+    /// The target will never get the oldest pending message. It is acknowledged once its dead letter is stored.
+    pub(super) fn reject(&mut self, cause: RejectionCause, reason: String) {
         let Some(delivery) = self.pop() else { return };
-        self.warn(format!("a message on {} was rejected: {reason}", delivery.publish().topic));
+        let event = match cause {
+            RejectionCause::Target => "the target rejected",
+            RejectionCause::Expression => "an expression failed for",
+            RejectionCause::Unsendable => "the connector cannot send",
+        };
+        self.warn(format!("{event} a message on {}: {reason}", delivery.publish().topic));
         self.flow.copy_started(delivery.packet_id());
         self.rejected.bytes += delivery.size();
         let destination =
             if self.dead_letters.are_collected() { Destination::Collector } else { Destination::TopicOnly };
         let (number, time) = (self.finished(), self.dead_letters.wall());
-        let rejection = Rejection { number, delivery, reason, time, destination, is_refused: false };
+        let rejection = Rejection { number, delivery, cause, reason, time, destination, is_refused: false };
         self.rejected.all.push_back(rejection);
         self.send_dead_letter(self.rejected.all.len() - 1);
     }
@@ -146,7 +153,7 @@ impl Session {
     }
 
     fn finish_rejected(&mut self, index: usize, is_stored: bool) {
-        let Some(delivery) = self.rejected.remove(index) else { return };
+        let Some(Rejection { delivery, cause, .. }) = self.rejected.remove(index) else { return };
         self.flow.copy_finished(delivery.packet_id());
         if is_stored {
             self.counts.dead_lettered += 1;
@@ -155,6 +162,7 @@ impl Session {
         } else {
             self.counts.dropped += 1;
         }
+        self.counts.rejection_cause = Some(cause);
         self.acknowledge(delivery.packet_id());
     }
 

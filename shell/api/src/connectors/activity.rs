@@ -13,6 +13,7 @@ use mast_base::masking::mask_text;
 use mast_base::model::problem::Problem;
 use mast_config::connector::shared::unmarked_name;
 use mast_connector::{Snapshot, State, Target, side_queue};
+use mast_core::connector::dispatch;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -23,12 +24,37 @@ const MAX_SHARD_REQUESTS: usize = 64;
 /// A connector that does not run counts as failing for this long after an error. It is restarted much sooner.
 const RECENT_ERROR_MS: u64 = 60_000;
 
+/// Why a connector's messages become dead letters.
+#[derive(Clone, Copy, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "lowercase")]
+pub(super) enum RejectionCause {
+    /// The target refuses them.
+    Target,
+    /// One of the connector's expressions fails.
+    Expression,
+    /// The connector cannot send them, for example because of their size or their format.
+    Unsendable,
+}
+
+impl From<dispatch::RejectionCause> for RejectionCause {
+    fn from(cause: dispatch::RejectionCause) -> RejectionCause {
+        match cause {
+            dispatch::RejectionCause::Target => RejectionCause::Target,
+            dispatch::RejectionCause::Expression => RejectionCause::Expression,
+            dispatch::RejectionCause::Unsendable => RejectionCause::Unsendable,
+        }
+    }
+}
+
 #[derive(Default, Serialize, Deserialize, ToSchema)]
 pub(super) struct Activity {
     pub state: State,
     /// It is connected, but its latest messages were all rejected.
     #[serde(default)]
     pub rejecting: bool,
+    /// While it is `rejecting`, the cause for its latest message. Absent if that was dropped for another reason, such as its expiry.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub rejection_cause: Option<RejectionCause>,
     /// The node that runs it. Null for a sum over tenants.
     pub node: Option<String>,
     /// Messages that the target has yet to acknowledge. Absent if it does not run or the log cannot be read.
@@ -84,6 +110,7 @@ impl Activity {
         Activity {
             state: if is_side_stalled { State::Retrying } else { status.state },
             rejecting: status.is_rejecting(),
+            rejection_cause: status.rejection_cause().map(RejectionCause::from),
             node: (status.state != State::Standby).then(|| admin.control.config().node_name.clone()),
             backlog: None,
             waiting: 0,
@@ -161,6 +188,7 @@ impl Activity {
 
     fn keep_later_error(&mut self, other: Activity) {
         if other.last_error_at > self.last_error_at {
+            self.rejection_cause = other.rejection_cause;
             self.last_error = other.last_error;
             self.last_error_at = other.last_error_at;
         }

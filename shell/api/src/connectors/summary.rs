@@ -145,6 +145,9 @@ impl Summary {
     pub fn into_activity(self, now: u64) -> Activity {
         let mut activity = self.activity;
         activity.rejecting = self.running > 0 && self.rejecting == self.running;
+        if !activity.rejecting {
+            activity.rejection_cause = None;
+        }
         if self.pool_error.is_some() {
             activity.last_error = self.pool_error;
             activity.last_error_at = Some(now);

@@ -5,7 +5,7 @@ use crate::record::{id_of, to_lines};
 use mast_config::connector::Connector;
 use mast_core::codec::{Packet, Property, PropsBuf, Publish, Version};
 use mast_core::connector::Delivery;
-use mast_core::connector::dispatch::Outcome;
+use mast_core::connector::dispatch::{Outcome, RejectionCause};
 use mast_core::message::QoS;
 use mast_core::origin::Origin;
 use mast_core::time::{Mono, Wall};
@@ -38,7 +38,7 @@ pub(crate) fn of_values<'a>(
     routed: &str,
     values: &[Value],
 ) -> Result<Vec<MessageCopy<'a>>, Outcome> {
-    let copy = |row: &[Value]| of_row(connector, input, routed, row).map_err(Outcome::Rejected);
+    let copy = |row: &[Value]| of_row(connector, input, routed, row).map_err(Outcome::unsendable);
     if values.is_empty() {
         return Ok(vec![copy(values)?]);
     }
@@ -138,7 +138,7 @@ impl Packets {
         }
         let mut origin = input.origin.unwrap_or(Origin::new(Wall(0), "", None));
         if origin.hops >= MAX_HOPS {
-            return Err(Outcome::Rejected(format!(
+            return Err(Outcome::unsendable(format!(
                 "it has been copied {MAX_HOPS} times, so the connectors may form a loop"
             )));
         }
@@ -170,7 +170,7 @@ impl Packets {
             {
                 self.bytes.truncate(start);
                 self.ends.truncate(earlier);
-                return Err(Outcome::Rejected("its copies are too large for this broker".into()));
+                return Err(Outcome::unsendable("its copies are too large for this broker"));
             }
             self.ends.push(self.bytes.len());
         }
@@ -191,15 +191,17 @@ fn select<'a>(
     } else {
         connector.mapping.apply(input, work)
     };
-    let values = values.map_err(|error| Outcome::Rejected(error.to_string()))?.ok_or(Outcome::Filtered)?;
+    let values = values
+        .map_err(|error| Outcome::Rejected(RejectionCause::Expression, error.to_string()))?
+        .ok_or(Outcome::Filtered)?;
     if input.size() > connector.keys.max_message_size as usize {
-        return Err(Outcome::Rejected("it exceeds max_message_size".into()));
+        return Err(Outcome::unsendable("it exceeds max_message_size"));
     }
     let is_stored =
         input.publish.qos > QoS::AtMostOnce || input.origin.is_some_and(|origin| origin.is_stored_qos0);
     if connector.keys.latest && !input.publish.retain && !is_stored {
-        return Err(Outcome::Rejected(
-            "latest needs keep_qos0=true for QoS 0 messages that are not retained".into(),
+        return Err(Outcome::unsendable(
+            "latest needs keep_qos0=true for QoS 0 messages that are not retained",
         ));
     }
     of_values(connector, input, &routed, &values)

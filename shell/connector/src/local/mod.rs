@@ -17,7 +17,7 @@ use copies::Packets;
 use futures_util::future::BoxFuture;
 use mast_core::codec::Reason;
 use mast_core::connector::Delivery;
-use mast_core::connector::dispatch::{self, Outcome};
+use mast_core::connector::dispatch::{self, Outcome, RejectionCause};
 use mast_core::message::Message;
 use mast_core::store::position::Position;
 use mast_core::store::read::LogEntry;
@@ -207,7 +207,9 @@ fn is_permanent(reason: Reason) -> bool {
 
 /// The outcomes of a batch's first messages, and the reason why the next one has none.
 fn outcomes_of(plans: Vec<Plan>, receipt: &Receipt) -> (Vec<Outcome>, Option<Reason>) {
-    let rejected = |reason: Reason| Outcome::Rejected(format!("this broker refused its copy: {reason}"));
+    let rejected = |reason: Reason| {
+        Outcome::Rejected(RejectionCause::Target, format!("this broker refused its copy: {reason}"))
+    };
     // DISCONNECT does not say which message has caused it.
     let is_cause_known = plans.len() == 1;
     let mut outcomes = Vec::with_capacity(plans.len());
@@ -253,6 +255,6 @@ mod tests {
         assert_eq!(outcomes_of(plans.clone(), &full), (finished.clone(), Some(Reason::QUOTA_EXCEEDED)));
         let closed = Receipt { acks: vec![stored, stored], closed: Some(Reason::TOPIC_NAME_INVALID) };
         assert_eq!(outcomes_of(plans, &closed), (finished, closed.closed));
-        assert_matches!(outcomes_of(vec![Ok(3)], &closed).0[..], [Outcome::Rejected(_)]);
+        assert_matches!(outcomes_of(vec![Ok(3)], &closed).0[..], [Outcome::Rejected(..)]);
     }
 }

@@ -13,7 +13,7 @@ fn decide(connector: &Connector, delivery: &Delivery, work: &mut usize) -> Prepa
     let input = Input { id: &id_of(delivery), tenant: &connector.tenant, publish, origin };
     match Record::of_message(connector, &input, work) {
         // It deletes a retained message, and has no payload to reshape.
-        Ok(_) | Err(Outcome::Rejected(_)) if publish.retain && publish.payload.is_empty() => {
+        Ok(_) | Err(Outcome::Rejected(..)) if publish.retain && publish.payload.is_empty() => {
             Prepared::Unchanged
         }
         Ok(record) if connector.layout == Layout::Object => Prepared::Payload(record.body),

@@ -2294,6 +2294,7 @@ export interface components {
             oldest?: number | null;
             received: number;
             rejecting?: boolean;
+            rejection_cause?: components["schemas"]["RejectionCause"] | null;
             stalled_since?: number | null;
             state: components["schemas"]["ConnectorState"];
             waiting?: number;
@@ -2354,6 +2355,7 @@ export interface components {
             oldest?: number | null;
             received: number;
             rejecting?: boolean;
+            rejection_cause?: components["schemas"]["RejectionCause"] | null;
             stalled_since?: number | null;
             state: components["schemas"]["ConnectorState"];
             waiting?: number;
@@ -3021,6 +3023,7 @@ export interface components {
                 oldest?: number | null;
                 received: number;
                 rejecting?: boolean;
+                rejection_cause?: components["schemas"]["RejectionCause"] | null;
                 stalled_since?: number | null;
                 state: components["schemas"]["ConnectorState"];
                 waiting?: number;
@@ -3058,6 +3061,7 @@ export interface components {
                 oldest?: number | null;
                 received: number;
                 rejecting?: boolean;
+                rejection_cause?: components["schemas"]["RejectionCause"] | null;
                 stalled_since?: number | null;
                 state: components["schemas"]["ConnectorState"];
                 waiting?: number;
@@ -3665,6 +3669,7 @@ export interface components {
             reasons: components["schemas"]["Reason"][];
             user?: string | null;
         };
+        RejectionCause: "target" | "expression" | "unsendable";
         Reloaded: {
             error?: string | null;
             node: string;

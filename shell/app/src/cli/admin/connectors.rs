@@ -274,7 +274,8 @@ fn list(job: &super::Job, path: &str, columns: &[&str]) -> Result<(), Failure> {
     let mut rows: Vec<Value> = job.all(path, u64::MAX)?;
     for row in &mut rows {
         if !job.json && row["rejecting"] == true {
-            row["state"] = json!("rejecting");
+            let cause = row["rejection_cause"].as_str().map(|cause| format!(" ({cause})"));
+            row["state"] = json!(format!("rejecting{}", cause.unwrap_or_default()));
         }
     }
     job.table(rows, columns)

@@ -19,12 +19,19 @@ const STATES = {
   disabled: <Status color="gray">Disabled</Status>,
 };
 
+const REJECTIONS = {
+  target: "Target rejects all",
+  expression: "Expression fails",
+  unsendable: "Cannot send messages",
+  other: "Messages dropped",
+};
+
 /** Green means delivering or idle. A connector can be connected and still deliver nothing. */
 export function statusOf(activity: Activity): ReactNode {
   const { state, stalled_since, waiting, delivered, received, dead_lettered, dead_letters, dropped } = activity;
   if (stalled_since) return <Status color="red">Stalled</Status>;
   if (state !== "connected") return STATES[state];
-  if (activity.rejecting) return <Status color="red">Target rejects all</Status>;
+  if (activity.rejecting) return <Status color="red">{REJECTIONS[activity.rejection_cause ?? "other"]}</Status>;
   if (activity.failing_tenants) return <Status color="yellow">Tenants failing</Status>;
   if (waiting) return <Status color="yellow">Topics failing</Status>;
   // The drops of a connector that receives messages may be inbound.
