@@ -61,6 +61,8 @@ pub enum GroupAction {
     Purge,
     /// Delivers the messages since this time again. Answered with `AdminResponse::Done`.
     Rewind(Wall),
+    /// Searches the part of the backlog that is only in the log. Answered with [`Inspected::Oldest`].
+    Oldest,
 }
 
 crate::field::variants! {
@@ -71,7 +73,7 @@ crate::field::variants! {
         10 History { tenant, filter, after, since, max }, 11 Find { tenant, text, from },
         12 Subscribers { tenant, since, from }, 13 Narrowed { rules, from }
     }
-    GroupAction { 0 Show, 1 Peek, 2 Purge, 3 Rewind(since) }
+    GroupAction { 0 Show, 1 Peek, 2 Purge, 3 Rewind(since), 4 Oldest }
 }
 
 /// The response to an [`Inspection`].
@@ -88,6 +90,8 @@ pub enum Inspected {
     /// The meters that are not all zero, and the value of `from` with which to continue.
     Meters(Vec<(TenantId, Meters)>, Option<u32>),
     Group(GroupState),
+    /// The receive time of the oldest message that was found.
+    Oldest(Option<Wall>),
     /// Each with its client ID, and the slot at which to continue.
     Members(Vec<(SessionUid, Box<str>)>, Option<u32>),
     History(HistoryPage),
@@ -118,7 +122,7 @@ pub struct Subscriber {
 }
 
 /// A group's state in memory. `waiting` messages are with no member; if it `is_behind`, the log has more. `oldest` is the
-/// receive time of the oldest unacknowledged one.
+/// receive time of the oldest unacknowledged one in memory.
 #[derive(Clone, Debug)]
 pub struct GroupState {
     pub members: Vec<MemberState>,

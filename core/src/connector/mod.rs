@@ -15,6 +15,7 @@ pub use bridge::{Bridge, BridgeError, BridgeOptions};
 pub use route::{Direction, Route, RouteError, Routes};
 pub use session::{
     Counts, DeadLetter, Delivery, Inbound, Incoming, Prepared, Room, Session, SessionError, SessionOptions,
+    WaitingSince,
 };
 
 pub use crate::identity::CONNECTOR_PREFIX;

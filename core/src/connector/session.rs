@@ -11,7 +11,7 @@ mod side_queue;
 mod subscriptions;
 
 pub use dead_letters::{DeadLetter, Room};
-pub use delivery::{Delivery, Prepared};
+pub use delivery::{Delivery, Prepared, WaitingSince};
 pub use flow::Incoming;
 
 use delivery::decode;
@@ -420,7 +420,7 @@ impl Session {
     }
 
     fn finish_oldest(&mut self) {
-        while self.received_len() > 0 && self.rejected.blocked_since().is_none() {
+        while self.received_len() > 0 && self.rejected.blocking().is_none() {
             if self.set_front_aside() {
                 continue;
             }
@@ -447,10 +447,10 @@ impl Session {
         }
     }
 
-    /// When the oldest message arrived that is pending, or whose dead letter was refused.
+    /// Since when the first message has waited that is pending, or whose dead letter was refused.
     #[must_use]
-    pub fn oldest(&self) -> Option<Mono> {
-        self.rejected.blocked_since().or_else(|| self.pending.front().map(Delivery::received))
+    pub fn oldest(&self) -> Option<WaitingSince> {
+        self.rejected.blocking().or(self.pending.front()).map(Delivery::waiting_since)
     }
 
     fn pop(&mut self) -> Option<Delivery> {

@@ -46,7 +46,7 @@ impl Group {
             members: members.into_values().collect(),
             waiting: self.waiting(),
             inflight: self.outstanding.len() as u64,
-            oldest: sent.chain(self.parked()).chain(self.feed.pending().front()).filter_map(received).min(),
+            oldest: sent.chain(self.parked()).chain(self.feed.pending()).filter_map(received).min(),
             is_behind: self.feed.is_behind(),
         }
     }
@@ -78,6 +78,10 @@ impl Groups {
             GroupAction::Show => return Some(AdminResponse::Inspected(Inspected::Group(group.state()))),
             GroupAction::Peek if !group.feed.is_behind() => return Some(group.first_messages(&[])),
             GroupAction::Peek => group.begin_survey(cx, id, token, SurveyGoal::Peek),
+            GroupAction::Oldest if !group.feed.is_behind() => {
+                return Some(AdminResponse::Inspected(Inspected::Oldest(None)));
+            }
+            GroupAction::Oldest => group.begin_survey(cx, id, token, SurveyGoal::Oldest(None)),
             GroupAction::Purge => {
                 let counts = group.purge(cx, id, token)?;
                 self.confirm(cx, id, token, super::confirmations::Change::Purge(counts));

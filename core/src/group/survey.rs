@@ -3,11 +3,11 @@
 
 use super::Group;
 use crate::admin_request::AdminResponse;
+use crate::admin_request::inspect::Inspected;
 use crate::context::Context;
 use crate::pending::ops::{GroupRead, Op, Survey, SurveyGoal};
 use crate::store::position::Position;
 use crate::store::read::{LogEntry, Measurement, ReadResult};
-use crate::store::reader::Reader;
 use alloc::boxed::Box;
 use alloc::vec::Vec;
 
@@ -19,8 +19,9 @@ impl Survey {
         Survey { token, goal, position, end: cx.clients.head.clone(), pages: 0 }
     }
 
-    fn is_complete(&self) -> bool {
-        self.position.covers_all(&self.end)
+    /// Whether it may read no further page.
+    fn is_over(&self) -> bool {
+        self.position.covers_all(&self.end) || self.pages >= MAX_PAGES
     }
 }
 
@@ -28,13 +29,14 @@ impl Group {
     /// Starts at the group's read position.
     pub(super) fn begin_survey(&self, cx: &mut Context, id: (u32, u32), token: u64, goal: SurveyGoal) {
         let survey = Survey::new(token, goal, self.feed.read_pos().clone(), cx);
-        let reader = self.reader(&cx.clients);
-        self.request_page(cx, id, survey, reader);
+        self.request_page(cx, id, survey, false);
     }
 
-    fn request_page(&self, cx: &mut Context, id: (u32, u32), mut survey: Survey, reader: Reader) {
+    /// A page is large if the group skips all of the previous one.
+    fn request_page(&self, cx: &mut Context, id: (u32, u32), mut survey: Survey, is_large: bool) {
         survey.pages += 1;
-        let read = self.page_of(cx, reader);
+        let reader = self.reader_from(&cx.clients, &survey.position);
+        let read = self.page_of(cx, if is_large { reader.searching() } else { reader });
         cx.read(Op::GroupRead { id, purpose: GroupRead::Survey(Box::new(survey)) }, read);
     }
 
@@ -75,12 +77,24 @@ impl Group {
         survey.position.raise_to(&page.upto);
         let unread = self.still_owed(cx, page.entries);
         match survey.goal {
-            SurveyGoal::Peek if !unread.is_empty() || survey.is_complete() || survey.pages >= MAX_PAGES => {
+            SurveyGoal::Peek if !unread.is_empty() || survey.is_over() => {
                 return Some(self.first_messages(&unread));
             }
-            SurveyGoal::Peek => {
-                let reader = self.reader_from(&cx.clients, &survey.position).searching();
-                self.request_page(cx, id, survey, reader);
+            SurveyGoal::Peek => self.request_page(cx, id, survey, true),
+            SurveyGoal::Oldest(before) => {
+                let live = unread.iter().filter(|entry| !entry.message.is_expired(cx.clients.now.wall));
+                let mut oldest = before;
+                for entry in live {
+                    oldest = oldest.into_iter().chain(entry.message.origin().map(|origin| origin.time)).min();
+                    // The rest of its partition is newer.
+                    let partition = entry.seq.partition();
+                    survey.position.raise(partition, survey.end.get(partition));
+                }
+                if survey.is_over() {
+                    return Some(AdminResponse::Inspected(Inspected::Oldest(oldest)));
+                }
+                survey.goal = SurveyGoal::Oldest(oldest);
+                self.request_page(cx, id, survey, unread.is_empty());
             }
             SurveyGoal::Repeats(_) if !is_current => return Some(AdminResponse::ReadFailed),
             SurveyGoal::Repeats(before) => {

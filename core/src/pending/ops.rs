@@ -376,12 +376,14 @@ pub(crate) enum SurveyGoal {
     Peek,
     /// Counts the messages that a rewind has yet to repeat, before a purge cancels it.
     Repeats(u64),
+    /// Finds the receive time of the oldest message.
+    Oldest(Option<crate::time::Wall>),
 }
 
 crate::field::fields! { Survey { token, goal, position, end, pages } }
 
 crate::field::variants! {
-    SurveyGoal { 0 Peek, 1 Repeats(count) }
+    SurveyGoal { 0 Peek, 1 Repeats(count), 2 Oldest(time) }
     AdminRead {
         0 Count, 1 Peek(session), 2 Purge(session, end, count), 3 History(end), 4 Bodies(session),
         5 PeekWithBodies(session, bodies), 6 PeekFurther(session, progress)

@@ -130,14 +130,18 @@ impl Group {
         Ok(Group { tenant: caller.tenant(tenant)?, name: name.to_owned(), filter })
     }
 
+    fn inspection(&self, action: GroupAction) -> Inspection {
+        let (name, filter) = (self.name.as_str().into(), self.filter.as_str().into());
+        Inspection::Group { tenant: self.tenant, name, filter, action }
+    }
+
     /// The response of the shard that leads the group, with its number. `None` if it is not on this node.
     async fn request(
         &self,
         admin: &Admin,
         action: GroupAction,
     ) -> Result<Option<(u16, AdminResponse)>, Problem> {
-        let (tenant, name, filter) = (self.tenant, self.name.as_str().into(), self.filter.as_str().into());
-        let request = AdminRequest::Inspect(Inspection::Group { tenant, name, filter, action });
+        let request = AdminRequest::Inspect(self.inspection(action));
         for shard in 0..admin.shard_rpc().shards() {
             match admin
                 .shard_rpc()
@@ -186,12 +190,17 @@ impl Group {
     async fn load(&self, admin: &Admin, shard: u16, state: GroupState) -> GroupLoad {
         let (tenant, name, filter) = (self.tenant, self.name.as_str().into(), self.filter.as_str().into());
         let mut logged = Some(0);
+        let mut oldest = state.oldest;
         if state.is_behind {
-            let count = inspect(admin, shard, Inspection::GroupLag { tenant, name, filter });
-            logged = match tokio::time::timeout(COUNT_TIMEOUT, count).await {
-                Ok(Some(Inspected::Count(count))) => Some(count),
-                _ => None,
-            };
+            let in_time = |request| tokio::time::timeout(COUNT_TIMEOUT, inspect(admin, shard, request));
+            let (count, first) = tokio::join!(
+                in_time(Inspection::GroupLag { tenant, name, filter }),
+                in_time(self.inspection(GroupAction::Oldest)),
+            );
+            logged = if let Ok(Some(Inspected::Count(count))) = count { Some(count) } else { None };
+            if let Ok(Some(Inspected::Oldest(time))) = first {
+                oldest = oldest.into_iter().chain(time).min();
+            }
         }
         let members = state.members.iter().take(MAX_MEMBERS).map(|member| MemberView {
             id: format!("{:016x}", member.uid.0),
@@ -206,7 +215,7 @@ impl Group {
             node: admin.control.node(),
             backlog: logged.map(|logged| logged + state.waiting),
             inflight: state.inflight,
-            oldest: state.oldest.map(|oldest| oldest.0),
+            oldest: oldest.map(|oldest| oldest.0),
             members: members.collect(),
         }
     }

@@ -11,7 +11,7 @@ use super::{Failure, Target};
 use bytes::{Buf, Bytes, BytesMut};
 use futures_util::future::BoxFuture;
 use mast_base::clock::Clock;
-use mast_core::connector::{Session, SessionError};
+use mast_core::connector::{Session, SessionError, WaitingSince};
 use mast_core::time::Mono;
 use mast_core::timeline::MIN_STEP_MS;
 use mast_net::listen::memory::MemorySocket;
@@ -419,8 +419,10 @@ impl Link {
             self.own_tenant.count_erased(erased);
         }
         let mut status = self.status.lock();
-        status.oldest =
-            read_ahead.oldest(session).map(|at| now.wall.0.saturating_sub(now.mono.micros_since(at) / 1000));
+        status.oldest = read_ahead.oldest(session).map(|since| match since {
+            WaitingSince::Published(time) => time.0,
+            WaitingSince::Arrived(at) => now.wall.0.saturating_sub(now.mono.micros_since(at) / 1000),
+        });
         let progress = session.finished() + session.dispatcher().accepted();
         let has_progress = self.progress.swap(progress, Ordering::Relaxed) != progress;
         if has_progress || status.oldest.is_none() || self.is_delaying.load(Ordering::Relaxed) {

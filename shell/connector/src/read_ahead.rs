@@ -11,7 +11,7 @@ use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use mast_base::shares::Charge;
 use mast_config::connector::Connector;
-use mast_core::connector::{Incoming, Session, SessionError};
+use mast_core::connector::{Incoming, Session, SessionError, WaitingSince};
 use mast_core::time::Mono;
 use std::sync::Arc;
 use std::task::{Context, Poll};
@@ -93,8 +93,8 @@ pub(super) struct ReadAhead {
     large_message: (usize, bool),
     /// The size of the next message, if it was returned to the broker for lack of room.
     returned: Option<usize>,
-    /// When the oldest message that was returned to the broker had arrived.
-    returned_at: Option<Mono>,
+    /// Since when the oldest message that was returned to the broker has waited.
+    returned_at: Option<WaitingSince>,
     /// The last progress, or the last time that there was nothing to do.
     active_at: Mono,
     /// There was nothing to do after the last step, so the time since then is not a stall.
@@ -144,15 +144,15 @@ impl ReadAhead {
         if self.limit() > FREE_BYTES {
             let oldest = session.oldest();
             let first_removed = session.pause(FREE_BYTES);
-            self.paused(session, first_removed, oldest.unwrap_or(now));
+            self.paused(session, first_removed, oldest.unwrap_or(WaitingSince::Arrived(now)));
         }
         self.charges.clear();
         self.large = Claim::None;
     }
 
-    /// When the oldest message that the target has not taken first reached the connector.
-    pub fn oldest(&self, session: &Session) -> Option<Mono> {
-        self.returned_at.or_else(|| session.oldest())
+    /// Since when the first message that the target has not taken has waited.
+    pub fn oldest(&self, session: &Session) -> Option<WaitingSince> {
+        session.oldest().or(self.returned_at)
     }
 
     /// Fails if another tenant needs the slot that this connector holds.
@@ -210,7 +210,7 @@ impl ReadAhead {
             }
             if !session.is_paused() {
                 session.pause(usize::MAX);
-                self.paused(session, blocked, self.active_at);
+                self.paused(session, blocked, WaitingSince::Arrived(self.active_at));
             } else if let Some(message) = blocked.filter(|message| !message.is_stored) {
                 session.drop_incoming(message);
             } else {
@@ -256,8 +256,8 @@ impl ReadAhead {
         }
     }
 
-    /// Records a pause. `next` is the first message that the session does not hold, and `oldest` is when it arrived.
-    fn paused(&mut self, session: &Session, next: Option<Incoming>, oldest: Mono) {
+    /// Records a pause. `next` is the first message that the session does not hold, which has waited since `oldest`.
+    fn paused(&mut self, session: &Session, next: Option<Incoming>, oldest: WaitingSince) {
         (self.is_stalled, self.log_read) = (true, Claim::None);
         if let Some(next) = next.filter(|next| next.is_stored && session.pending().is_empty()) {
             self.returned = Some(next.buffered_bytes);

@@ -39,7 +39,7 @@ pub struct Snapshot {
     pub side_refused_at: Option<mast_core::time::Mono>,
     /// When a database's response was last logged.
     pub(super) logged_at: Option<tokio::time::Instant>,
-    /// When the oldest message that the target has not acknowledged reached the connector.
+    /// When the first message that the target has not acknowledged was published.
     pub oldest: Option<u64>,
     /// Since when it has had a backlog without delivering any of it.
     pub stalled_since: Option<u64>,

@@ -45,6 +45,7 @@ fn a_group_collects_without_members_through_a_crash_and_after_its_last_member() 
         broker.until("the backlog in the list", || sh(&broker, "mast group list").contains("117"));
         send(&broker, 117..1500, |_| "m/1".into());
         let group = until_group(&broker, "the backlog", |group| group["backlog"] == 1500);
+        until_group(&broker, "the age", |group| group["oldest"].is_u64());
         assert_eq!((&group["members"], &group["settings"]["order"]), (&json!([]), &json!("topic")));
         assert_contains(&sh(&broker, "mast group list; mast group peek g"), &["m/#", "topic", "m/1"]);
         let mut first = member(&broker, "first", 100);
@@ -141,7 +142,9 @@ fn a_rewind_delivers_the_history_again() {
         // The store finds a time only roughly, so more than a page of older messages can precede the rewind.
         sh(&broker, &format!("mast group rewind g --to {middle}"));
         let api = Api::bootstrap(&broker);
-        assert_eq!(api.get(&format!("{GROUP}/queue")).ok()["items"][0]["payload"], "MzAw");
+        let first = api.get(&format!("{GROUP}/queue")).ok()["items"][0].take();
+        assert_eq!(first["payload"], "MzAw");
+        until_group(&broker, "the age", |group| group["oldest"] == first["origin"]["time"]);
         assert_eq!(api.delete(&format!("{GROUP}/queue")).ok()["purged"], 100);
         send(&broker, 400..401, |_| "m/1".into());
         assert_eq!(member(&broker, "late", 10).message().text(), "400");

@@ -321,6 +321,23 @@ fn a_connector_rewind_sends_the_history_again_with_the_same_ids() {
 }
 
 #[test]
+fn a_connectors_oldest_message_keeps_its_time() {
+    let server = Server::start(|_| Response::with(503, ""));
+    let (mut broker, api) = started(json!({ "url": [server.url("/")], "topics": ["m/#"], "enabled": false }));
+    broker.client("sensor").publish("m/1", "x", 1);
+    let queued = api.get("/api/v1/tenants/default/sessions/%24connector%2Fc/queue").ok();
+    let time = queued["items"][0]["origin"]["time"].as_u64().expect("a time");
+    let path = "/api/v1/tenants/default/connectors/c";
+    assert_eq!(api.get(path).ok()["oldest"], time);
+
+    sh(&broker, "mast connector enable c");
+    broker.restart();
+    let api = Api::bootstrap(&broker);
+    broker.until("a failed attempt", || api.get(path).ok()["state"] == "retrying");
+    assert_eq!(api.get(path).ok()["oldest"], time);
+}
+
+#[test]
 fn a_connector_rewind_gives_up_while_the_target_is_down() {
     let server = Server::start(|_| Response::with(503, ""));
     let (broker, _) = started(json!({ "url": [server.url("/")], "topics": ["m/#"] }));

@@ -79,6 +79,14 @@ impl<'a> DeadLetter<'a> {
         DeadLetter::parse(Props::parse(message.props(), Place::Publish).ok()?)
     }
 
+    /// When a message in a connector's backlog was published. For a wrapped one, that is the time of the original.
+    #[must_use]
+    pub fn original_time(message: &'a Message) -> Option<Wall> {
+        let is_wrapped = message.topic().starts_with(RESERVED_PREFIX);
+        let wrapper = if is_wrapped { DeadLetter::of(message) } else { None };
+        wrapper.and_then(|wrapper| wrapper.origin).or(message.origin()).map(|origin| origin.time)
+    }
+
     /// The properties with which a stored message is sent to a connector's [retry topic](DeadLetter::retry_topic). It keeps
     /// its ID and origin. `None` if it has no origin.
     #[must_use]

@@ -6,7 +6,7 @@ use crate::connector::dispatch::Outcome;
 use crate::erasure::{Erasure, is_covered};
 use crate::message::QoS;
 use crate::origin::{self, Origin};
-use crate::time::Mono;
+use crate::time::{Mono, Wall};
 use alloc::vec::Vec;
 use bytes::Bytes;
 use core::ops::Range;
@@ -46,6 +46,15 @@ pub enum Prepared {
     Payload(Bytes),
     /// It does not send the message.
     Ended(Outcome),
+}
+
+/// Since when a message has waited for the target.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum WaitingSince {
+    /// The time of its origin, which it keeps through a restart, a rewind and the side queue.
+    Published(Wall),
+    /// When it reached the connector, if its origin is unknown.
+    Arrived(Mono),
 }
 
 pub(super) fn decode(packet: &[u8]) -> Option<Packet<'_>> {
@@ -203,6 +212,11 @@ impl Delivery {
     #[must_use]
     pub const fn received(&self) -> Mono {
         self.received
+    }
+
+    pub(super) fn waiting_since(&self) -> WaitingSince {
+        self.origin()
+            .map_or(WaitingSince::Arrived(self.received), |origin| WaitingSince::Published(origin.time))
     }
 
     pub(in crate::connector) const fn prepared(&self) -> Option<&Prepared> {

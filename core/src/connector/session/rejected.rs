@@ -59,9 +59,9 @@ impl Rejected {
         self.bytes >= MAX_BYTES
     }
 
-    /// When the oldest message arrived, if the backlog waits for a refused dead letter.
-    pub fn blocked_since(&self) -> Option<Mono> {
-        self.retry_at.and(self.all.front()).map(|rejection| rejection.delivery.received())
+    /// The oldest message, if the backlog waits for a refused dead letter.
+    pub fn blocking(&self) -> Option<&Delivery> {
+        self.retry_at.and(self.all.front()).map(|rejection| &rejection.delivery)
     }
 
     pub fn erase(&mut self, erasures: &[Erasure]) {

@@ -7,7 +7,7 @@ use mast_admin::objects::connectors::ConnectorObject;
 use mast_admin::objects::drop_count::{EarlierDrops, count_drops};
 use mast_admin::objects::shared_connectors::MemberObject;
 use mast_admin::resources::connectors::dead_letters::collector_id;
-use mast_admin::resources::connectors::{backlog, session_backlog};
+use mast_admin::resources::connectors::{backlog, oldest_in_backlog, session_backlog};
 use mast_admin::statistics::drops;
 use mast_base::masking::mask_text;
 use mast_base::model::problem::Problem;
@@ -62,7 +62,7 @@ pub(super) struct Activity {
     /// The part of the backlog that is in the side queue, because its topics have failed.
     #[serde(default)]
     pub waiting: u64,
-    /// When the oldest of them reached the connector, in milliseconds since the epoch. It may have been published earlier.
+    /// When the next message of the backlog or the side queue was published, in milliseconds since the epoch.
     pub oldest: Option<u64>,
     /// Since when it has had a backlog without delivering any of it, once that is an alarm.
     #[serde(default)]
@@ -144,6 +144,9 @@ impl Activity {
                 backlog(admin, tenant, name).await
             }
         };
+        if activity.oldest.is_none() && main.is_some_and(|count| count > 0) {
+            activity.oldest = oldest_in_backlog(admin, tenant, name).await;
+        }
         let side = match status.side {
             Some(_) => session_backlog(admin, tenant, &side_queue::client_id(name)).await,
             None => Some(0),

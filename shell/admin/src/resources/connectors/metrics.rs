@@ -73,7 +73,7 @@ impl Admin {
             let age = status.oldest.map_or(0, |at| self.now().saturating_sub(at) / 1000);
             out.gauge(
                 "mast_connector_oldest_age_seconds",
-                "How long a connector's oldest message has waited in it.",
+                "Time since the first message in a connector's backlog was published.",
                 &labels,
                 age,
             );

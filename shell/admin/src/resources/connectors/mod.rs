@@ -15,7 +15,7 @@ pub use activation::{ActivationError, activate};
 pub use identity::naming_of_stopped_node;
 pub(crate) use identity::portable_naming;
 pub use owner::{Connectors, supervise};
-pub use task::{backlog, client_id, discard_session, session_backlog};
+pub use task::{backlog, client_id, discard_session, oldest_in_backlog, session_backlog};
 
 use crate::Admin;
 use crate::changes::reconcile::{Cause, Resource};

@@ -10,6 +10,7 @@ use futures_util::FutureExt;
 use mast_base::sync::lock;
 use mast_config::connector::Connector;
 use mast_connector::{Link, LinkError, Member, Status, Target};
+use mast_core::admin_request::inspect::{Inspected, Inspection};
 use mast_core::admin_request::{AdminRequest, AdminResponse};
 use mast_core::codec::Reason;
 use mast_core::connector::{
@@ -402,6 +403,16 @@ pub async fn session_backlog(admin: &Admin, tenant: TenantId, client: &str) -> O
         }
         _ => None,
     }
+}
+
+/// When the oldest of the first messages in a connector's backlog was published, in milliseconds since the epoch. It reads the
+/// log, so it also works for a connector that has fetched none.
+pub async fn oldest_in_backlog(admin: &Admin, tenant: TenantId, name: &str) -> Option<u64> {
+    let client = client_id(name);
+    let peek = AdminRequest::Inspect(Inspection::Queue { tenant, client: client.as_str().into() });
+    let (response, _) = admin.request_for_client(tenant, &client, peek).await.ok()?;
+    let AdminResponse::Inspected(Inspected::Queue(messages)) = response else { return None };
+    messages.iter().filter_map(|(message, _)| DeadLetter::original_time(message)).min().map(|time| time.0)
 }
 
 /// Ends a connector's sessions, on whichever edge they are, and with them its backlog and dead letters.
