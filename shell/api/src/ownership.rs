@@ -115,6 +115,8 @@ pub(super) fn redact_audit_record(state: &State, record: &mut AuditObject) {
     if is_locked_now || record.before.iter().chain(&record.after).any(shows_lock) {
         record.before = None;
         record.after = None;
+        record.changes.clear();
+        record.has_more_changes = false;
     }
 }
 

@@ -385,8 +385,13 @@ fn rules_apply_once_the_request_returns_and_denials_name_the_rule() {
     assert!(ann.publish("x/1", "x", 1) < 0x80);
     // The audit log truncates a long list.
     let long = (0..100).map(|n| json!({ "name": format!("r{n}"), "effect": "allow", "action": "all", "topics": [format!("t/{n}")] }));
-    api.put(rules, &json!({ "rules": long.collect::<Vec<_>>() })).ok();
+    let mut long = json!({ "rules": long.collect::<Vec<_>>() });
+    api.put(rules, &long).ok();
+    long["rules"][92]["topics"][0] = json!("u/92");
+    api.put(rules, &long).ok();
     let audit = api.get("/api/v1/audit?limit=1").ok();
+    let change = json!({ "path": "rules[92].topics[0]", "before": "t/92", "after": "u/92" });
+    assert_eq!(audit["items"][0]["changes"], json!([change]));
     let after = &audit["items"][0]["after"];
     assert!(after["shortened_from_bytes"].as_u64().is_some_and(|bytes| bytes > 5000), "{audit}");
     assert!(

@@ -7,6 +7,7 @@ use crate::objects::kinds::*;
 use crate::state::catalog::Catalog;
 use crate::state::{Kind, State, Stored, audit};
 use bytes::Bytes;
+use mast_base::model::difference::Difference;
 use mast_base::model::excerpt::Excerpt;
 use mast_base::model::kinds::is_statistics;
 use mast_base::model::problem::Problem;
@@ -179,8 +180,7 @@ impl Batch {
             action: action.to_owned(),
             object,
             tenant: tenant.map(str::to_owned),
-            before: None,
-            after: None,
+            ..AuditObject::default()
         })
     }
 
@@ -207,6 +207,9 @@ impl Batch {
         after: Option<Value>,
     ) -> AuditObject {
         let object = std::iter::once(T::KIND).chain(name.iter().map(String::as_str));
+        let versions = before.as_ref().zip(after.as_ref());
+        let difference =
+            versions.map(|(before, after)| Difference::between(before, after)).unwrap_or_default();
         AuditObject {
             number: 0,
             at: self.at,
@@ -216,6 +219,8 @@ impl Batch {
             tenant: tenant.map(str::to_owned),
             before: before.as_ref().map(Excerpt::new),
             after: after.as_ref().map(Excerpt::new),
+            changes: difference.changes,
+            has_more_changes: difference.is_cut,
         }
     }
 

@@ -90,8 +90,7 @@ mod tests {
             action: "update".into(),
             object: "rules".into(),
             tenant: tenant.map(str::to_owned),
-            before: None,
-            after: None,
+            ..AuditObject::default()
         }
     }
 

@@ -26,6 +26,11 @@ impl Excerpt {
         let short = json!({ "shortened_from_bytes": text.len(), "beginning": beginning });
         Excerpt(short.to_string().into())
     }
+
+    /// The bytes of its JSON text.
+    pub(super) fn size(&self) -> usize {
+        self.0.len()
+    }
 }
 
 impl Serialize for Excerpt {

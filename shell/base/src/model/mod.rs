@@ -3,6 +3,7 @@
 pub mod client_type;
 pub mod consequences;
 pub mod declared;
+pub mod difference;
 pub mod erasure;
 pub mod excerpt;
 pub mod kinds;

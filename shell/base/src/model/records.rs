@@ -2,6 +2,7 @@
 //! so that later versions can read what earlier ones wrote.
 
 pub use super::declared::StreamObject;
+use super::difference::AuditChange;
 use super::excerpt::Excerpt;
 use super::scope::Scope;
 use crate::model::client_type::ClientType;
@@ -237,7 +238,7 @@ impl Object for MarkObject {
 }
 
 /// An entry of the audit log.
-#[derive(Clone, Debug, Serialize, Deserialize, PartialEq, utoipa::ToSchema)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize, PartialEq, utoipa::ToSchema)]
 pub struct AuditObject {
     /// The entry's sequence number.
     pub number: u64,
@@ -258,6 +259,12 @@ pub struct AuditObject {
     /// The object after the change, in the same form as `before`.
     #[schema(value_type = Option<Value>)]
     pub after: Option<Excerpt>,
+    /// What an update has changed, apart from secrets. Absent in the records of earlier releases.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub changes: Vec<AuditChange>,
+    /// The update has further changes, which did not fit into `changes`.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_more_changes: bool,
 }
 
 impl AuditObject {

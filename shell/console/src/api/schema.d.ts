@@ -2156,6 +2156,11 @@ export interface components {
         Approval: {
             tenant?: string;
         };
+        AuditChange: {
+            after?: unknown;
+            before?: unknown;
+            path: string;
+        };
         AuditObject: {
             action: string;
             after?: unknown;
@@ -2961,6 +2966,8 @@ export interface components {
                 after?: unknown;
                 at: number;
                 before?: unknown;
+                changes?: components["schemas"]["AuditChange"][];
+                has_more_changes?: boolean;
                 number: number;
                 object: string;
                 tenant?: string | null;

@@ -34,10 +34,11 @@ export function Audit() {
           Tenant: (record) => record.tenant ?? "–",
           By: (record) => <Literal>{record.who}</Literal>,
         }}
-        actions={({ object, before, after }) =>
-          (before ?? after) != null && (
+        actions={({ object, before, after, changes, has_more_changes }) =>
+          (before ?? after ?? changes) != null && (
             <RowButton label="Details" needs="viewer">
               <Dialog title={object}>
+                <Snapshot title={has_more_changes ? "First changes" : "Changes"} value={changes} />
                 <Snapshot title="Before" value={before} />
                 <Snapshot title="After" value={after} />
               </Dialog>
