@@ -398,7 +398,7 @@ pub async fn delete(caller: Caller, Names(name): Names<String>) -> Result<Respon
             if !object.ending {
                 caller.check_match(revision)?;
                 let mut batch = admin.batch(&who);
-                batch.put(&admin.state(), TenantObject { ending: true, ..object })?;
+                batch.begin_tenant_deletion(object)?;
                 admin.commit(batch).await?;
                 admin.control.close_tenant(&name);
                 tenant_deletion::start(&admin, name.clone());

@@ -47,4 +47,8 @@ fn the_cli_creates_and_shows_tenants_users_and_rules() {
     run(&["tenant", "delete", "acme", "--wait"], "");
     let (success, _, err) = api.command(&["tenant", "show", "acme"], "");
     assert!(!success && err.contains("(missing)"), "{err}");
+    let audit = api.get("/api/v1/audit").ok();
+    let mut records = audit["items"].as_array().expect("records").iter();
+    let deletion = records.find(|record| record["action"] == "delete" && record["object"] == "tenant/acme");
+    assert_ne!(deletion.expect("the deletion")["who"], "mast");
 }

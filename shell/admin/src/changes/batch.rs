@@ -142,6 +142,22 @@ impl Batch {
         }
     }
 
+    /// Marks a tenant for its deletion in the background. The audit log attributes that deletion to this batch's author.
+    pub fn begin_tenant_deletion(&mut self, tenant: TenantObject) -> Result<(), Problem> {
+        let audit = self.audit_record::<TenantObject>(
+            "delete",
+            &tenant.name(),
+            tenant.tenant(),
+            Some(tenant.shown()),
+            None,
+        );
+        self.put_unaudited(TenantObject { ending: true, ..tenant })?;
+        if let Some(entry) = self.entries.last_mut() {
+            entry.audit = Some(audit);
+        }
+        Ok(())
+    }
+
     /// Deletes an object without an audit record.
     pub(crate) fn delete_unaudited<T: Kind + Send + 'static>(&mut self, name: Vec<String>) {
         let key = key_of(T::KIND, &name);

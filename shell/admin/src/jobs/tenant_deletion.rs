@@ -241,7 +241,8 @@ async fn remove_records(admin: Arc<Admin>, name: String, revision: Option<Seq>) 
     }
     let is_last = batch.entries.len() <= RECORDS_PER_COMMIT;
     if is_last {
-        batch.delete(&tenant.value);
+        batch.delete_unaudited::<TenantObject>(vec![name.clone()]);
+        batch.note("finish_deletion", format!("tenant/{name}"), Some(&name))?;
     }
     let keys: Vec<_> = batch.entries.iter().map(|entry| entry.key.clone()).collect();
     admin.store(batch).await?;

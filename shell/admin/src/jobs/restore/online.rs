@@ -7,7 +7,6 @@ use crate::jobs::tenant_deletion;
 use crate::objects::restores::RestoreObject;
 use crate::state::Kind;
 use mast_base::model::problem::Problem;
-use mast_base::model::records::TenantObject;
 use mast_base::sync::lock;
 use mast_base::task;
 use mast_core::ids::NodeId;
@@ -173,7 +172,7 @@ pub async fn give_up(admin: &Arc<Admin>, who: &str, marker: RestoreObject) -> Re
         return Err(problem(&name));
     }
     let mut batch = admin.batch(who);
-    batch.put(&admin.state(), TenantObject { ending: true, ..marker.record.clone() })?;
+    batch.begin_tenant_deletion(marker.record.clone())?;
     batch.delete(&marker);
     let keys = Vec::from_iter(batch.entries.iter().map(|entry| entry.key.clone()));
     admin.store(batch).await?;
