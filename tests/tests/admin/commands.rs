@@ -1,9 +1,36 @@
 //! The CLI commands that administer a running broker.
 
+use crate::support::{assert_contains, sh};
 use mast_tests::{Api, Broker, Connect};
 
 fn broker() -> Broker {
     Broker::with("[listener.main]\nbind = [\"{ip}\"]\nport = 1883\nallow_anonymous = false\n")
+}
+
+#[test]
+fn a_bulk_change_is_one_audit_entry_that_filters_find_and_csv_exports() {
+    let broker = Broker::start();
+    let api = Api::bootstrap(&broker);
+    sh(
+        &broker,
+        "(echo name; seq -f d%g 400) > users.csv; mast user import users.csv --generate-passwords passwords.csv
+         mast user disable $(seq -f d%g 200); mast user delete $(seq -f d%g 400) --yes",
+    );
+    let audit = |query: &str| api.get(&format!("/api/v1/audit?{query}"));
+    assert_eq!(audit("action=delete").items("object"), ["user/default/(400 users)"]);
+    assert_eq!(audit("object=D200").items("action"), ["delete", "update"]);
+    assert_eq!(audit("object=d201&since=1h").items("action"), ["delete"]);
+    assert_eq!(audit("action=delete&until=1h").ok()["total"], 0);
+    assert_eq!(audit("action=delete&who=nobody").ok()["total"], 0);
+    assert_eq!(audit("since=soon").status, 422);
+    let first = audit("object=d200&limit=1").ok();
+    let next = first["next"].as_str().expect("a second page");
+    assert_eq!(audit(&format!("object=d200&after={next}")).items("action"), ["update"]);
+
+    assert_contains(&sh(&broker, "mast audit --action update --object d7"), &["(200 users)", "enabled"]);
+    let csv = sh(&broker, "mast audit --action delete --csv");
+    assert_eq!(csv.lines().count(), 2, "{csv}");
+    assert_contains(&csv, &["number,at,who,", "user/default/d400"]);
 }
 
 #[test]

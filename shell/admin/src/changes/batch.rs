@@ -194,7 +194,7 @@ impl Batch {
             at: self.at,
             who: self.who.clone(),
             action: action.to_owned(),
-            object,
+            object: audit::short_name(object),
             tenant: tenant.map(str::to_owned),
             ..AuditObject::default()
         })
@@ -202,8 +202,7 @@ impl Batch {
 
     /// Gives an audit record the next number and adds it to the batch.
     fn put_audit(&mut self, audit: AuditObject) -> Result<(), Problem> {
-        let object = audit::short_name(audit.object);
-        self.put_unaudited(AuditObject { number: self.next, object, ..audit })?;
+        self.put_unaudited(AuditObject { number: self.next, ..audit })?;
         self.next += 1;
         if let (true, Some(BatchEntry { write: Write::Put { expect, .. }, .. })) =
             (self.shared, self.entries.last_mut())
@@ -231,7 +230,8 @@ impl Batch {
             at: self.at,
             who: self.who.clone(),
             action: action.to_owned(),
-            object: object.collect::<Vec<_>>().join("/"),
+            object: audit::short_name(object.collect::<Vec<_>>().join("/")),
+            objects: Vec::new(),
             tenant: tenant.map(str::to_owned),
             before: before.as_ref().map(Excerpt::new),
             after: after.as_ref().map(Excerpt::new),
@@ -242,7 +242,7 @@ impl Batch {
 
     /// Adds the audit records of the batch's writes, and deletes old records that exceed the limit.
     fn add_audit_records(&mut self, catalog: &Catalog) -> Result<(), Problem> {
-        let drafts: Vec<AuditObject> = self.entries.iter_mut().filter_map(|p| p.audit.take()).collect();
+        let drafts = audit::combine(self.entries.iter_mut().filter_map(|p| p.audit.take()).collect());
         let old = catalog.surplus_audit_records(drafts.len());
         for audit in drafts {
             self.put_audit(audit)?;

@@ -9,6 +9,9 @@ use std::collections::{BTreeMap, BTreeSet, BinaryHeap};
 
 /// The most records in the audit log.
 const RECORDS_MAX: usize = 10_000;
+/// The most bytes of names in a record that stands for several users.
+const NAMES_MAX: usize = 4 * TEXT_MAX;
+
 /// Truncates a long object name: client IDs and topics can be up to 64 KiB.
 #[must_use]
 pub fn short_name(mut name: String) -> String {
@@ -18,6 +21,21 @@ pub fn short_name(mut name: String) -> String {
         name.push_str(&format!("... ({len} bytes)"));
     }
     name
+}
+
+/// Combines the records of one commit that do the same to many users, so that they do not evict the tenant's others.
+pub(crate) fn combine(drafts: Vec<AuditObject>) -> Vec<AuditObject> {
+    let name_bytes = |record: &AuditObject| record.subjects().iter().map(String::len).sum::<usize>();
+    let mut combined = Vec::<AuditObject>::new();
+    for draft in drafts {
+        match combined.last_mut() {
+            Some(last) if last.is_like(&draft) && name_bytes(last) + name_bytes(&draft) <= NAMES_MAX => {
+                last.absorb(&draft)
+            }
+            _ => combined.push(draft),
+        }
+    }
+    combined
 }
 
 /// The names of the records to delete, to make room for `new` more.
@@ -97,6 +115,21 @@ mod tests {
     #[test]
     fn a_long_object_name_is_truncated_in_the_audit_record() {
         assert!(short_name("é".repeat(TEXT_MAX)).ends_with("é... (4096 bytes)"));
+    }
+
+    #[test]
+    fn deleted_users_share_records_of_a_bounded_size() {
+        let deleted =
+            |object: String| AuditObject { action: "delete".into(), object, ..record(0, Some("a")) };
+        let users = |count: u32, width: usize| {
+            Vec::from_iter((0..count).map(|n| deleted(format!("user/a/{n:0width$}"))))
+        };
+        let combined = combine(users(150, 3));
+        assert_eq!(combined.len(), 1);
+        assert_eq!((&*combined[0].object, &*combined[0].objects[149]), ("user/a/(150 users)", "user/a/149"));
+        let sizes = Vec::from_iter(combine(users(150, 93)).iter().map(|record| record.objects.len()));
+        assert_eq!(sizes, [81, 69]);
+        assert_eq!(combine(vec![deleted("token/1".into()), deleted("token/2".into())]).len(), 2);
     }
 
     #[test]

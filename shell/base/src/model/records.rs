@@ -250,6 +250,10 @@ pub struct AuditObject {
     pub action: String,
     /// The object's kind and name, such as `user/acme/ann`. A long name is truncated.
     pub object: String,
+    /// The users that were deleted, or changed in the same way, together. `object` then gives their number, and `before` and
+    /// `after` are null.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub objects: Vec<String>,
     /// The affected tenant.
     pub tenant: Option<String>,
     /// The object before the change, without secrets. A large one is replaced by `shortened_from_bytes` and
@@ -271,6 +275,36 @@ impl AuditObject {
     pub fn name_of(number: u64) -> Vec<String> {
         // The fixed width makes keys sort in the order of the changes.
         vec![format!("{number:020}")]
+    }
+
+    /// The names of the objects that it concerns.
+    pub fn subjects(&self) -> &[String] {
+        if self.objects.is_empty() { std::slice::from_ref(&self.object) } else { &self.objects }
+    }
+
+    /// Whether one record can stand for both. Only users come in such numbers, and nothing reads their copies.
+    pub fn is_like(&self, other: &AuditObject) -> bool {
+        let is_summarized = |record: &AuditObject| {
+            let is_complete_update = !record.changes.is_empty() && !record.has_more_changes;
+            record.object.split('/').next() == Some(UserObject::KIND)
+                && (record.action == "delete" || is_complete_update)
+        };
+        is_summarized(self)
+            && is_summarized(other)
+            && (&self.who, &self.action, &self.tenant) == (&other.who, &other.action, &other.tenant)
+            && self.changes == other.changes
+    }
+
+    /// Makes it stand for a later record that it [is like](AuditObject::is_like).
+    pub fn absorb(&mut self, later: &AuditObject) {
+        if self.objects.is_empty() {
+            self.objects.push(std::mem::take(&mut self.object));
+        }
+        self.objects.extend_from_slice(later.subjects());
+        let tenant = self.tenant.as_deref().unwrap_or_default();
+        self.object = format!("{}/{tenant}/({} users)", UserObject::KIND, self.objects.len());
+        (self.number, self.at) = (later.number, later.at);
+        (self.before, self.after) = (None, None);
     }
 }
 

@@ -2166,8 +2166,11 @@ export interface components {
             after?: unknown;
             at: number;
             before?: unknown;
+            changes?: components["schemas"]["AuditChange"][];
+            has_more_changes?: boolean;
             number: number;
             object: string;
+            objects?: string[];
             tenant?: string | null;
             who: string;
         };
@@ -2970,6 +2973,7 @@ export interface components {
                 has_more_changes?: boolean;
                 number: number;
                 object: string;
+                objects?: string[];
                 tenant?: string | null;
                 who: string;
             }[];
@@ -4210,9 +4214,14 @@ export interface operations {
     audit_list: {
         parameters: {
             query?: {
+                action?: string;
                 after?: string;
                 limit?: number;
+                object?: string;
+                since?: string;
                 tenant?: string;
+                until?: string;
+                who?: string;
             };
             header?: never;
             path?: never;

@@ -77,7 +77,9 @@ impl<'a> LaterChanges<'a> {
         let mut actions = BTreeMap::<&str, BTreeSet<&str>>::new();
         let mut imported_into = BTreeSet::new();
         for record in &later {
-            actions.entry(&record.object).or_default().insert(&record.action);
+            for object in record.subjects() {
+                actions.entry(object).or_default().insert(&record.action);
+            }
             if record.action == "import" {
                 imported_into.extend(record.tenant.as_deref());
             }
@@ -118,7 +120,10 @@ impl<'a> LaterChanges<'a> {
         let name = audit_name(object);
         // Most objects have none, and the log is long.
         let records = if self.actions.contains_key(&*name) { &self.records[..] } else { &[] };
-        records.iter().copied().filter(move |record| record.object == name && record.action == "update")
+        records
+            .iter()
+            .copied()
+            .filter(move |record| record.action == "update" && record.subjects().contains(&name))
     }
 
     /// The objects of a kind as they were last written, each with whether it was deleted afterwards.

@@ -244,8 +244,16 @@ impl Comparison<'_> {
     /// shows no difference.
     fn had_withdrawn_login(&self, user: &UserObject) -> bool {
         let updates = Vec::from_iter(self.later.updates_of(user));
-        updates.iter().any(|record| record.before == record.after)
-            || updates.last().is_some_and(|record| json!(record.after)["enabled"] == false)
+        // A record of several users has only their changes.
+        let is_enabled_after = |record: &AuditObject| {
+            let change = record.changes.iter().find(|change| change.path == "enabled");
+            change.map_or_else(
+                || json!(record.after)["enabled"].as_bool(),
+                |change| json!(change.after).as_bool(),
+            )
+        };
+        updates.iter().any(|record| record.before.is_some() && record.before == record.after)
+            || updates.iter().rev().copied().find_map(is_enabled_after) == Some(false)
     }
 
     /// A connector that the operator has since disabled reaches no target.

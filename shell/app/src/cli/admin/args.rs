@@ -493,18 +493,6 @@ pub struct DropsArgs {
     pub totals: bool,
 }
 
-#[derive(Debug, Args)]
-pub struct AuditArgs {
-    #[command(flatten)]
-    pub access: Access,
-    /// Show only this tenant's changes.
-    #[arg(short, long)]
-    pub tenant: Option<String>,
-    /// Number of recent changes to show.
-    #[arg(short = 'n', long, default_value_t = 50)]
-    pub last: u64,
-}
-
 /// Parses whole seconds, or a duration with units.
 pub(super) fn seconds(text: &str) -> Result<u64, &'static str> {
     let with_units = || mast_config::kind::parse_time(text).filter(|time| time.subsec_nanos() == 0);

@@ -62,7 +62,7 @@ fn flatten(item: StoredMessage) -> Value {
 
 /// A CSV cell that neither a spreadsheet nor a terminal executes. A spreadsheet that expects another delimiter starts a
 /// new cell after each semicolon, tab and line break, so those parts are guarded too.
-fn inert(text: &str) -> String {
+pub(super) fn inert(text: &str) -> String {
     let text = printable_lines(text.as_bytes());
     if text.trim_start_matches(' ').trim_end().parse().is_ok_and(f64::is_finite) {
         return text;

@@ -1,6 +1,7 @@
 //! Commands that administer a running broker through its API.
 
 mod args;
+mod audit;
 mod authenticators;
 mod backups;
 mod bans;
@@ -38,10 +39,9 @@ mod user_sessions;
 mod users;
 
 use super::{ConfigArgs, Failure, print};
-pub use args::{
-    Access, AuditArgs, DropsArgs, RetainedArgs, RuleArgs, SessionArgs, TenantArgs, TokenArgs, UserArgs,
-};
+pub use args::{Access, DropsArgs, RetainedArgs, RuleArgs, SessionArgs, TenantArgs, TokenArgs, UserArgs};
 use args::{RetainedCommand, SessionCommand, TenantArg, TenantCommand, TokenCommand};
+pub use audit::{AuditArgs, run as audit};
 pub use authenticators::{AuthenticatorArgs, run as authenticator};
 pub use backups::{BackupsArgs, backups};
 pub use bans::{BanArgs, run as ban};
@@ -618,11 +618,6 @@ pub fn explain(
 ) -> Result<Explanation, Failure> {
     let job = access.job()?;
     parse(&job.client.send("POST", &format!("{}/explain", TenantArg { tenant }.base(&job)?), question)?)
-}
-
-pub fn audit(args: AuditArgs) -> Result<(), Failure> {
-    let job = args.access.job()?;
-    job.list(&of_tenant("/api/v1/audit", args.tenant), &["at", "who", "action", "object"], args.last.max(1))
 }
 
 fn reset_token(access: &Access, data_dir: Option<std::path::PathBuf>) -> Result<(), Failure> {
