@@ -5,6 +5,7 @@ use super::connectors::shared_alarms;
 use super::overview::TenantQuery;
 use super::wire::{AdminHandle, Caller, Page, Params, TenantPart, json_response, page_of};
 use super::{Routes, nodes};
+use crate::routing::routes;
 use axum::extract::{Request, State};
 use axum::middleware::{Next, from_fn_with_state};
 use axum::response::Response;
@@ -17,8 +18,6 @@ use serde::Serialize;
 use serde_json::Value;
 use std::collections::HashSet;
 use std::sync::{Arc, Weak};
-use utoipa_axum::router::UtoipaMethodRouterExt;
-use utoipa_axum::routes;
 
 /// If no tenant is selected, the limits of this many of the largest tenants are checked.
 const CHECKED_TENANTS: usize = 50;

@@ -3,6 +3,7 @@
 use super::Routes;
 use super::ownership::{is_of_shared_connector, redact_audit_record};
 use super::wire::{Caller, Page, Params, bad_cursor, json_response, page_size};
+use crate::routing::routes;
 use axum::response::Response;
 use mast_base::model::problem::Problem;
 use mast_base::model::records::{AuditObject, TenantObject};
@@ -13,7 +14,6 @@ use serde::Deserialize;
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 use utoipa::IntoParams;
-use utoipa_axum::routes;
 
 /// A bulk change takes many requests. Their records are listed as one if each follows the previous within this time.
 const MAX_PAUSE_MS: u64 = 10_000;

@@ -4,6 +4,7 @@ use super::Routes;
 use super::change::removed_by_put;
 use super::listeners::{ListenerView, all, details};
 use super::wire::{Body, Caller, Names, Page, json_response, json_with_etag};
+use crate::routing::routes;
 use axum::response::Response;
 use mast_admin::Admin;
 use mast_admin::objects::authenticators::{AuthenticatorObject, ChainObject};
@@ -18,7 +19,6 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use utoipa_axum::routes;
 
 /// An authenticator, and the listeners that use it.
 #[derive(Debug, Serialize, utoipa::ToSchema)]

@@ -2,6 +2,7 @@
 
 use super::Routes;
 use super::wire::{AdminHandle, Body, Caller, Page, json_response};
+use crate::routing::routes;
 use axum::middleware::from_fn_with_state;
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
@@ -12,8 +13,6 @@ use std::io::{self, BufWriter, Write};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::mpsc::{Sender, channel, error::TrySendError};
-use utoipa_axum::router::UtoipaMethodRouterExt as _;
-use utoipa_axum::routes;
 
 const CHUNK_BYTES: usize = 64 << 10;
 const BUFFERED_CHUNKS: usize = 16;

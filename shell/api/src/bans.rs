@@ -6,6 +6,7 @@ use super::wire::TenantPart;
 use super::wire::{
     Body, Caller, Names, Page, Params, check_description, check_label, json_response, json_with_etag, page_of,
 };
+use crate::routing::routes;
 use axum::response::Response;
 use mast_admin::Admin;
 use mast_admin::access::tokens;
@@ -20,7 +21,6 @@ use mast_core::time::Wall;
 use mast_net::auth::{BanSource, Bans};
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
-use utoipa_axum::routes;
 
 /// The most API bans per tenant. Global bans have the same limit.
 pub(super) const BANS_MAX: usize = 10_000;

@@ -2,6 +2,7 @@
 
 use super::Routes;
 use super::wire::{AdminHandle, Body, Caller, admin_of, check_label, json_response, json_with_etag, present};
+use crate::routing::routes;
 use axum::extract::State;
 use axum::http::request::Parts;
 use axum::response::Response;
@@ -10,7 +11,6 @@ use base64::engine::general_purpose::STANDARD;
 use mast_base::model::operators::BrandingObject;
 use mast_base::model::problem::Problem;
 use serde::{Deserialize, Serialize};
-use utoipa_axum::routes;
 
 const MAX_LOGO: usize = 128 << 10;
 

@@ -4,6 +4,7 @@ use super::devices::ClientTraffic;
 use super::topics::check_topic;
 use super::wire::{AdminHandle, Caller, Names, Params, json_response};
 use super::{Routes, nodes};
+use crate::routing::routes;
 use axum::extract::{Request, State};
 use axum::middleware::{Next, from_fn_with_state};
 use axum::response::Response;
@@ -17,8 +18,6 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::ops::Bound;
 use utoipa::{IntoParams, ToSchema};
-use utoipa_axum::router::UtoipaMethodRouterExt;
-use utoipa_axum::routes;
 
 /// An edge's response must fit into one NATS message.
 const MAX_LIMIT: usize = 250;

@@ -2,6 +2,7 @@
 
 use super::wire::{AdminHandle, Caller, Params, json_response};
 use super::{Routes, busiest, nodes};
+use crate::routing::routes;
 use axum::extract::{Request, State};
 use axum::middleware::{Next, from_fn_with_state};
 use axum::response::Response;
@@ -12,8 +13,6 @@ use mast_core::activity::short_name;
 use mast_core::ids::TenantId;
 use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
-use utoipa_axum::router::UtoipaMethodRouterExt;
-use utoipa_axum::routes;
 
 const DEFAULT_WITHIN_SECS: u64 = 30 * 86_400;
 

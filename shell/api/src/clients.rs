@@ -5,6 +5,7 @@ use super::ranking::of_all_edges;
 use super::ranking::{Ranked, Ranking};
 use super::sessions::{SessionView, view, with_backlogs};
 use super::wire::{AdminHandle, Caller, Names, Params, json_response};
+use crate::routing::routes;
 use axum::middleware::from_fn_with_state;
 use axum::response::Response;
 use mast_admin::statistics::{backlogs, drops};
@@ -18,8 +19,6 @@ use serde::{Deserialize, Serialize};
 use std::collections::HashMap;
 use std::time::Duration;
 use utoipa::ToSchema;
-use utoipa_axum::router::UtoipaMethodRouterExt;
-use utoipa_axum::routes;
 
 /// How long the backlogs of one page may take to count.
 const COUNT_TIMEOUT: Duration = Duration::from_millis(300);

@@ -10,6 +10,7 @@ use self::survey::Survey;
 use super::Routes;
 use super::nodes::forward_to_edge;
 use super::wire::{Body, Caller, Names, done, json_response};
+use crate::routing::routes;
 use axum::response::Response;
 use mast_admin::Admin;
 use mast_admin::node::edge::Edge;
@@ -26,7 +27,6 @@ use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
-use utoipa_axum::routes;
 
 /// How long members may take to respond.
 const MEMBER_TIMEOUT: Duration = Duration::from_secs(2);

@@ -4,6 +4,7 @@ use super::Routes;
 use super::overview::TenantQuery;
 use super::users::UserQuery;
 use super::wire::{Caller, Names, Page, Params, Part, json_response, page_of};
+use crate::routing::routes;
 use axum::response::Response;
 use mast_admin::objects::rules::RuleSpec;
 use mast_base::model::problem::Problem;
@@ -18,7 +19,6 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use utoipa::ToSchema;
-use utoipa_axum::routes;
 
 #[derive(Serialize, Deserialize, ToSchema)]
 pub struct FileUser {

@@ -6,6 +6,7 @@ use super::message_access::MessageAccess;
 use super::nodes;
 use super::ownership::check_connector;
 use super::wire::{Caller, Names, Params, escape, json_response};
+use crate::routing::routes;
 use axum::http::Method;
 use axum::response::Response;
 use mast_admin::Admin;
@@ -28,7 +29,6 @@ use mast_expression::Input;
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 use utoipa::ToSchema;
-use utoipa_axum::routes;
 
 #[derive(Deserialize, utoipa::IntoParams)]
 #[into_params(parameter_in = Query)]

@@ -3,6 +3,7 @@
 use super::Routes;
 use super::connectors::{changed, invalid_settings, shared};
 use super::wire::{Body, Caller, Names, Params, json_response};
+use crate::routing::routes;
 use axum::response::Response;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -23,7 +24,6 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use std::collections::BTreeMap;
 use utoipa::ToSchema;
-use utoipa_axum::routes;
 
 pub(super) const SAMPLE_ID: &str = "00000000000000000000000000000001";
 /// The tenant of a shared connector's sample, unless the request names one.

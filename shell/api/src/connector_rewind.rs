@@ -6,6 +6,7 @@ use super::history;
 use super::wire::{Caller, Names, PAGE_MAX, Params, bad_cursor, json_response};
 use crate::history_cursor::Cursor;
 use crate::message_access::MessageAccess;
+use crate::routing::routes;
 use axum::response::Response;
 use mast_admin::node::internal_client::ClientError;
 use mast_admin::resources::connectors::rewind::Refill;
@@ -17,7 +18,6 @@ use serde::{Deserialize, Serialize};
 use std::time::Duration;
 use tokio::time::Instant;
 use utoipa::{IntoParams, ToSchema};
-use utoipa_axum::routes;
 
 /// One request sends for at most this long.
 const MAX_SEND_TIME: Duration = Duration::from_secs(5);

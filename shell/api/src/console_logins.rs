@@ -2,13 +2,13 @@
 
 use super::Routes;
 use super::wire::{Caller, Names, Page, Params, TenantPart, json_response, page_of};
+use crate::routing::routes;
 use axum::response::Response;
 use mast_admin::access::{identity, personal_tokens};
 use mast_base::model::operators::Role;
 use mast_base::model::problem::Problem;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
-use utoipa_axum::routes;
 
 #[derive(Serialize, utoipa::ToSchema)]
 struct ConsoleLoginView {

@@ -4,6 +4,7 @@ use super::origin::OriginView;
 use super::wire::{Caller, Names, Page, Params, escape, json_response};
 use super::{Routes, nodes, sessions};
 use crate::message_access::MessageAccess;
+use crate::routing::routes;
 use axum::Extension;
 use axum::http::Method;
 use axum::response::Response;
@@ -19,7 +20,6 @@ use mast_core::identity::SERVICE_CONNECTOR_PREFIX;
 use mast_core::ids::TenantId;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
-use utoipa_axum::routes;
 
 /// Payloads are cut to this size.
 const MAX_PAYLOAD: usize = 4096;

@@ -8,6 +8,7 @@ use super::sessions::{self, SessionView, describe_disconnect};
 use super::subscribers::inspect;
 use super::wire::{AdminHandle, Caller, Names, Params, json_response};
 use super::{Routes, busiest, nodes};
+use crate::routing::routes;
 use axum::extract::{Request, State};
 use axum::middleware::{Next, from_fn_with_state};
 use axum::response::Response;
@@ -26,8 +27,6 @@ use serde::{Deserialize, Serialize};
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use utoipa::{IntoParams, ToSchema};
-use utoipa_axum::router::UtoipaMethodRouterExt;
-use utoipa_axum::routes;
 
 const MAX_DROP_ENTRIES: usize = 20;
 

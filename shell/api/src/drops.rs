@@ -3,6 +3,7 @@
 use super::Routes;
 use super::retained::PROTOCOL_LIMITS;
 use super::wire::{Caller, Names, Page, Params, Part, json_response, page_of};
+use crate::routing::routes;
 use axum::response::Response;
 use mast_admin::objects::drops::DropEntry;
 use mast_admin::statistics::drops;
@@ -12,7 +13,6 @@ use mast_core::sys::discards::Cause;
 use mast_core::topic::{check_filter, matches};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
-use utoipa_axum::routes;
 
 /// The sort order.
 #[derive(Clone, Copy, Debug, Default, Deserialize, utoipa::ToSchema)]

@@ -4,6 +4,7 @@ use super::wire::{
     Body, Caller, Names, Page, Params, Part, check_description, json_response, page_of, page_size,
 };
 use super::{Routes, users};
+use crate::routing::routes;
 use axum::response::Response;
 use mast_admin::objects::enrollments::{EnrollmentObject, SerialObject};
 use mast_admin::state::Kind;
@@ -13,7 +14,6 @@ use mast_net::auth::enrollment::{LOGIN_PREFIX, SERIAL_RULE, digest_of, generate_
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use utoipa::ToSchema;
-use utoipa_axum::routes;
 
 /// A hundred years.
 const MAX_LIFETIME_SECS: u64 = 36_525 * 86_400;

@@ -4,6 +4,7 @@ use super::Routes;
 use super::retained::PROTOCOL_LIMITS;
 use super::session_requests::SessionRequests;
 use super::wire::{Body, Caller, Names, Page, Params, Part, json_response, page_of};
+use crate::routing::routes;
 use axum::response::Response;
 use mast_admin::Admin;
 use mast_admin::access::tokens;
@@ -22,7 +23,6 @@ use std::io;
 use std::time::Duration;
 use tokio::time::Instant;
 use utoipa::ToSchema;
-use utoipa_axum::routes;
 
 /// The most unfinished erasures of a tenant. It keeps as many finished ones.
 const MAX_ERASURES: usize = 100;

@@ -2,6 +2,7 @@
 
 use super::Routes;
 use super::wire::{Body, Caller, Names, json_response};
+use crate::routing::routes;
 use axum::response::Response;
 use mast_base::model::problem::Problem;
 use mast_config::tenant_identity::Part;
@@ -13,7 +14,6 @@ use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::sync::Arc;
-use utoipa_axum::routes;
 
 const GROUPS_MAX: usize = 1000;
 

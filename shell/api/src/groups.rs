@@ -8,6 +8,7 @@ use super::wire::{
     AdminHandle, Body, Caller, Names, Page, Params, Part, escape, json_response, json_with_etag, page_of,
 };
 use super::{Routes, history, nodes};
+use crate::routing::routes;
 use axum::Extension;
 use axum::http::Method;
 use axum::middleware::from_fn_with_state;
@@ -25,8 +26,6 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 use utoipa::{IntoParams, ToSchema};
-use utoipa_axum::router::UtoipaMethodRouterExt;
-use utoipa_axum::routes;
 
 /// How long counting the backlog in the log may take.
 const COUNT_TIMEOUT: Duration = Duration::from_secs(2);

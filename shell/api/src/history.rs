@@ -6,6 +6,7 @@ use super::retained::PROTOCOL_LIMITS;
 use super::wire::{Caller, Names, Params, json_response, page_size};
 use crate::history_cursor::{Cursor, OPEN_END};
 use crate::message_access::MessageAccess;
+use crate::routing::routes;
 use axum::response::Response;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -24,7 +25,6 @@ use serde::{Deserialize, Serialize};
 use std::time::Duration;
 use tokio::time::Instant;
 use utoipa::{IntoParams, ToSchema};
-use utoipa_axum::routes;
 
 /// A request reads no further once its messages have this size.
 const ENOUGH_BYTES: usize = 256 << 10;

@@ -3,6 +3,7 @@
 use super::Routes;
 use super::tenant_identity::stored;
 use super::wire::{Body, Caller, Names, Page, Params, Part as PageQuery, done, json_response, page_of};
+use crate::routing::routes;
 use axum::response::Response;
 use mast_admin::Admin;
 use mast_admin::objects::tenant_identity::{ClaimObject, IdentityObject};
@@ -12,7 +13,6 @@ use mast_config::tenant_identity::{HostSettings, Part, host_name};
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 use utoipa::ToSchema;
-use utoipa_axum::routes;
 
 #[derive(Serialize, ToSchema)]
 struct HostView {

@@ -69,6 +69,7 @@ mod request;
 pub mod restore;
 pub mod retained;
 pub mod rotations;
+mod routing;
 pub mod rules;
 mod sender;
 mod service_access;
@@ -95,14 +96,16 @@ mod write_back;
 
 use axum::Router;
 use axum::http::Method;
+use axum::middleware::{from_fn, from_fn_with_state, map_response};
 use axum::response::Response;
 use axum::routing::{any, get};
+use mast_base::model::kinds::RESOURCE_KINDS;
 use mast_base::model::problem::Problem;
+use routing::Routes;
 use serde_json::Value;
 use std::sync::LazyLock;
 use utoipa::OpenApi;
 use utoipa::openapi::security::{HttpAuthScheme, HttpBuilder, SecurityScheme};
-use utoipa_axum::router::OpenApiRouter;
 use wire::{AdminHandle, Caller, json_response};
 
 /// The base of the OpenAPI document.
@@ -124,12 +127,9 @@ impl utoipa::Modify for Bearer {
     }
 }
 
-/// Routes together with their OpenAPI description.
-type Routes = OpenApiRouter<AdminHandle>;
-
 /// Modules whose responses cover all edges take the handle for their middleware.
 fn routes(handle: &AdminHandle) -> Routes {
-    Routes::with_openapi(Document::openapi())
+    Routes::new()
         .merge(audit::routes())
         .merge(authenticators::routes())
         .merge(backup::routes(handle))
@@ -195,19 +195,27 @@ fn routes(handle: &AdminHandle) -> Routes {
 
 /// The API's router, with its fallbacks and middleware.
 pub fn router(handle: AdminHandle) -> Router {
-    Router::from(routes(&handle))
+    let routes = routes(&handle);
+    let resource_routes = RESOURCE_KINDS.iter().flat_map(|kind| kind.routes.iter().copied());
+    for listed in resource_routes.chain(loading::routes()) {
+        debug_assert!(routes.has_path(listed), "{listed} is not a route");
+    }
+    routes
+        .into_router()
         .route("/api/v1/openapi.json", get(document))
         .route("/api/{*rest}", any(|| async { no_such_path() }))
         .method_not_allowed_fallback(|| async {
             Problem::new(405, "method", "method not allowed for this path", "see /api/v1/openapi.json")
         })
-        .layer(axum::middleware::from_fn_with_state(handle.clone(), loading::mark_incomplete))
-        .layer(axum::middleware::from_fn(consequences::review))
-        .layer(axum::middleware::from_fn_with_state(handle.clone(), confirm::on_all_edges))
-        .layer(axum::middleware::from_fn_with_state(handle.clone(), fair_use::charge))
-        .layer(axum::middleware::map_response(|response: Response| async {
-            ([("cache-control", "no-store"), ("x-content-type-options", "nosniff")], response)
-        }))
+        .layer((
+            map_response(|response: Response| async {
+                ([("cache-control", "no-store"), ("x-content-type-options", "nosniff")], response)
+            }),
+            from_fn_with_state(handle.clone(), fair_use::charge),
+            from_fn_with_state(handle.clone(), confirm::on_all_edges),
+            from_fn(consequences::review),
+            from_fn_with_state(handle.clone(), loading::mark_incomplete),
+        ))
         .with_state(handle)
 }
 
@@ -219,8 +227,11 @@ async fn document(_caller: Caller) -> Response {
     json_response(200, &*DOCUMENT)
 }
 
+/// The routes for their descriptions only.
+static DESCRIBED: LazyLock<Routes> = LazyLock::new(|| routes(&AdminHandle::default()));
+
 static DOCUMENT: LazyLock<Value> = LazyLock::new(|| {
-    let mut document = serde_json::json!(routes(&AdminHandle::default()).into_openapi());
+    let mut document = serde_json::json!(DESCRIBED.document(Document::openapi()));
     let mut operations = Vec::new();
     for (path, item) in document["paths"].as_object_mut().into_iter().flatten() {
         document_headers::add(path, item);
@@ -245,21 +256,7 @@ static DOCUMENT: LazyLock<Value> = LazyLock::new(|| {
 fn query_of(method: &Method, path: &str) -> Vec<&'static str> {
     // HEAD has the same parameters as GET.
     let method = if method == Method::HEAD { &Method::GET } else { method };
-    let operation = &DOCUMENT["paths"][path][method.as_str().to_ascii_lowercase()];
-    let parameters = operation["parameters"].as_array().into_iter().flatten();
+    let operation = DESCRIBED.operation(path, &method.as_str().to_ascii_lowercase());
+    let parameters = operation.and_then(|operation| operation["parameters"].as_array()).into_iter().flatten();
     parameters.filter(|one| one["in"] == "query").filter_map(|one| one["name"].as_str()).collect()
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn the_openapi_document_lists_the_paths_and_requires_a_bearer_token() {
-        let text = &*DOCUMENT;
-        let paths = text["paths"].as_object().map_or(0, serde_json::Map::len);
-        assert!(paths >= 14, "{paths} paths");
-        assert_eq!(text["security"][0]["token"], serde_json::json!([]));
-        assert_eq!(text["components"]["securitySchemes"]["token"]["scheme"], "bearer");
-    }
 }

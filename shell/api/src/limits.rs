@@ -4,6 +4,7 @@ use super::Routes;
 use super::nodes;
 use super::wire::AdminHandle;
 use super::wire::{Body, Caller, Names, Page, json_response, json_with_etag, present};
+use crate::routing::routes;
 use axum::extract::{Request, State};
 use axum::http::Method;
 use axum::middleware::{Next, from_fn_with_state};
@@ -20,8 +21,6 @@ use mast_core::sys::TenantUsage;
 use mast_core::tenant::limits::{Limit, Row};
 use mast_core::tenant::memory::Footprint;
 use serde::{Deserialize, Serialize};
-use utoipa_axum::router::UtoipaMethodRouterExt;
-use utoipa_axum::routes;
 
 /// A limit of a tenant.
 #[derive(Debug, Serialize, Deserialize, utoipa::ToSchema)]

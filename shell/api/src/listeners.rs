@@ -3,6 +3,7 @@
 use super::Routes;
 use super::owner::Owner;
 use super::wire::{Body, Caller, Names, Page, Params, Part, json_response, json_with_etag, page_of};
+use crate::routing::routes;
 use axum::response::Response;
 use mast_admin::Admin;
 use mast_admin::objects::listener_tls::ListenerTls;
@@ -17,7 +18,6 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use utoipa::openapi::{ObjectBuilder, Ref, RefOr, Schema};
 use utoipa::{PartialSchema, ToSchema};
-use utoipa_axum::routes;
 
 /// A listener.
 #[derive(Debug, Serialize, utoipa::ToSchema)]

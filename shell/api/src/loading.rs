@@ -32,6 +32,11 @@ const LOOKUPS: [&str; 5] = [
     "/api/v1/tenants/{tenant}/sessions/{client}/subscriptions",
 ];
 
+/// The routes that need the offline sessions.
+pub(super) fn routes() -> impl Iterator<Item = &'static str> {
+    LISTS.into_iter().chain(LOOKUPS)
+}
+
 /// The middleware. A list names this edge in `missing`, and a lookup that finds nothing gets 503.
 pub(super) async fn mark_incomplete(
     State(handle): State<AdminHandle>,
@@ -55,17 +60,5 @@ pub(super) async fn mark_incomplete(
         Problem::new(503, "starting", message, "try again").into_response()
     } else {
         response
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn every_route_that_needs_the_offline_sessions_exists() {
-        for route in LISTS.into_iter().chain(LOOKUPS) {
-            assert!(crate::DOCUMENT["paths"][route].is_object(), "{route}");
-        }
     }
 }

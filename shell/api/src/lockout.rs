@@ -3,6 +3,7 @@
 use super::session_requests::SessionRequests;
 use super::wire::{Body, Caller, Names, check_description, check_label, done, json_response};
 use super::{Routes, bans};
+use crate::routing::routes;
 use axum::response::Response;
 use mast_admin::Admin;
 use mast_admin::access::tokens;
@@ -14,7 +15,6 @@ use mast_core::time::Wall;
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 use utoipa::ToSchema;
-use utoipa_axum::routes;
 
 /// Follows the ID of a revoked client's ban in the ID of its user's.
 const USER_SUFFIX: &str = "-user";

@@ -4,13 +4,13 @@ use super::Routes;
 use super::connectors::refuse_shared;
 use super::ownership::decide_lock;
 use super::wire::{Caller, Names, done};
+use crate::routing::routes;
 use axum::response::Response;
 use mast_admin::objects::connectors::ConnectorObject;
 use mast_admin::objects::ownership::Lockable;
 use mast_admin::objects::tenant_identity::IdentityObject;
 use mast_admin::state::Kind;
 use mast_base::model::problem::Problem;
-use utoipa_axum::routes;
 
 pub(super) fn routes() -> Routes {
     Routes::new()

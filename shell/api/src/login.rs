@@ -4,6 +4,7 @@ use super::Routes;
 use super::access::{self, LOGIN_COOKIE};
 use super::tokens::Scope;
 use super::wire::{AdminHandle, Body, Caller, Params, admin_of, done, json_response};
+use crate::routing::routes;
 use axum::extract::{ConnectInfo, State};
 use axum::http::HeaderMap;
 use axum::http::header::{CONTENT_TYPE, SET_COOKIE};
@@ -19,7 +20,6 @@ use serde::Deserialize;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use utoipa::IntoParams;
-use utoipa_axum::routes;
 
 const OIDC_COOKIE: &str = "mast_oidc";
 /// How long the provider's login page may take.

@@ -4,13 +4,12 @@ use super::Routes;
 use super::nodes;
 use super::wire::AdminHandle;
 use super::wire::{Caller, Names, Page, json_response};
+use crate::routing::routes;
 use axum::middleware::from_fn_with_state;
 use axum::response::Response;
 use mast_base::model::problem::Problem;
 use mast_net::auth::Attempts;
 use serde::{Deserialize, Serialize};
-use utoipa_axum::router::UtoipaMethodRouterExt;
-use utoipa_axum::routes;
 
 /// A refused login. Identical attempts are counted together.
 #[derive(Debug, Serialize, Deserialize, utoipa::ToSchema)]

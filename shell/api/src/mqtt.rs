@@ -2,6 +2,7 @@
 
 use super::Routes;
 use super::wire::{Caller, Names};
+use crate::routing::routes;
 use axum::http::header;
 use axum::http::request::Parts;
 use axum::http::{HeaderValue, StatusCode};
@@ -23,7 +24,6 @@ use std::io;
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::time::timeout;
-use utoipa_axum::routes;
 
 /// The timeout for CONNECT and for each write.
 const IO_TIMEOUT: Duration = Duration::from_secs(10);

@@ -4,6 +4,7 @@ use super::Routes;
 use super::wire::{
     Body, Caller, Names, Page, Params, TenantPart, done, json_response, json_with_etag, page_of,
 };
+use crate::routing::routes;
 use axum::Extension;
 use axum::extract::ConnectInfo;
 use axum::response::Response;
@@ -13,7 +14,6 @@ use mast_base::model::problem::Problem;
 use mast_base::model::records::Object;
 use serde::{Deserialize, Serialize};
 use std::net::SocketAddr;
-use utoipa_axum::routes;
 
 const MIN_PASSWORD: usize = 8;
 

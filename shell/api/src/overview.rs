@@ -2,6 +2,7 @@
 
 use super::wire::{AdminHandle, Caller, Params, json_response};
 use super::{Routes, nodes};
+use crate::routing::routes;
 use axum::extract::Request;
 use axum::extract::State;
 use axum::middleware::Next;
@@ -11,8 +12,6 @@ use mast_admin::statistics::history::{self, Sample};
 use mast_base::model::problem::Problem;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
-use utoipa_axum::router::UtoipaMethodRouterExt;
-use utoipa_axum::routes;
 
 #[derive(Deserialize, utoipa::IntoParams)]
 #[serde(deny_unknown_fields)]

@@ -3,6 +3,7 @@
 use super::Routes;
 use super::plan_change::{self, PlanChange};
 use super::wire::{Body, Caller, Names, Page, Params, Part, done, json_response, json_with_etag, page_of};
+use crate::routing::routes;
 use axum::response::Response;
 use mast_admin::Admin;
 use mast_admin::node::client_binding;
@@ -21,7 +22,6 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 use utoipa::ToSchema;
-use utoipa_axum::routes;
 
 pub(super) const MAX_PLANS: usize = 1000;
 /// How long a request waits for the tenants to get their streams and groups. A background job does the rest.

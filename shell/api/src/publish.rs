@@ -3,6 +3,7 @@
 use super::Routes;
 use super::sender::{self, Sender};
 use super::wire::{Body, Caller, Names, done};
+use crate::routing::routes;
 use axum::response::Response;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -12,7 +13,6 @@ use mast_core::message::QoS;
 use mast_runtime::accept::local::encode;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
-use utoipa_axum::routes;
 
 #[derive(Default, Serialize, Deserialize, utoipa::ToSchema)]
 #[serde(deny_unknown_fields)]

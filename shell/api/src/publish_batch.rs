@@ -4,6 +4,7 @@ use super::Routes;
 use super::publish::NewMessage;
 use super::sender::{self, Sender};
 use super::wire::{Body, Caller, json_response};
+use crate::routing::routes;
 use axum::response::Response;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesOrdered;
@@ -13,7 +14,6 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use std::collections::BTreeMap;
 use utoipa::ToSchema;
-use utoipa_axum::routes;
 
 const MAX_MESSAGES: usize = 1000;
 

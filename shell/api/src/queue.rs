@@ -6,6 +6,7 @@ use super::sessions;
 use super::wire::{AdminHandle, Caller, Names, Page, done, json_response};
 use super::{Routes, nodes};
 use crate::message_access::MessageAccess;
+use crate::routing::routes;
 use axum::middleware::from_fn_with_state;
 use axum::response::Response;
 use base64::Engine;
@@ -15,8 +16,6 @@ use mast_core::admin_request::inspect::{Inspected, Inspection};
 use mast_core::admin_request::{AdminRequest, AdminResponse};
 use mast_core::ids::TenantId;
 use serde::{Deserialize, Serialize};
-use utoipa_axum::router::UtoipaMethodRouterExt;
-use utoipa_axum::routes;
 
 /// Payloads are cut to this size.
 const MAX_PAYLOAD: usize = 4096;

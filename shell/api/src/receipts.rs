@@ -3,13 +3,13 @@
 use super::Routes;
 use super::owner::Owner;
 use super::wire::{Body, Caller, Names, json_response};
+use crate::routing::routes;
 use axum::response::Response;
 use mast_admin::Admin;
 use mast_base::model::declared::ReceiptsObject;
 use mast_base::model::problem::Problem;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
-use utoipa_axum::routes;
 
 #[derive(Serialize, ToSchema)]
 struct ReceiptsView {

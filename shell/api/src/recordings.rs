@@ -2,6 +2,7 @@
 
 use super::Routes;
 use super::wire::{Body, Caller, done, json_response};
+use crate::routing::routes;
 use axum::response::Response;
 use mast_base::model::problem::Problem;
 use mast_base::task;
@@ -15,7 +16,6 @@ use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::oneshot;
-use utoipa_axum::routes;
 
 /// How long a shard may take to write its snapshot, or to finish its file.
 const SHARD_TIMEOUT: Duration = Duration::from_secs(60);

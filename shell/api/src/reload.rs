@@ -2,6 +2,7 @@
 
 use super::wire::{AdminHandle, Caller, Page, json_response};
 use super::{Routes, nodes};
+use crate::routing::routes;
 use axum::Extension;
 use axum::middleware::from_fn_with_state;
 use axum::response::Response;
@@ -9,8 +10,6 @@ use mast_admin::changes::reconcile::Cause;
 use mast_admin::resources::membership;
 use mast_base::model::problem::Problem;
 use serde::{Deserialize, Serialize};
-use utoipa_axum::router::UtoipaMethodRouterExt;
-use utoipa_axum::routes;
 
 #[derive(Serialize, Deserialize, utoipa::ToSchema)]
 pub struct Reloaded {

@@ -5,6 +5,7 @@ use super::history::StoredMessage;
 use super::publish::NewMessage;
 use super::sender::{self, Sender};
 use super::wire::{Body, Caller, Names, Params, json_response};
+use crate::routing::routes;
 use axum::response::Response;
 use bytes::Bytes;
 use mast_admin::node::http_clients::{Expected, Failure, Outcome, Publication, Reply};
@@ -14,7 +15,6 @@ use mast_core::connector::Session;
 use mast_runtime::accept::local::decode;
 use serde::Deserialize;
 use std::time::Duration;
-use utoipa_axum::routes;
 
 const DEFAULT_TIMEOUT_SECS: u32 = 10;
 /// The HTTP server ends a request after 30 seconds.

@@ -3,6 +3,7 @@
 use super::Routes;
 use super::tenants::check_tenant_name;
 use super::wire::{Body, Caller, Names, done, json_response};
+use crate::routing::routes;
 use axum::response::Response;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -13,7 +14,6 @@ use mast_admin::resources::held_connectors;
 use mast_base::model::problem::Problem;
 use mast_runtime::store_handle::StoreHandle;
 use serde::{Deserialize, Serialize};
-use utoipa_axum::routes;
 
 const MAX_PART_BODY: u64 = 1 << 20;
 /// The most bytes of a part's body that are not its data.

@@ -4,6 +4,7 @@ use super::Routes;
 use super::origin::OriginView;
 use super::wire::{Caller, Names, Page, Params, bad_cursor, done, json_response, page_size};
 use crate::message_access::MessageAccess;
+use crate::routing::routes;
 use axum::response::Response;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -17,7 +18,6 @@ use mast_core::topic::{Limits, RetainedCursor, check_filter, check_name};
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 use std::time::Duration;
-use utoipa_axum::routes;
 
 /// After this many shard requests, a list request returns the matches that it has, if any.
 const MAX_SHARD_REQUESTS: usize = 64;

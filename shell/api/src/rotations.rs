@@ -2,6 +2,7 @@
 
 use super::wire::{AdminHandle, Body, Caller, Names, Params, json_response};
 use super::{Routes, nodes, users};
+use crate::routing::routes;
 use axum::extract::{Request, State};
 use axum::middleware::{Next, from_fn_with_state};
 use axum::response::Response;
@@ -16,8 +17,6 @@ use serde::{Deserialize, Serialize};
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use utoipa::{IntoParams, ToSchema};
-use utoipa_axum::router::UtoipaMethodRouterExt;
-use utoipa_axum::routes;
 
 const MAX_OVERLAP_SECS: u64 = 366 * 86_400;
 /// The most users and the most clients in a response.

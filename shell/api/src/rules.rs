@@ -5,6 +5,7 @@ use super::Routes;
 use super::nodes;
 use super::wire::AdminHandle;
 use super::wire::{Body, Caller, Names, Page, Params, Part, json_response, json_with_etag, page_of};
+use crate::routing::routes;
 use axum::middleware::from_fn_with_state;
 use axum::response::Response;
 use mast_admin::Admin;
@@ -15,8 +16,6 @@ use mast_base::model::problem::Problem;
 use mast_core::admin_request::{AdminRequest, AdminResponse};
 use mast_core::authz::{Access, Denied};
 use serde::{Deserialize, Serialize};
-use utoipa_axum::router::UtoipaMethodRouterExt;
-use utoipa_axum::routes;
 
 /// Only a few lists with more entries than this may wait at once.
 const MAX_ORDINARY_ENTRIES: usize = 4000;

@@ -3,6 +3,7 @@
 use super::Routes;
 use super::change::describe_errors;
 use super::wire::{Body, Caller, Names, Page, Params, Part, json_response, json_with_etag, page_of};
+use crate::routing::routes;
 use axum::response::Response;
 use mast_admin::Admin;
 use mast_admin::access::tokens;
@@ -21,7 +22,6 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 use utoipa::ToSchema;
-use utoipa_axum::routes;
 
 /// How long a request waits for the tenants to get their groups. The rest continues in the background.
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(15);

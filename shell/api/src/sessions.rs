@@ -5,6 +5,7 @@ use super::nodes;
 use super::ownership::check_session;
 use super::wire::AdminHandle;
 use super::wire::{Caller, Names, Page, Params, bad_cursor, done, json_response, page_size};
+use crate::routing::routes;
 use axum::middleware::from_fn_with_state;
 use axum::response::Response;
 use futures_util::StreamExt as _;
@@ -19,8 +20,6 @@ use mast_core::history::filter_as_sent;
 use mast_core::ids::{ShardIx, TenantId};
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
-use utoipa_axum::router::UtoipaMethodRouterExt;
-use utoipa_axum::routes;
 
 /// The most shard requests per API request. With a very selective filter, the client needs several API requests.
 const MAX_SHARD_REQUESTS: usize = 64;

@@ -2,13 +2,13 @@
 
 use super::Routes;
 use super::wire::{Body, Caller, Names, json_response};
+use crate::routing::routes;
 use axum::response::Response;
 use mast_admin::Admin;
 use mast_base::model::declared::SparkplugObject;
 use mast_base::model::problem::Problem;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
-use utoipa_axum::routes;
 
 #[derive(Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]

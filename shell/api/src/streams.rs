@@ -3,6 +3,7 @@
 use super::Routes;
 use super::declared::{self, DeclarationView, DeclaredSettings};
 use super::wire::{Body, Caller, Names, Page, Params, Part, json_response, json_with_etag, page_of};
+use crate::routing::routes;
 use axum::response::Response;
 use mast_admin::state::Stored;
 use mast_base::model::declared::{HistoryUse, StreamObject};
@@ -10,7 +11,6 @@ use mast_base::model::problem::Problem;
 use serde::Serialize;
 use std::collections::BTreeMap;
 use utoipa::ToSchema;
-use utoipa_axum::routes;
 
 #[derive(Serialize, ToSchema)]
 struct StreamDetails {

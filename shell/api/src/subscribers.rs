@@ -5,6 +5,7 @@ use super::ranking::of_all_edges;
 use super::ranking::{Ranked, Ranking};
 use super::sessions::{SubscriptionView, subscription_view};
 use super::wire::{AdminHandle, Caller, Names, Params, Part, json_response};
+use crate::routing::routes;
 use axum::middleware::from_fn_with_state;
 use axum::response::Response;
 use futures_util::StreamExt;
@@ -20,8 +21,6 @@ use mast_core::ids::ShardIx;
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
 use tokio::time::Instant;
-use utoipa_axum::router::UtoipaMethodRouterExt;
-use utoipa_axum::routes;
 
 /// How long the lags of one page may take to count.
 const COUNT_TIMEOUT: Duration = Duration::from_millis(600);

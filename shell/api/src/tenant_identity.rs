@@ -6,6 +6,7 @@ use super::ownership::{self, Decisions};
 use super::wire::{
     Body, Caller, Names, Page, Params, Part as PageQuery, done, json_response, json_with_etag, page_of,
 };
+use crate::routing::routes;
 use axum::response::Response;
 use mast_admin::Admin;
 use mast_admin::objects::ownership::Lockable;
@@ -23,7 +24,6 @@ use serde_json::Value;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use utoipa::ToSchema;
-use utoipa_axum::routes;
 
 #[derive(Serialize, ToSchema)]
 struct IdentityView {

@@ -8,6 +8,7 @@ use super::wire::{
     Body, Caller, Names, Page, Params, Part, check_description, json_response, json_with_etag, page_of,
     present,
 };
+use crate::routing::routes;
 use axum::middleware::from_fn_with_state;
 use axum::response::Response;
 use mast_admin::Admin;
@@ -29,8 +30,6 @@ use mast_obs::Metrics;
 use mast_runtime::driver::metrics::{add_tenant, discard_samples, drop_samples, tenant_samples};
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
-use utoipa_axum::router::UtoipaMethodRouterExt;
-use utoipa_axum::routes;
 
 /// A tenant.
 #[derive(Debug, Serialize, Deserialize, utoipa::ToSchema)]

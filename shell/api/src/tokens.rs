@@ -4,6 +4,7 @@ use super::Routes;
 use super::wire::AdminHandle;
 use super::wire::TenantPart;
 use super::wire::{Body, Caller, Names, Page, Params, check_description, done, json_response, page_of};
+use crate::routing::routes;
 use axum::extract::State;
 use axum::http::{header::AUTHORIZATION, request::Parts};
 use axum::response::Response;
@@ -15,7 +16,6 @@ use mast_base::model::operators::Role;
 use mast_base::model::problem::Problem;
 use mast_base::model::records::TokenObject;
 use serde::{Deserialize, Serialize};
-use utoipa_axum::routes;
 
 /// A token, without its secret.
 #[derive(Debug, Serialize, utoipa::ToSchema)]

@@ -4,13 +4,13 @@ use super::Routes;
 use super::retained::{PROTOCOL_LIMITS, scan};
 use super::wire::{Caller, Names, Page, Params, Part, json_response, page_of};
 use crate::message_access::MessageAccess;
+use crate::routing::routes;
 use axum::response::Response;
 use mast_base::model::problem::Problem;
 use mast_core::topic::{RetainedCursor, check_name};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use utoipa::ToSchema;
-use utoipa_axum::routes;
 
 #[derive(Deserialize, utoipa::IntoParams)]
 #[serde(deny_unknown_fields)]

@@ -4,6 +4,7 @@ use super::ownership::check_session;
 use super::wire::{AdminHandle, Caller, Names, Params, json_response};
 use super::{Routes, nodes};
 use crate::message_access::MessageAccess;
+use crate::routing::routes;
 use axum::Extension;
 use axum::extract::Request;
 use axum::extract::State;
@@ -16,8 +17,6 @@ use mast_recording::packet_trace::{Trace, TracedPacket};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use std::sync::Arc;
-use utoipa_axum::router::UtoipaMethodRouterExt;
-use utoipa_axum::routes;
 
 const MAX_SECONDS: u64 = 3600;
 

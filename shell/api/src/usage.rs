@@ -2,6 +2,7 @@
 
 use super::wire::{Caller, Page, Params, bad_cursor, json_response};
 use super::{Routes, usage_range};
+use crate::routing::routes;
 use axum::response::{IntoResponse, Response};
 use futures_util::{StreamExt, stream};
 use mast_admin::statistics::usage::report::{RowId, Selection};
@@ -15,7 +16,6 @@ use serde::{Deserialize, Serialize};
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
-use utoipa_axum::routes;
 
 const DEFAULT_PAGE_SIZE: usize = 100;
 /// Larger than for other lists, because each page of totals reads the whole range.

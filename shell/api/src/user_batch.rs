@@ -3,13 +3,13 @@
 use super::Routes;
 use super::users::owned_by_file;
 use super::wire::{Body, Caller, Names, json_response};
+use crate::routing::routes;
 use axum::response::Response;
 use mast_base::model::problem::Problem;
 use mast_base::model::records::UserObject;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 use utoipa::ToSchema;
-use utoipa_axum::routes;
 
 /// With their audit records, they fit into one atomic commit of a cluster.
 const MAX_NAMES: usize = 150;

@@ -6,6 +6,7 @@ use super::users::{
     NewUser, bind_by_default, check_credential, check_new, creation_time, hash_of, new_user, owned_by_file,
 };
 use super::wire::{Caller, Names, json_response};
+use crate::routing::routes;
 use axum::body::Body;
 use axum::response::Response;
 use http_body_util::BodyExt;
@@ -24,7 +25,6 @@ use serde::{Deserialize, Serialize};
 use std::collections::{BTreeSet, HashMap};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
-use utoipa_axum::routes;
 
 /// The largest CSV file, with room for its escapes in JSON.
 const MAX_BODY: Limit = Limit::mebibytes(48);

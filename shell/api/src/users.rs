@@ -4,6 +4,7 @@ use super::Routes;
 use super::wire::{
     Body, Caller, Names, Page, Params, Part, check_label, json_response, json_with_etag, page_of, page_size,
 };
+use crate::routing::routes;
 use axum::response::Response;
 use mast_admin::Admin;
 use mast_admin::node::client_binding;
@@ -18,7 +19,6 @@ use mast_net::auth::permissions::Reader;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use utoipa_axum::routes;
 use zeroize::Zeroizing;
 
 /// The longest user name and password, in bytes.

@@ -88,15 +88,3 @@ fn fields_of(body: &'static Value) -> Vec<&'static str> {
     }
     fields
 }
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn every_listed_route_exists() {
-        for route in RESOURCE_KINDS.iter().flat_map(|kind| kind.routes) {
-            assert!(DOCUMENT["paths"][*route].is_object(), "{route}");
-        }
-    }
-}

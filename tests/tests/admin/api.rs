@@ -315,6 +315,8 @@ fn every_operation_in_the_openapi_document_rejects_unknown_query_parameters() {
     let api = Api::bootstrap(&broker);
     let document = api.get("/api/v1/openapi.json").ok();
     assert!(document["openapi"].as_str().is_some_and(|v| v.starts_with("3.1")));
+    assert_eq!(document["security"][0]["token"], json!([]));
+    assert_eq!(document["components"]["securitySchemes"]["token"]["scheme"], "bearer");
     let paths = document["paths"].as_object().expect("paths");
     assert!(paths["/api/v1/tenants/{tenant}/users"]["post"].is_object());
     // Identity providers add parameters of their own.

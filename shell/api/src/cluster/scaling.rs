@@ -3,6 +3,7 @@
 use super::{CHANGE_TIMEOUT, MEMBER_TIMEOUT, cores_failed, edge_of, log_of, survey};
 use crate::Routes;
 use crate::nodes::respond;
+use crate::routing::routes;
 use crate::wire::{Body, Caller, Names, Params, done, json_response};
 use axum::response::Response;
 use mast_admin::resources::group_order;
@@ -11,7 +12,6 @@ use mast_cluster::members::{Question, Recipients, token_of};
 use mast_nats::api::ApiError;
 use mast_nats::log::GrowError;
 use serde::{Deserialize, Serialize};
-use utoipa_axum::routes;
 
 pub(super) fn routes() -> Routes {
     Routes::new().routes(routes!(remove)).routes(routes!(set_partitions)).routes(routes!(rebalance))

@@ -9,6 +9,7 @@ use super::shared::{self, SharedConnectorView};
 use super::view::ConnectorView;
 use crate::Routes;
 use crate::nodes::Gathered;
+use crate::routing::routes;
 use crate::wire::{Caller, Names, Page, Params, Part, bad_cursor, json_response, page_size};
 use axum::response::Response;
 use mast_admin::Admin;
@@ -22,7 +23,6 @@ use mast_core::activity::contains;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use utoipa::{IntoParams, ToSchema};
-use utoipa_axum::routes;
 
 /// The most rows of a page, and the most whose state one request checks. An edge's report must fit into one NATS message.
 const MAX_ROWS: usize = 250;

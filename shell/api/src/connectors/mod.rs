@@ -20,13 +20,13 @@ use self::write::{discard_backlog, may_change};
 use super::ownership::{self, Decisions};
 use super::wire::{Body, Caller, Names, Page, Params, Part, json_response, json_with_etag, page_of};
 use super::{Routes, nodes};
+use crate::routing::routes;
 use axum::Extension;
 use axum::response::Response;
 use mast_admin::Admin;
 use mast_admin::objects::connectors::ConnectorObject;
 use mast_base::model::problem::Problem;
 use std::sync::Arc;
-use utoipa_axum::routes;
 
 pub(super) fn routes() -> Routes {
     Routes::new()

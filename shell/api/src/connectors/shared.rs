@@ -9,6 +9,7 @@ use super::settings::{
 use super::summary::Summary;
 use super::view::ConnectorView;
 use crate::Routes;
+use crate::routing::routes;
 use crate::wire::{Body, Caller, Names, done, json_with_etag};
 use axum::response::Response;
 use mast_admin::Admin;
@@ -32,7 +33,6 @@ use serde::Serialize;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use utoipa::ToSchema;
-use utoipa_axum::routes;
 
 /// The most tenants that a warning names.
 const MAX_NAMED_TENANTS: usize = 10;

@@ -16,6 +16,7 @@ mod withdrawn;
 
 use super::Routes;
 use super::wire::{Body, Caller, PAGE_MAX, Page, Params, bad_cursor, json_response};
+use crate::routing::routes;
 use axum::response::Response;
 use declarable::{Change, Declarable, Mistakes, Wanted};
 use format::{Action, Applied, ApplyRequest, KeyChange, Kind, MAX_RESOURCES, Outcome, Resource, Spec};
@@ -44,7 +45,6 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
 use std::ops::Bound;
-use utoipa_axum::routes;
 
 pub(super) fn routes() -> Routes {
     Routes::new().routes(routes!(export)).routes(routes!(apply)).routes(routes!(list_for_drift, check_drift))
