@@ -68,6 +68,9 @@ export MAST_SHARDS="${MAST_SHARDS:-8}"
 export INSTA_UPDATE="${INSTA_UPDATE:-no}"
 # Without this, each snapshot test runs `cargo metadata`.
 export INSTA_WORKSPACE_ROOT="$PWD"
+# Hundreds of jobs import the same modules.
+export PYTHONPYCACHEPREFIX="$target/pycache"
+unset PYTHONDONTWRITEBYTECODE
 export PATH="$PATH:/usr/sbin"
 # Some tests hold over a thousand sockets on either side.
 ulimit -n "$(ulimit -Hn)" || true

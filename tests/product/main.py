@@ -6,7 +6,7 @@ import sys
 import tempfile
 import time
 from collections import Counter
-from concurrent.futures import ProcessPoolExecutor, as_completed
+from concurrent.futures import ProcessPoolExecutor, ThreadPoolExecutor, as_completed
 from pathlib import Path
 
 from deployment import PARTITIONS, Deployment
@@ -102,7 +102,9 @@ def main():
     pairs = Counter()
     failures = {}
     started = time.monotonic()
-    with ProcessPoolExecutor(options.jobs) as pool:
+    # A worker process would import everything again.
+    executor = ThreadPoolExecutor if options.jobs == 1 else ProcessPoolExecutor
+    with executor(options.jobs) as pool:
         runs = {
             pool.submit(run, script, topology, options.keep): (name, topology)
             for topology in topologies

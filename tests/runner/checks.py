@@ -8,7 +8,7 @@ from pathlib import Path
 from plan import ROOT
 from pool import NICENESS, Job
 
-PYTHON = [sys.executable, "-B"]
+PYTHON = [sys.executable]
 MOSQUITTO_SEEDS = 30
 
 

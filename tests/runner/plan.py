@@ -184,7 +184,7 @@ def nats_version_tests(tests: list[Test], target: Path) -> list[Job]:
 
 def product_tests() -> list[Job]:
     """The scripts of the whole-product test. checks.py adds generated ones."""
-    command = [sys.executable, "-B", "tests/product/main.py"]
+    command = [sys.executable, "tests/product/main.py"]
     jobs = [Job("product::every_operation_is_generated_or_listed", [*command, "--routes"], ROOT)]
     for script in sorted((ROOT / "tests/product/regressions").iterdir()):
         is_about_clusters = re.search("edge|trim|partition|leader|cluster", script.stem)

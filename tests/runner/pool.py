@@ -1,6 +1,7 @@
 """Runs jobs in parallel, each in its own process group."""
 
 import os
+import select
 import signal
 import subprocess
 import tempfile
@@ -12,7 +13,7 @@ from pathlib import Path
 
 # A higher value would leave CPU-bound jobs almost no time on a busy machine.
 NICENESS = 5
-POLL_SECONDS = 0.01
+HANG_CHECK_SECONDS = 0.5
 
 
 @dataclass(frozen=True)
@@ -56,19 +57,16 @@ class Process:
         # A pipe would stay open as long as any server that the test leaves behind.
         self.output = tempfile.TemporaryFile()  # noqa: SIM115 (poll closes it)
         self.child = subprocess.Popen(
-            job.command,
+            ["nice", "-n", str(NICENESS), *job.command] if job.cpu_bound else job.command,
             cwd=job.directory,
             env=os.environ | job.environment,
             stdin=subprocess.DEVNULL,
             stdout=self.output,
             stderr=subprocess.STDOUT,
-            preexec_fn=self.prepare_child,  # noqa: PLW1509 (the runner has no threads)
+            process_group=0,
         )
-
-    def prepare_child(self) -> None:
-        os.setpgid(0, 0)
-        if self.job.cpu_bound:
-            os.nice(NICENESS)
+        # It becomes readable when the job ends.
+        self.pidfd = os.pidfd_open(self.child.pid)
 
     def restart_hang_limit(self) -> None:
         self.hang_limit_started = time.monotonic()
@@ -88,6 +86,7 @@ class Process:
             self.kill()
             _, status, usage = os.wait4(self.child.pid, 0)
             failure = f"killed at the hang limit of {hang_seconds} s"
+        os.close(self.pidfd)
         code = os.waitstatus_to_exitcode(status)
         self.child.returncode = code
         if failure is None and code != 0:
@@ -117,7 +116,7 @@ def run(jobs: list[Job], limits: Limits, report: Callable[[Result], None]) -> No
         while cpu_bound or others or running:
             while job := next_job():
                 running.append(Process(job))
-            time.sleep(POLL_SECONDS)
+            select.select([process.pidfd for process in running], [], [], HANG_CHECK_SECONDS)
             has_jobs_with_slots = any(process.job.slots for process in running)
             for process in list(running):
                 if has_jobs_with_slots and process.job.slots == 0:

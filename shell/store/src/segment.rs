@@ -329,15 +329,19 @@ fn classify_tail<S: Source>(source: &mut S, salt: u64, at: usize, next: u64) -> 
     let mut tail = if traces { Tail::Torn } else { Tail::Clean };
     let mut pos = at;
     loop {
-        let words = source.bytes(pos, mark.len())?.as_chunks().0;
+        let words = source.bytes(pos, mark.len())?.as_chunks::<8>().0;
         if words.is_empty() {
             return Ok(tail);
         }
-        let Some(found) = words.iter().position(|word| *word == mark) else {
+        let Some(found) = memchr::memmem::find(words.as_flattened(), &mark) else {
             pos += size_of_val(words);
             continue;
         };
-        pos += found * mark.len();
+        if !found.is_multiple_of(mark.len()) {
+            pos += found.next_multiple_of(mark.len());
+            continue;
+        }
+        pos += found;
         if read_header(source.bytes(pos, GROUP_HEADER)?, salt, pos as u64)
             .is_some_and(|group| group.synced >= next)
         {
