@@ -5,8 +5,8 @@ use super::table::section;
 use super::{Admin, Layers, TlsFiles, UsernameFrom, invalid};
 use clap::ValueEnum;
 use mast_base::model::operators::Role;
-use oauth2::url::{Host, Url};
 use std::path::PathBuf;
+use url::{Host, Url};
 
 section! {
     /// Single sign-on for the console, with OpenID Connect (docs/console-access.md).

@@ -45,6 +45,12 @@ fn secret(path: &Path) -> Result<String, Cause> {
     if lines.is_empty() { Err("the file is empty".into()) } else { Ok(lines.join("\n")) }
 }
 
+/// async-nats parses a bare seed only when it connects, but the seed of a credentials file immediately.
+fn check_seed(seed: &str) -> std::io::Result<()> {
+    let block = |text: &str| format!("-----BEGIN-----\n{text}\n-----END-----\n");
+    ConnectOptions::with_credentials(&["jwt", seed].map(block).concat()).map(drop)
+}
+
 /// The connection options for the credentials and TLS files in `cluster`.
 pub fn access(cluster: &Cluster) -> Result<ConnectOptions, AccessError> {
     let creds = load("nats_creds_file", cluster.nats_creds_file.as_deref(), |path| {
@@ -56,7 +62,7 @@ pub fn access(cluster: &Cluster) -> Result<ConnectOptions, AccessError> {
             .lines()
             .find(|line| line.starts_with("SU"))
             .ok_or("expected a user seed, which starts with SU")?;
-        nkeys::KeyPair::from_seed(seed)?;
+        check_seed(seed)?;
         Ok(ConnectOptions::with_nkey(seed.to_owned()))
     })?;
     let token = load("nats_token_file", cluster.nats_token_file.as_deref(), |path| {
@@ -141,6 +147,20 @@ async fn probe(api: &Api, subject: &str) -> Option<ApiError> {
         let response = responses.next().await?;
         if !response.payload.is_empty() || response.status.is_some() {
             return parse_response(&response).err();
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::check_seed;
+
+    #[test]
+    fn a_mistyped_seed_is_refused_before_connecting() {
+        let seed = "SUAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAEQ";
+        assert!(check_seed(seed).is_ok());
+        for mistyped in [seed.replacen("SUAAA", "SUAAB", 1), seed[..20].to_owned(), format!("{seed} x")] {
+            assert!(check_seed(&mistyped).is_err(), "{mistyped}");
         }
     }
 }

@@ -7,11 +7,11 @@ use http_body_util::Full;
 use hyper::header::{ACCEPT, AUTHORIZATION, CONTENT_TYPE, HOST, HeaderValue, USER_AGENT};
 use mast_config::connector::{Address, OauthAuth};
 use mast_net::egress::http::{AGENT, Connection, read_body};
-use oauth2::url::form_urlencoded;
 use serde_json::Value;
 use std::time::Duration;
 use tokio::sync::Mutex;
 use tokio::time::Instant;
+use url::form_urlencoded;
 
 const MAX_RESPONSE_BYTES: usize = 64 << 10;
 /// The lifetime of a token whose response states none, and the longest that is believed.
