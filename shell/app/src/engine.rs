@@ -20,7 +20,9 @@ pub use mast_base::entropy::entropy;
 use mast_base::task;
 use mast_base::ticks::until_tick;
 use mast_config::Config;
+use mast_config::budget::{self, Budget};
 pub use mast_config::core_settings::{limits_of, settings_of};
+use mast_config::obs_settings::memory_thresholds;
 use mast_core::cluster::ClusterConfig;
 use mast_core::codec::Reason;
 use mast_core::config::{ShardConfig, ShardIdentity};
@@ -36,7 +38,6 @@ use mast_nats::bus::Bus;
 use mast_net::listen::OpenListener;
 use mast_net::listen::admission::Admission;
 use mast_obs::Health;
-use mast_obs::budget::{self, Budget};
 use mast_obs::health::Component;
 use mast_obs::log::RateLimited;
 use mast_obs::memory::{self, Pressure};
@@ -516,14 +517,19 @@ impl Engine for AllInOne {
             store.log().set_listening();
         }
         let acceptor = Arc::clone(&self.acceptor);
-        let limits = move || acceptor.active.load().config.limits.clone();
+        let thresholds = move || memory_thresholds(&acceptor.active.load().config.limits);
         let shards = self.mailboxes.clone();
         let shed_load = move |cut| shards.iter().for_each(|shard| shard.push(ShardMessage::ShedLoad { cut }));
         self.loops.push(task::spawn(drops::save_periodically(Arc::clone(&self.context.admin))));
         let pressure = Arc::clone(&self.context.pressure);
         self.loops
             .push(task::spawn(accounting::exchange(Arc::clone(&self.context.admin), Arc::clone(&pressure))));
-        self.loops.push(task::spawn(memory::watch(pressure, limits, shed_load, self.context.owns_process)));
+        self.loops.push(task::spawn(memory::watch(
+            pressure,
+            thresholds,
+            shed_load,
+            self.context.owns_process,
+        )));
         Ok(())
     }
 

@@ -16,6 +16,7 @@ use self::lifecycle::{Addresses, Host, Prepared};
 use crate::identity::Refusal;
 use mast_admin::process::ADMIN_LISTENER;
 use mast_api::wire::AdminHandle;
+use mast_config::obs_settings::{log_format, log_level};
 use mast_config::{Config, ConfigErrors, EXIT_CONFIG, LogLevel, Sources};
 use mast_net::auth::{AuthError, AuthState};
 use mast_net::listen::bind::BindError;
@@ -134,8 +135,8 @@ pub fn run<E: Engine + Send + 'static>(
     config: Config,
     start: impl FnOnce(Context) -> Result<E, String> + Send + 'static,
 ) -> Result<(), ServeError> {
-    mast_obs::reclaim::fit_allocator(mast_obs::budget::bytes(&config.limits));
-    let log = log::start(config.node.log_level, config.node.log_format)?;
+    mast_obs::reclaim::fit_allocator(mast_config::budget::bytes(&config.limits));
+    let log = log::start(log_level(config.node.log_level), log_format(config.node.log_format))?;
     mast_obs::log_output::drop_lines_if_stalled();
     log_panics();
     let prepared = Prepared::load(config)?;
@@ -180,7 +181,7 @@ impl Host for ProcessHost<'_> {
     }
 
     fn set_log_level(&self, level: LogLevel) -> Result<(), LogError> {
-        self.log.set_level(level)
+        self.log.set_level(log_level(level))
     }
 }
 

@@ -26,7 +26,6 @@ use tokio::sync::watch;
 use super::Metrics;
 use super::http_slots::{Slot, Slots};
 use mast_base::model::problem::Problem;
-use mast_config::Limits;
 
 /// The longest time from a request's headers to the start of its response.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
@@ -41,10 +40,20 @@ const ACCEPT_ERROR_PAUSE: Duration = Duration::from_millis(100);
 /// The size of a connection's read buffer, which bounds a request's headers.
 const MAX_BUFFER_BYTES: usize = 128 << 10;
 
+/// The limits of an [`HttpServer`].
+#[derive(Clone, Copy, Debug)]
+pub struct ServerLimits {
+    /// The time that a client has to send a request's headers.
+    pub head_timeout: Duration,
+    pub max_connections: usize,
+    /// The process's memory budget in bytes, if it is known.
+    pub memory_budget: Option<u64>,
+}
+
 /// The number of unauthenticated connections that fit into an eighth of the open files and a quarter of the memory budget.
-fn affordable_connections(limits: &Limits) -> usize {
+fn affordable_connections(limits: ServerLimits) -> usize {
     let by_files = super::process::open_file_limit().unwrap_or(u64::MAX) / 8;
-    let by_memory = super::budget::bytes(limits).unwrap_or(u64::MAX) / 4 / MAX_BUFFER_BYTES as u64;
+    let by_memory = limits.memory_budget.unwrap_or(u64::MAX) / 4 / MAX_BUFFER_BYTES as u64;
     usize::try_from(by_files.min(by_memory)).unwrap_or(usize::MAX)
 }
 
@@ -78,14 +87,14 @@ impl std::panic::RefUnwindSafe for HttpServer {}
 
 impl HttpServer {
     /// A server without TLS.
-    pub fn new(limits: &Limits) -> Arc<HttpServer> {
+    pub fn new(limits: ServerLimits) -> Arc<HttpServer> {
         HttpServer::with_tls(limits, None)
     }
 
-    pub fn with_tls(limits: &Limits, secure: Option<Secure>) -> Arc<HttpServer> {
+    pub fn with_tls(limits: ServerLimits, secure: Option<Secure>) -> Arc<HttpServer> {
         Arc::new(HttpServer {
-            head_timeout: limits.admin_timeout,
-            slots: Slots::new(limits.max_admin_connections, affordable_connections(limits)),
+            head_timeout: limits.head_timeout,
+            slots: Slots::new(limits.max_connections, affordable_connections(limits)),
             secure,
             closed_timeout: AtomicU64::new(0),
             closed_full: AtomicU64::new(0),

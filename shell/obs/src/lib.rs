@@ -5,7 +5,6 @@
 
 pub mod activity;
 pub mod allocator;
-pub mod budget;
 pub mod certificates;
 pub mod health;
 pub mod http_server;

@@ -15,7 +15,21 @@ use std::{
 use tracing::{Subscriber, level_filters::LevelFilter};
 use tracing_subscriber::{Layer, filter::Targets, layer::SubscriberExt, registry::LookupSpan, reload};
 
-use mast_config::{LogFormat, LogLevel};
+pub use tracing::Level;
+
+/// The format of log lines.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Format {
+    Text,
+    Json,
+}
+
+impl Format {
+    /// Text on a terminal, JSON otherwise.
+    pub fn for_stderr() -> Format {
+        if std::io::stderr().is_terminal() { Format::Text } else { Format::Json }
+    }
+}
 
 type ReloadTargets = reload::Handle<Targets, tracing_subscriber::Registry>;
 
@@ -25,7 +39,7 @@ pub struct LogHandle(ReloadTargets);
 
 impl LogHandle {
     /// Sets the level. The error means that the log is gone, which only happens at the end of the process.
-    pub fn set_level(&self, level: LogLevel) -> Result<(), LogError> {
+    pub fn set_level(&self, level: Level) -> Result<(), LogError> {
         self.0.reload(targets(level)).map_err(|e| LogError(e.to_string()))
     }
 }
@@ -36,13 +50,9 @@ impl LogHandle {
 pub struct LogError(String);
 
 /// Starts logging to standard error, for the whole process.
-pub fn start(level: LogLevel, format: LogFormat) -> Result<LogHandle, LogError> {
+pub fn start(level: Level, format: Format) -> Result<LogHandle, LogError> {
     let (filter, handle) = reload::Layer::new(targets(level));
-    let json = match format {
-        LogFormat::Auto => !std::io::stderr().is_terminal(),
-        LogFormat::Text => false,
-        LogFormat::Json => true,
-    };
+    let json = format == Format::Json;
     let subscriber = tracing_subscriber::registry().with(output(json).with_filter(filter));
     tracing::subscriber::set_global_default(subscriber).map_err(|e| LogError(e.to_string()))?;
     Ok(LogHandle(handle))
@@ -76,14 +86,8 @@ where
 }
 
 /// Logs mast's crates at `level`. Libraries log only warnings and errors, unless `level` is `trace`.
-fn targets(level: LogLevel) -> Targets {
-    let filter = match level {
-        LogLevel::Error => LevelFilter::ERROR,
-        LogLevel::Warn => LevelFilter::WARN,
-        LogLevel::Info => LevelFilter::INFO,
-        LogLevel::Debug => LevelFilter::DEBUG,
-        LogLevel::Trace => LevelFilter::TRACE,
-    };
+fn targets(level: Level) -> Targets {
+    let filter = LevelFilter::from_level(level);
     let libraries = if filter == LevelFilter::TRACE { filter } else { filter.min(LevelFilter::WARN) };
     Targets::new().with_default(libraries).with_target("mast", filter).with_target("mast_core", filter)
 }

@@ -19,7 +19,6 @@ use super::output_quota::OutputQuota;
 use super::reclaim::release_code;
 use super::tenant_memory::{Measurement, TenantMemory};
 use super::{Metrics, process};
-use mast_config::Limits;
 use mast_core::ids::TenantId;
 use std::collections::BTreeMap;
 
@@ -161,16 +160,26 @@ impl Pressure {
     }
 }
 
-/// Measures memory until the future is dropped. `limits` returns the current limits. `shed_load` makes the shards release
+/// The memory budget, and the shares of it at which the pressure levels begin.
+#[derive(Clone, Copy, Debug)]
+pub struct Thresholds {
+    /// In bytes, if it is known.
+    pub budget: Option<u64>,
+    pub refuse_percent: u8,
+    pub pause_percent: u8,
+    pub disconnect_percent: u8,
+}
+
+/// Measures memory until the future is dropped. `thresholds` returns the current ones. `shed_load` makes the shards release
 /// memory and, if its argument is true, disconnect consumers. The program's code is unmapped only if the broker
 /// owns the process.
 pub async fn watch(
     pressure: Arc<Pressure>,
-    limits: impl Fn() -> Limits,
+    thresholds: impl Fn() -> Thresholds,
     shed_load: impl Fn(bool),
     owns_process: bool,
 ) {
-    let (mut last, mut sample, mut settings, mut budget) = (0, 0, limits(), None);
+    let (mut last, mut sample, mut settings) = (0, 0, thresholds());
     let (log_limit, started) =
         (super::log::RateLimited::new(Duration::from_secs(5), 4), tokio::time::Instant::now());
     let (mut released, mut paused): (Option<Duration>, Option<Duration>) = (None, None);
@@ -179,16 +188,15 @@ pub async fn watch(
         let starts_interval = started.elapsed() >= next_interval;
         if starts_interval {
             next_interval = started.elapsed() + until_tick(SAMPLE_INTERVAL);
-            settings = limits();
-            budget = super::budget::bytes(&settings);
+            settings = thresholds();
         }
         let (mut fast, mut headroom, mut output_headroom, mut free) = (false, None, None, 0);
         // Without /proc the usage is unknown, so no load is shed.
-        if let (Some(budget @ 1..), Some(used)) = (budget, process::resident_bytes()) {
+        if let (Some(budget @ 1..), Some(used)) = (settings.budget, process::resident_bytes()) {
             let former_backlog = pressure.qos0_backlog_bytes();
             pressure.budget.store(budget, Ordering::Relaxed);
             let mut percent = used.saturating_mul(100) / budget;
-            let (refuse, pause) = (settings.memory_refuse_percent, settings.memory_pause_percent);
+            let (refuse, pause) = (settings.refuse_percent, settings.pause_percent);
             let due = released.is_none_or(|at| started.elapsed() > at + RELEASE_INTERVAL);
             let has_much_code = || {
                 process::private_bytes()
@@ -210,7 +218,7 @@ pub async fn watch(
             }
             // Unused reservations stop the other tenants earlier, but are no reason to disconnect anybody.
             let (disconnect, reserved) =
-                (settings.memory_cut_percent, pressure.tenants.unused_reservations(budget));
+                (settings.disconnect_percent, pressure.tenants.unused_reservations(budget));
             let claimed = percent + reserved.saturating_mul(100) / budget;
             let level = level_at(percent, [refuse, pause, disconnect])
                 .max(level_at(claimed, [refuse, pause, disconnect]).min(2));

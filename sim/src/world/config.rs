@@ -55,7 +55,7 @@ pub(super) fn settings(knobs: &Knobs, topology: &Topology) -> Settings {
         share_absence_ms: knobs.share_absence_ms,
         // Derived from another knob, so that stored scenarios keep their form.
         retained_memory: if knobs.cursor_flush_ms < 1000 && topology.nodes <= 1 { 400 } else { u64::MAX },
-        ..mast_obs::budget::settings(&node_config(knobs))
+        ..mast_config::budget::settings(&node_config(knobs))
     }
 }
 

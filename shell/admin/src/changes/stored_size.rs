@@ -10,9 +10,9 @@ use mast_base::model::operators::LoginObject;
 use mast_base::model::problem::Problem;
 use mast_base::model::records::{LimitObject, Object, TenantObject, encode, kind_of};
 use mast_base::shares::{Charge, Pool, Shares};
+use mast_config::budget::Budget;
 use mast_core::store::port::Write;
 use mast_core::tenant::registry::OWN;
-use mast_obs::budget::Budget;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
 

@@ -227,7 +227,7 @@ impl Control {
             let configured = mast_nats::LogSettings::of(&config, self.mailboxes.len());
             log.configure(mast_nats::LogSettings { max_age: Some(max_age), ..configured });
         }
-        let settings = mast_obs::budget::settings(&config);
+        let settings = mast_config::budget::settings(&config);
         let shard_config = ShardConfig { settings, tenancy, ..ShardConfig::clone(&self.shard_config.load()) };
         for mailbox in &self.mailboxes {
             mailbox.push(ShardMessage::Reconfigure(Box::new(shard_config.clone())));

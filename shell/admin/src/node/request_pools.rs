@@ -4,7 +4,7 @@ use mast_base::model::problem::Problem;
 use mast_base::shares::{Charge, Pool, ShareExceeded, Shares};
 use mast_base::sync::lock;
 use mast_config::Config;
-use mast_obs::budget::Budget;
+use mast_config::budget::Budget;
 use mast_obs::http_slots::WAITING_FACTOR;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};

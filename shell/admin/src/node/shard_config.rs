@@ -208,7 +208,7 @@ pub fn initial(config: &Config, tenancy: Tenancy, state: &State) -> ShardConfig 
         policies.set(id, inputs.build(config, state, tenancy.registry.name(id).unwrap_or_default()));
     }
     ShardConfig {
-        settings: mast_obs::budget::settings(config),
+        settings: mast_config::budget::settings(config),
         tenancy,
         policies,
         loaders: loaders(config, state),

@@ -11,8 +11,9 @@ use clap::Args;
 use mast_admin::jobs::backup_bucket::{BackupBucket, Tee};
 use mast_admin::jobs::restore::checked::Original;
 use mast_base::clock::Clock;
-use mast_config::{Config, EXIT_CONFIG, LogFormat, LogLevel, Role};
+use mast_config::{Config, EXIT_CONFIG, Role};
 use mast_core::ids::TenantId;
+use mast_obs::log;
 use mast_runtime::backup::file::{FileError, Reader, Totals};
 use mast_runtime::backup::pace::Pace;
 use std::fs::{DirBuilder, File};
@@ -117,7 +118,7 @@ fn write_backup(args: &BackupArgs, out: impl Write) -> Result<Totals, Failure> {
 
 pub fn backup(args: &BackupArgs) -> Result<(), Failure> {
     // Warnings show the data that a stopped node's store has lost, and repeated S3 requests.
-    let _log = mast_obs::log::start(LogLevel::Warn, LogFormat::Text);
+    let _log = log::start(log::Level::WARN, log::Format::Text);
     let failed = |error: io::Error| Failure::new(format!("{}: {error}", args.file.display()));
     if args.file == Path::new("-") {
         if args.access.json {
@@ -195,7 +196,7 @@ pub fn restore(args: RestoreArgs, before: ConfigArgs) -> Result<(), Failure> {
     let config_file = flags.config.clone();
     let config = (!args.check && !args.online.is_given()).then(|| load(flags)).transpose()?;
     // Warnings show what a connection to S3 or the cluster is waiting for.
-    let _log = mast_obs::log::start(LogLevel::Warn, LogFormat::Text);
+    let _log = log::start(log::Level::WARN, log::Format::Text);
     let (file, name) = open(&args.file, args.check)?;
     let mut report = progress("checking");
     // The command often runs on the broker's machine.

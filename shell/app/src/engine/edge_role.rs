@@ -58,7 +58,7 @@ pub(super) fn stream_options(config: &Config, name: &str, link: Link) -> Result<
     stream.max_age = config.offline.max_age;
     stream.ring_bytes = usize::try_from(config.store.tail_ring)
         .unwrap_or(usize::MAX)
-        .min(mast_obs::budget::Budget::of(config).share(16));
+        .min(mast_config::budget::Budget::of(config).share(16));
     Ok(stream)
 }
 

@@ -130,6 +130,7 @@ pub fn bind(addresses: &[SocketAddr]) -> Result<Vec<TcpListener>, HttpBindError>
 #[cfg(test)]
 mod tests {
     use super::*;
+    use mast_config::obs_settings::server_limits;
     use mast_config::{Limits, Place, Sources};
     use mast_obs::http_server::HttpServer;
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -142,7 +143,7 @@ mod tests {
     async fn request(state: &HttpState, request: &str) -> String {
         let socket = bind(&[([127, 0, 0, 1], 0).into()]).expect("a free port").pop().expect("one socket");
         let address = socket.local_addr().expect("address");
-        let http = HttpServer::new(&limits());
+        let http = HttpServer::new(server_limits(&limits()));
         let server = tokio::spawn(http.serve(socket, router(state.clone(), 1024)));
         let mut client = tokio::net::TcpStream::connect(address).await.expect("connect");
         let text = format!("{request}\r\nHost: x\r\nConnection: close\r\n\r\n");

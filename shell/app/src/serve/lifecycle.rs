@@ -10,6 +10,7 @@ use mast_admin::changes::consequences::review;
 use mast_admin::process::{ADMIN_LISTENER, Process, Reloads};
 use mast_api::wire::AdminHandle;
 use mast_base::task;
+use mast_config::obs_settings::server_limits;
 use mast_config::{Config, ConfigErrors, Listener, LogLevel};
 use mast_net::auth::{AuthState, Checked};
 use mast_net::listen::OpenListener;
@@ -168,7 +169,10 @@ fn spawn_admin_endpoint(context: &Context, tls: &TlsByName, sockets: Vec<TcpList
         admin: Arc::clone(admin),
     };
     let router = http::router(state, usize::try_from(config.limits.max_admin_body).unwrap_or(usize::MAX));
-    let server = HttpServer::with_tls(&config.limits, tls.get(ADMIN_LISTENER).cloned().map(http::secure));
+    let server = HttpServer::with_tls(
+        server_limits(&config.limits),
+        tls.get(ADMIN_LISTENER).cloned().map(http::secure),
+    );
     server.register(metrics);
     for socket in sockets {
         let serving = Arc::clone(&server).serve(socket, router.clone());

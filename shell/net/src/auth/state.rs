@@ -198,7 +198,7 @@ impl Checked {
                 .map(|l| l.name.clone())
                 .collect(),
             limits: VerifierLimits::from_config(auth),
-            memory_budget: mast_obs::budget::bytes(&config.limits).unwrap_or(u64::MAX),
+            memory_budget: mast_config::budget::bytes(&config.limits).unwrap_or(u64::MAX),
         })
     }
 

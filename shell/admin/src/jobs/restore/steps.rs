@@ -132,7 +132,8 @@ pub(super) async fn admit(
 /// Fails if indexing the backup's sessions would make the node refuse clients.
 fn check_memory(admin: &Admin, backup: &CheckedBackup) -> Result<(), String> {
     let limits = &admin.control.config().limits;
-    let Some((budget, used)) = mast_obs::budget::bytes(limits).zip(mast_obs::process::private_bytes()) else {
+    let Some((budget, used)) = mast_config::budget::bytes(limits).zip(mast_obs::process::private_bytes())
+    else {
         return Ok(());
     };
     let free = (budget / 100 * u64::from(limits.memory_refuse_percent)).saturating_sub(used);

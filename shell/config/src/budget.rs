@@ -1,9 +1,9 @@
 //! Divides the memory budget among caches and queues. Each share only lowers a configured size. See docs/overload.md.
 
-use super::process;
-use mast_config::core_settings::settings_of;
-use mast_config::{Config, Limits};
+use crate::core_settings::settings_of;
+use crate::{Config, Limits};
 use mast_core::settings::Settings;
+use mast_obs::process;
 
 const MIB: u64 = 1 << 20;
 /// A smaller budget gets the shares of this one.
@@ -37,7 +37,7 @@ impl Budget {
 /// single ones from its store.
 pub fn settings(config: &Config) -> Settings {
     let (budget, settings) = (Budget::of(config), settings_of(config));
-    let single_node = config.cluster.role == mast_config::Role::AllInOne;
+    let single_node = config.cluster.role == crate::Role::AllInOne;
     Settings {
         queue_messages: settings.queue_messages.min(budget.share(256 << 10)),
         queue_bytes: settings.queue_bytes.min(budget.share(256)),
