@@ -10,6 +10,7 @@ mod config;
 mod doctor;
 mod download;
 mod help;
+#[cfg_attr(not(feature = "import"), path = "import_unsupported.rs")]
 mod import;
 mod interrupt;
 mod limits;
