@@ -49,7 +49,13 @@ struct Edge {
 }
 
 impl Edge {
-    async fn open(url: &str, name: &str, ring_bytes: usize, is_external: bool) -> Edge {
+    async fn open(
+        url: &str,
+        name: &str,
+        ring_bytes: usize,
+        is_external: bool,
+        trim_interval: Duration,
+    ) -> Edge {
         let history = Arc::default();
         let options = NatsOptions {
             patience: REQUEST_TIMEOUT,
@@ -59,13 +65,8 @@ impl Edge {
             ..NatsOptions::new(&[url], name, Arc::new(|| Wall(1)))
         };
         let telemetry = [(String::new(), vec![if name == "a" { "a/+" } else { "+/1" }.to_owned()])].into();
-        let log = LogSettings {
-            partitions: 2,
-            shards: 1,
-            trim_interval: Duration::from_millis(200),
-            telemetry,
-            ..LogSettings::default()
-        };
+        let log =
+            LogSettings { partitions: 2, shards: 1, trim_interval, telemetry, ..LogSettings::default() };
         let sinks = (0..SHARDS)
             .map(|shard| Box::new(Recorder(ShardIx(shard), Arc::clone(&history))) as Box<dyn Sink>)
             .collect();
@@ -212,9 +213,10 @@ async fn scenario(seed: u64, colliding_batch_ids: bool) -> Result<(), String> {
     let is_external = seed % 4 == 3;
     let lasting =
         Faults { follower_lacks_every: if is_external { 2 + seed % 7 } else { 0 }, ..Faults::default() };
+    let trim_interval = Duration::from_millis(200);
     let edges = [
-        Edge::open(&url, "a", 1 << 20, is_external).await,
-        Edge::open(&url, "b", 2 << 10, is_external).await,
+        Edge::open(&url, "a", 1 << 20, is_external, trim_interval).await,
+        Edge::open(&url, "b", 2 << 10, is_external, trim_interval).await,
     ];
     for edge in &edges {
         tokio::spawn(edge.clone().report_low_water());
@@ -278,6 +280,29 @@ async fn scenario(seed: u64, colliding_batch_ids: bool) -> Result<(), String> {
         tokio::time::sleep(Duration::from_secs(1)).await;
     }
     Err(format!("an idle edge stays unwritable: {:?}", edges.map(|edge| edge.store.health().reason)))
+}
+
+/// One of two edges commits a few messages. Returns the subjects in the log after the last batch, 12 s later and 24 s later.
+/// It needs a paused clock.
+pub async fn subjects_after_the_last_batch() -> [Vec<String>; 2] {
+    let (model, mut draw) = (Model::spawn(0), Draw::new(0, 1));
+    let url = super::listen(model.clone(), BatchIds::Unchanged).await;
+    let trim_interval = Duration::from_secs(3600);
+    let writer = Edge::open(&url, "a", 1 << 20, false, trim_interval).await;
+    let _reader = Edge::open(&url, "b", 1 << 20, false, trim_interval).await;
+    (0..SHARDS).for_each(|shard| writer.commit(ShardIx(shard), 0, &mut draw));
+    let mut samples = [Vec::new(), Vec::new()];
+    for sample in &mut samples {
+        tokio::time::sleep(Duration::from_secs(12)).await;
+        let server = model.read();
+        for (_, partition) in server.streams().iter().filter(|(name, _)| name.starts_with("MAST_LOG_")) {
+            let subjects = Vec::from_iter(partition.messages(1).map(|(_, stored)| stored.subject.clone()));
+            if let Some(last) = subjects.iter().rposition(|subject| subject.ends_with(".batch")) {
+                sample.extend_from_slice(&subjects[last + 1..]);
+            }
+        }
+    }
+    samples
 }
 
 /// Runs one seed. `colliding_batch_ids` injects a bug: the commit queues of an edge use the same batch IDs.

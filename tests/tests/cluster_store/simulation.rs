@@ -27,6 +27,15 @@ fn the_simulation_detects_a_write_lost_to_colliding_batch_ids() {
     assert!((0..1000).any(|seed| run(seed, true).is_err_and(|violation| violation.contains("is lost"))));
 }
 
+#[tokio::test(start_paused = true)]
+async fn edges_fence_the_log_after_a_write_and_then_leave_it_idle() {
+    let [earlier, later] = jetstream::simulation::subjects_after_the_last_batch().await;
+    for fence in [".node.a.fence", ".node.b.fence"] {
+        assert!(earlier.iter().any(|subject| subject.ends_with(fence)), "{earlier:?}");
+    }
+    assert_eq!(earlier, later);
+}
+
 /// Whether a store with 1 MiB for messages reports that it is full after one message of 600 kB, before it measures its
 /// streams again.
 async fn fills_the_log(retain: bool) -> bool {

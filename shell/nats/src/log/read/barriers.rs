@@ -3,10 +3,12 @@
 //!
 //! On a slow link, a fence can be far behind another tenant's messages. A barrier for certain filters then looks up their
 //! last messages, and waits only for those.
+//!
+//! Periodic fences take a feed past the messages that it does not follow. Each is a replicated write, so an idle log gets few.
 
 use crate::api::ApiError;
 use crate::log::Log;
-use crate::log::format::records::Generation;
+use crate::log::format::records::{Generation, position};
 use crate::log::streams::batch::Put;
 use crate::log::streams::epochs::read_epoch;
 use futures_util::future::try_join_all;
@@ -19,10 +21,14 @@ use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::sync::{Notify, oneshot, watch};
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
-/// The longest time between fences. They keep the position of an idle feed recent.
+/// The time between fences while the log is in use.
 const FENCE_INTERVAL: Duration = Duration::from_secs(5);
+/// The same for an idle log, where a fence only shows that the partitions still accept writes.
+const IDLE_FENCE_INTERVAL: Duration = Duration::from_secs(30);
+/// A leader that does not respond must not delay the fence, whose failure makes the edge unready.
+const IDLE_CHECK_TIMEOUT: Duration = Duration::from_millis(300);
 /// The feeds lag if they have not read a fence this long after it was stored.
 const MAX_FENCE_DELAY: Duration = Duration::from_millis(300);
 /// With more filters than this, a barrier waits for all messages of their tenant.
@@ -153,10 +159,45 @@ pub(in crate::log) async fn fence(log: &Log, generation: Generation) -> Result<P
     try_join_all(generation.partitions().map(write)).await.map(Position::from_iter)
 }
 
+/// Whether a fence would pass nothing but markers, and every partition has a leader.
+async fn is_idle(log: &Log) -> bool {
+    let announced = &log.feeds.announced();
+    // A janitor that has failed may not have marked the end of its range.
+    let target = log.catalog.trim.borrow().target.as_deref().map(position);
+    let delays_trim = target.is_some_and(|target| !announced.covers_all(&target));
+    // On a slow link, the question costs as much as the fence.
+    if log.commits.writers.take_was_active() || delays_trim || log.state.is_paced() {
+        return false;
+    }
+    // The partition's last sequence would not do, because the other nodes' fences raise it too.
+    let next_batch = |partition: Partition| async move {
+        let markers = log.names().marker(partition, "*", "batch");
+        log.reads
+            .partition(partition)
+            .next_from_leader(announced.get(partition).in_stream() + 1, &markers)
+            .await
+    };
+    let batches = try_join_all(log.commits.writers.generation().partitions().map(next_batch));
+    matches!(timeout(IDLE_CHECK_TIMEOUT, batches).await, Ok(Ok(found)) if found.iter().all(Option::is_none))
+}
+
+/// Waits until a periodic fence is due.
+async fn until_fence_is_due(log: &Log) {
+    let started = Instant::now();
+    sleep(FENCE_INTERVAL).await;
+    while started.elapsed() < IDLE_FENCE_INTERVAL && is_idle(log).await {
+        sleep(FENCE_INTERVAL).await;
+    }
+}
+
 /// Completes barrier requests once the feeds have read back a fence that was written after them.
 pub(in crate::log) async fn serve(log: Arc<Log>) {
     loop {
-        timeout(FENCE_INTERVAL, log.barriers.requested.notified()).await.unwrap_or_default();
+        tokio::select! {
+            biased;
+            () = log.barriers.requested.notified() => {}
+            () = until_fence_is_due(&log) => {}
+        }
         let waiting = std::mem::take(&mut *lock(&log.barriers.waiting));
         loop {
             let generation = log.commits.writers.generation();

@@ -32,6 +32,7 @@ use mast_core::store::position::{Partition, Seq};
 use mast_core::topic::matches;
 use serde_json::json;
 use std::collections::{BTreeMap, BTreeSet, HashSet, VecDeque};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::sync::watch;
@@ -79,6 +80,7 @@ struct Queues {
 pub(in crate::log) struct Writers {
     queues: Mutex<Queues>,
     changed: watch::Sender<()>,
+    was_active: AtomicBool,
 }
 
 impl Queues {
@@ -102,6 +104,11 @@ impl Writers {
         if was_idle {
             self.wake_all();
         }
+    }
+
+    /// Whether a write has been attempted since the last call, even a failed one.
+    pub fn take_was_active(&self) -> bool {
+        self.was_active.swap(false, Ordering::Relaxed)
     }
 
     pub fn wake_all(&self) {
@@ -568,6 +575,7 @@ pub(in crate::log) async fn run(log: Arc<Log>, partition: Partition) {
             changed.changed().await.unwrap_or_default();
             continue;
         }
+        log.commits.writers.was_active.store(true, Ordering::Relaxed);
         let result = writer.write(&mut items).await;
         log.commits.writers.put_back(partition, items);
         writer.set_fault(result.as_ref().err().map(ToString::to_string));
