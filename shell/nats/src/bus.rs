@@ -33,7 +33,7 @@ use mast_core::peer::broadcast::Broadcast;
 use mast_core::tenant::registry::Registry;
 use mast_mailbox::{Mailbox, ShardMessage};
 use mast_obs::memory::Pressure;
-use paths::Paths;
+use paths::{Outgoing, Paths};
 use queue::SendQueue;
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -63,7 +63,7 @@ pub struct Bus {
     out: SendQueue<(Option<NodeId>, wire::NodeMessage)>,
     /// The core nodes do not respond. Messages are then dropped instead of pausing publishers.
     is_cut_off: AtomicBool,
-    paths: Paths,
+    paths: Arc<Paths>,
     channels: Mutex<Channels>,
     /// Notified when the channels may have something to send.
     channels_changed: Notify,
@@ -71,7 +71,7 @@ pub struct Bus {
     is_backlogged: AtomicBool,
     shards: Vec<Arc<Mailbox>>,
     pressure: Arc<Pressure>,
-    /// Messages that could not be sent, decoded or routed to a shard.
+    /// Messages that could not be queued, decoded or routed to a shard.
     lost: AtomicU64,
     /// Incoming messages that were dropped because of overload.
     missed: Arc<AtomicU64>,
@@ -109,7 +109,7 @@ impl Bus {
             registry,
             out: SendQueue::new(QUEUE_CAPACITY),
             is_cut_off: AtomicBool::new(false),
-            paths: Paths::default(),
+            paths: Arc::default(),
             channels: Mutex::new(Channels::new(node, run, connection.max_payload())),
             channels_changed: Notify::new(),
             is_backlogged: AtomicBool::new(false),
@@ -138,7 +138,7 @@ impl Bus {
 
     fn subject(&self, to: Option<NodeId>) -> String {
         match to {
-            Some(node) => format!("{}.node.{:016x}", self.root, node.0),
+            Some(node) => node_subject(&self.root, node),
             None => format!("{}.cast", self.root),
         }
     }
@@ -178,7 +178,7 @@ impl Bus {
 
     /// The number of inter-node messages that were dropped for any reason.
     pub fn lost(&self) -> u64 {
-        self.lost.load(Ordering::Relaxed) + self.missed.load(Ordering::Relaxed)
+        self.lost.load(Ordering::Relaxed) + self.paths.lost() + self.missed.load(Ordering::Relaxed)
     }
 }
 
@@ -199,13 +199,10 @@ async fn send_all(bus: Arc<Bus>, client: NatsClient) {
                 bus.is_cut_off.store(!has_crossed, Ordering::Relaxed);
                 in_transit_bytes = 0;
             }
-            let sent = match to {
-                Some(node) => bus.paths.publish(shared, node, bus.subject(to), bytes.into(), messages).await,
-                None => shared.api.connection().publish(bus.subject(None), bytes.into()).await,
-            };
-            if let Err(error) = sent {
-                bus.lost.fetch_add(messages, Ordering::Relaxed);
-                mast_base::debug!(%error, "failed to send inter-node messages");
+            let pack = Outgoing { body: bytes.into(), messages };
+            match to {
+                Some(node) => bus.paths.publish(shared, node, pack).await,
+                None => bus.paths.send_by_home(shared, bus.subject(None), pack).await,
             }
         }
     }
@@ -230,9 +227,7 @@ async fn run_channels(bus: Arc<Bus>, shared: Arc<Shared>) {
         };
         for (to, packet) in packets {
             // The receiver counts what it misses.
-            if let Err(error) = bus.paths.publish(&shared, to, bus.subject(Some(to)), packet, 0).await {
-                mast_base::debug!(%error, "failed to send inter-node messages");
-            }
+            bus.paths.publish(&shared, to, Outgoing { body: packet, messages: 0 }).await;
         }
     }
 }
@@ -243,6 +238,10 @@ fn tenant_of(node_message: &wire::NodeMessage, position: Option<u64>) -> Option<
         return Some((*tenant, at.0));
     }
     identity::owner(node_message).zip(position)
+}
+
+fn node_subject(root: &str, node: NodeId) -> String {
+    format!("{root}.node.{:016x}", node.0)
 }
 
 fn notice_subject(root: &str, node: NodeId) -> String {
@@ -456,7 +455,7 @@ mod tests {
             registry: Arc::new(ArcSwap::from_pointee(registry)),
             out: SendQueue::new(1),
             is_cut_off: AtomicBool::new(false),
-            paths: Paths::default(),
+            paths: Arc::default(),
             channels: Mutex::new(Channels::new(NodeId(1), 1, 1 << 20)),
             channels_changed: Notify::new(),
             is_backlogged: AtomicBool::new(false),
