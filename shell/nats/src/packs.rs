@@ -6,6 +6,8 @@ use std::collections::BTreeMap;
 
 const FORMAT: u8 = 2;
 const MAX_BYTES: usize = 32 << 10;
+/// What a pack of one message adds to it.
+const SINGLE_OVERHEAD: usize = size_of::<u8>() + size_of::<u64>() + size_of::<u32>();
 
 /// A NATS message for one node, or for all.
 pub(super) struct Pack {
@@ -46,7 +48,10 @@ impl Packs {
             .filter(|at| self.packs[*at].bytes.len() + message.len() < self.max_bytes);
         let at = open.unwrap_or_else(|| {
             self.open.insert(to, self.packs.len());
-            let bytes = [&[FORMAT][..], &self.position.to_be_bytes()].concat();
+            // A lone message fills it exactly, so it needs no further allocation, even to become `Bytes`.
+            let mut bytes = Vec::with_capacity(SINGLE_OVERHEAD + message.len());
+            bytes.push(FORMAT);
+            bytes.extend(self.position.to_be_bytes());
             self.packs.push(Pack { to: Some(to), bytes, messages: 0 });
             self.packs.len() - 1
         });

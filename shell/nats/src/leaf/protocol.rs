@@ -1,6 +1,6 @@
 //! The NATS leaf node protocol as bytes. This file performs no I/O.
 
-use async_nats::{HeaderMap, HeaderName, HeaderValue, Message, StatusCode};
+use async_nats::{HeaderMap, HeaderName, HeaderValue, Message, StatusCode, Subject};
 use bytes::Bytes;
 use serde::Deserialize;
 
@@ -9,6 +9,8 @@ const MAX_LINE_BYTES: usize = 256 << 10;
 const HEADER_VERSION: &str = "NATS/1.0";
 /// A consumer's reply subject has at least this many dots before the message's own subject.
 const ACK_DOTS: usize = 8;
+/// Room for a message's verb, sizes and separators.
+const FRAMING_BYTES: usize = 32;
 
 pub(super) const PING: &[u8] = b"PING\r\n";
 pub(super) const PONG: &[u8] = b"PONG\r\n";
@@ -167,13 +169,14 @@ fn add_headers(message: &mut Message, block: &str) {
 }
 
 /// Gives a consumer's delivery its own subject back. Between servers it has the subject of the inbox, and its own follows an `@`
-/// in the reply subject.
-pub(super) fn restore_subject(message: &mut Message) {
-    let Some(reply) = message.reply.as_deref().filter(|reply| reply.starts_with("$JS.ACK.")) else { return };
-    let Some((dot, _)) = reply.match_indices('.').nth(ACK_DOTS - 1) else { return };
-    let Some(at) = reply[dot..].find('@').map(|at| dot + at) else { return };
-    message.subject = reply[at + 1..].into();
+/// in the reply subject. Returns the inbox, or `None` for any other message.
+pub(super) fn restore_subject(message: &mut Message) -> Option<Subject> {
+    let reply = message.reply.as_deref().filter(|reply| reply.starts_with("$JS.ACK."))?;
+    let (dot, _) = reply.match_indices('.').nth(ACK_DOTS - 1)?;
+    let at = dot + reply[dot..].find('@')?;
+    let inbox = std::mem::replace(&mut message.subject, reply[at + 1..].into());
     message.reply = Some(reply[..at].into());
+    Some(inbox)
 }
 
 /// A message to send.
@@ -211,6 +214,7 @@ impl Outgoing<'_> {
 
     /// Appends the message. Each of the server's `queues` gives it to one of its members.
     pub fn encode(&self, queues: &[&str], out: &mut Vec<u8>) {
+        out.reserve(FRAMING_BYTES + self.subject.len() + self.reply.map_or(0, str::len) + self.size());
         out.extend(if self.headers.is_empty() { b"LMSG" } else { b"HMSG" });
         let mut word = |word: &str| {
             out.push(b' ');
@@ -277,7 +281,7 @@ mod tests {
     #[test]
     fn a_delivery_gets_its_own_subject_even_if_names_have_an_at_sign() {
         let mut read = message(b"LMSG _INBOX.i $JS.ACK.s@t.c.1.42.7.17.3@to.a@b 0\r\n\r\n");
-        restore_subject(&mut read);
+        assert_eq!(restore_subject(&mut read).as_deref(), Some("_INBOX.i"));
         assert_eq!((&*read.subject, read.reply.as_deref()), ("to.a@b", Some("$JS.ACK.s@t.c.1.42.7.17.3")));
     }
 

@@ -160,8 +160,8 @@ impl Router {
 
     /// Passes a message to this edge's subscribers.
     pub fn deliver(&self, mut message: Message) {
-        let subject = message.subject.clone();
-        restore_subject(&mut message);
+        let inbox = restore_subject(&mut message);
+        let subject = inbox.as_deref().unwrap_or(message.subject.as_str());
         let pass = |subscriber: &mpsc::Sender<Message>, message| {
             if let Err(mpsc::error::TrySendError::Full(_)) = subscriber.try_send(message) {
                 self.missed.fetch_add(1, Ordering::Relaxed);
@@ -169,7 +169,7 @@ impl Router {
         };
         // The last subscriber, usually the only one, needs no copy.
         let mut last = None;
-        self.subscribers.for_each(&subject, &mut |subscriber| {
+        self.subscribers.for_each(subject, &mut |subscriber| {
             if let Some(earlier) = last.replace(subscriber) {
                 pass(earlier, message.clone());
             }
