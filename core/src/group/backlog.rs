@@ -78,8 +78,8 @@ impl Group {
     fn is_over(&self, backlog: (u64, u64)) -> bool {
         let (count, bytes) = backlog;
         self.kind
-            .managed()
-            .is_some_and(|managed| count > managed.policy.max_messages || bytes > managed.policy.max_bytes)
+            .policy_state()
+            .is_some_and(|state| count > state.policy.max_messages || bytes > state.policy.max_bytes)
     }
 
     /// Whether the [`Group::limited_backlog`] exceeds a limit. It visits the messages only if their totals do.
@@ -91,7 +91,7 @@ impl Group {
 
     /// Drops the queued messages that exceed the byte limit by themselves.
     fn drop_oversized(&mut self, cx: &mut Context) {
-        let max_bytes = self.kind.managed().map_or(u64::MAX, |managed| managed.policy.max_bytes);
+        let max_bytes = self.kind.policy_state().map_or(u64::MAX, |state| state.policy.max_bytes);
         let is_oversized =
             |queued: &Queued| counts_toward_limits(queued) && queued.message.size() as u64 > max_bytes;
         for queued in self.feed.pending() {
@@ -178,20 +178,20 @@ impl Group {
         if is_stopped(cx.policies.of(self.tenant).gaps_of(&self.name)) {
             return;
         }
-        let Some(managed) = self.kind.managed_mut() else { return };
+        let Some(state) = self.kind.policy_state_mut() else { return };
         if !self.rewinds.is_empty() && self.rewinds.is_repeating(&self.feed.floor(&cx.clients.head)) {
             return;
         }
         if !self.feed.is_behind() {
-            managed.backlog.at_most = Some((0, 0));
+            state.backlog.at_most = Some((0, 0));
             self.drop_excess(cx, (0, 0));
             return;
         }
 
-        let at_most = managed.backlog.at_most;
-        let policy = &managed.policy;
+        let at_most = state.backlog.at_most;
+        let policy = &state.policy;
         let limits = Measurement::Limit { max_count: policy.max_messages, max_bytes: policy.max_bytes };
-        let is_due = now >= managed.backlog.due;
+        let is_due = now >= state.backlog.due;
         if is_due && at_most.is_none_or(|logged| self.exceeds_limits(logged)) {
             // The measurement may miss the messages that arrive from now on, so they are added to its result.
             self.replace_estimate(Estimate { at_most: Some((0, 0)), due: Mono(u64::MAX) });
@@ -202,8 +202,8 @@ impl Group {
 
     fn replace_estimate(&mut self, estimate: Estimate) -> Estimate {
         self.kind
-            .managed_mut()
-            .map(|managed| core::mem::replace(&mut managed.backlog, estimate))
+            .policy_state_mut()
+            .map(|state| core::mem::replace(&mut state.backlog, estimate))
             .unwrap_or_default()
     }
 

@@ -89,7 +89,7 @@ impl Group {
         let has_others = self.members.len() > 1 || self.is_declared();
         let member = &mut self.members[index];
         member.held += 1;
-        if self.kind.is_managed() {
+        if self.kind.has_policy() {
             member.progress.at = cx.clients.now.mono;
         }
         let to = member.at;

@@ -6,7 +6,7 @@
 //! (`persistence/filters.rs`).
 
 use super::Groups;
-use super::managed::arm_check;
+use super::declared_and_replays::arm_check;
 use super::memberships::Place;
 use crate::context::Context;
 use crate::delivery::{completions, sharing};

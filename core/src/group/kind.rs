@@ -8,7 +8,7 @@ use alloc::boxed::Box;
 
 /// The state of a declared group or a replay.
 #[derive(Debug)]
-pub(super) struct Managed {
+pub(super) struct PolicyState {
     pub policy: GroupPolicy,
     /// Set if the policy has an order.
     pub keys: Option<Keys>,
@@ -17,9 +17,9 @@ pub(super) struct Managed {
     pub refreshed: Mono,
 }
 
-impl Managed {
-    pub fn new(policy: GroupPolicy, keys: Option<Keys>) -> Managed {
-        Managed { policy, keys, backlog: Estimate::default(), refreshed: Mono::default() }
+impl PolicyState {
+    pub fn new(policy: GroupPolicy, keys: Option<Keys>) -> PolicyState {
+        PolicyState { policy, keys, backlog: Estimate::default(), refreshed: Mono::default() }
     }
 }
 
@@ -29,9 +29,9 @@ enum State {
     #[default]
     Shared,
     /// One of its members is the anchor.
-    Declared(Box<Managed>),
+    Declared(Box<PolicyState>),
     /// It skips the messages before `since`.
-    Replay { since: Wall, managed: Box<Managed> },
+    Replay { since: Wall, state: Box<PolicyState> },
     /// It continues like an ordinary shared subscription, but its backlog is counted as purged when it ends.
     DeclarationDeleted,
 }
@@ -62,32 +62,32 @@ impl Kind {
     }
 
     /// Whether it is a declared group or a replay.
-    pub fn is_managed(&self) -> bool {
-        self.managed().is_some()
+    pub fn has_policy(&self) -> bool {
+        self.policy_state().is_some()
     }
 
-    pub fn managed(&self) -> Option<&Managed> {
+    pub fn policy_state(&self) -> Option<&PolicyState> {
         match &self.0 {
-            State::Declared(managed) | State::Replay { managed, .. } => Some(managed.as_ref()),
+            State::Declared(state) | State::Replay { state, .. } => Some(state.as_ref()),
             State::Shared | State::DeclarationDeleted => None,
         }
     }
 
-    pub fn managed_mut(&mut self) -> Option<&mut Managed> {
+    pub fn policy_state_mut(&mut self) -> Option<&mut PolicyState> {
         match &mut self.0 {
-            State::Declared(managed) | State::Replay { managed, .. } => Some(managed.as_mut()),
+            State::Declared(state) | State::Replay { state, .. } => Some(state.as_mut()),
             State::Shared | State::DeclarationDeleted => None,
         }
     }
 
     pub fn keys_mut(&mut self) -> Option<&mut Keys> {
-        self.managed_mut()?.keys.as_mut()
+        self.policy_state_mut()?.keys.as_mut()
     }
 
     /// Applies a new or changed declaration.
-    pub fn declare(&mut self, managed: Managed) {
+    pub fn declare(&mut self, state: PolicyState) {
         debug_assert!(!self.is_replay(), "a replay cannot be declared");
-        self.0 = State::Declared(Box::new(managed));
+        self.0 = State::Declared(Box::new(state));
     }
 
     pub fn delete_declaration(&mut self) {
@@ -95,12 +95,12 @@ impl Kind {
         self.0 = State::DeclarationDeleted;
     }
 
-    pub fn begin_replay(&mut self, since: Wall, managed: Managed) {
+    pub fn begin_replay(&mut self, since: Wall, state: PolicyState) {
         debug_assert!(matches!(self.0, State::Shared), "only a new group becomes a replay");
-        self.0 = State::Replay { since, managed: Box::new(managed) };
+        self.0 = State::Replay { since, state: Box::new(state) };
     }
 }
 
 crate::field::newtypes!(Kind);
-crate::field::fields! { Managed { policy, keys, backlog, refreshed } }
-crate::field::variants! { State { 0 Shared, 1 Declared(managed), 2 Replay { since, managed }, 3 DeclarationDeleted } }
+crate::field::fields! { PolicyState { policy, keys, backlog, refreshed } }
+crate::field::variants! { State { 0 Shared, 1 Declared(state), 2 Replay { since, state }, 3 DeclarationDeleted } }

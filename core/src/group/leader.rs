@@ -14,7 +14,9 @@ use crate::group::deliveries::Deliveries;
 use crate::group::first_cursor::HeldJoin;
 use crate::group::key_lookup::KeyLookup;
 use crate::group::roster::Roster;
-use crate::group::{Finished, Group, Groups, Member, Outstanding, Waiting, election, managed, rejoin};
+use crate::group::{
+    Finished, Group, Groups, Member, Outstanding, Waiting, declared_and_replays, election, rejoin,
+};
 use crate::history::Replay;
 use crate::ids::{SessionUid, ShardIx, TenantId};
 use crate::invariant::DebugExpect;
@@ -177,7 +179,7 @@ impl Groups {
             && !crate::planted::ClusterBug::GroupStartNotStored.is_injected();
         // A backlog must not reach the session before it knows of its membership. It then reports its window.
         let window =
-            if group.kind.is_managed() || has_holds && join.start.is_some() { 0 } else { join.window };
+            if group.kind.has_policy() || has_holds && join.start.is_some() { 0 } else { join.window };
         let member = Member {
             at: join.member,
             qos: join.qos,
@@ -327,8 +329,8 @@ impl Groups {
             completions: Default::default(),
         };
         group.follow(&cx.policies, cx.hash_seed);
-        if group.kind.is_managed() {
-            managed::arm_check(cx);
+        if group.kind.has_policy() {
+            declared_and_replays::arm_check(cx);
         }
         let id = self.slab.insert(group);
         self.leadership.begin_leading(key, id);
@@ -405,7 +407,7 @@ impl Groups {
         let Some(group) = self.get(id) else { return };
         for member in group.members.iter().filter(|member| member.held > 0 && leaves(member)) {
             group.leavers.insert(member.at.uid, cx.clients.now.mono);
-            managed::arm_check(cx);
+            declared_and_replays::arm_check(cx);
         }
         group.remove_members(cx, leaves);
         group.retry_withheld();
@@ -533,12 +535,12 @@ impl Groups {
             cx.clients.counters.canary += 1;
             return;
         }
-        if let Some(managed) = group.kind.managed_mut() {
+        if let Some(state) = group.kind.policy_state_mut() {
             let gaps = cx.policies.of(group.tenant).gaps_of(&group.name);
             if is_stopped(gaps) && item.pos.is_none_or(|(_, seq)| is_in_gap(gaps, seq, &item.message())) {
                 return;
             }
-            managed.backlog.add(item.parts.size());
+            state.backlog.add(item.parts.size());
         }
         let source = if item.pos.is_some() { Source::Log } else { Source::Live };
         let live_only = item.parts.qos == QoS::AtMostOnce && item.pos.is_none();
@@ -705,7 +707,7 @@ impl Groups {
             if member.persistent {
                 member.holds.extend(kept);
             }
-            if group.kind.is_managed() {
+            if group.kind.has_policy() {
                 member.progress.at = cx.clients.now.mono;
                 member.progress.acknowledged += u64::from(!is_returned);
                 member.progress.is_draining |= is_ordered && is_returned;
@@ -752,7 +754,7 @@ impl Group {
         let is_exactly_once = self.is_exactly_once(&queued, &self.members[chosen]);
         let member = &mut self.members[chosen];
         let (qos, to, seq) = (queued.qos.min(member.qos), member.at, queued.pos);
-        let starts_run = self.kind.is_managed() && member.held == 0;
+        let starts_run = self.kind.has_policy() && member.held == 0;
         let order = match (is_ordered, starts_run) {
             (false, _) => Order::Any,
             (true, true) => Order::StartsRun,
@@ -767,7 +769,7 @@ impl Group {
             crate::erasure::erase_in_group(erasures, &mut message);
         }
         // A backlog would flood a member with QoS 0 unless its window applied.
-        let is_tracked = qos > QoS::AtMostOnce || self.kind.is_managed();
+        let is_tracked = qos > QoS::AtMostOnce || self.kind.has_policy();
         let delivery = Delivery::new(number, order, is_tracked && has_others);
         let delivery = if has_others && !is_tracked { delivery.bouncing() } else { delivery };
         let delivery = if is_exactly_once { delivery.confirmable() } else { delivery };

@@ -51,8 +51,8 @@ impl Group {
         if self.leavers.is_empty() {
             return;
         }
-        let ordered = self.kind.managed().filter(|managed| managed.keys.is_some());
-        let timeout_ms = ordered.map_or(u64::MAX, |managed| managed.policy.ack_timeout_ms);
+        let ordered = self.kind.policy_state().filter(|state| state.keys.is_some());
+        let timeout_ms = ordered.map_or(u64::MAX, |state| state.policy.ack_timeout_ms);
         let has_successor = self.members.iter().any(|member| member.window > 0);
         let mut unseen = core::mem::take(&mut self.leavers.0);
         for sent in self.outstanding.values() {

@@ -189,7 +189,7 @@ impl Groups {
     ) {
         let awaits_claims = self.awaits_claims(cx);
         let is_overtaken = |group: &Group| {
-            let is_rereading = group.kind.is_managed() && cx.policies.of(tenant).is_in_stream(&group.filter);
+            let is_rereading = group.kind.has_policy() && cx.policies.of(tenant).is_in_stream(&group.filter);
             group.tenant == tenant
                 && filter.is_none_or(|filter| *filter == *group.filter)
                 && group.feed.is_behind()
@@ -312,7 +312,7 @@ impl Groups {
         }
         // A single node's store reports only that its limits have trimmed past the group's position.
         let has_gap =
-            group.kind.is_managed() && page.may_have_lost_after(group.feed.read_pos().get(EMBEDDED));
+            group.kind.has_policy() && page.may_have_lost_after(group.feed.read_pos().get(EMBEDDED));
         // A page lacks the expired messages, which their members still complete [MQTT-4.3.3-7].
         group.want_skipped_keys(&page.upto);
         group.look_up_keys(cx, id);

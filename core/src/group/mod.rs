@@ -13,6 +13,7 @@ mod claims;
 mod completions;
 mod confirmations;
 mod cursor;
+mod declared_and_replays;
 mod deliveries;
 mod departures;
 mod election;
@@ -25,7 +26,6 @@ mod leader;
 mod leadership;
 mod leavers;
 mod log;
-mod managed;
 pub(crate) mod memberships;
 mod order;
 mod orphans;
@@ -78,7 +78,7 @@ pub(crate) struct Member {
     /// The log positions of the QoS 2 messages that its session had in flight when it joined. They must not
     /// be assigned again.
     pub holds: Vec<(Partition, Seq)>,
-    pub progress: managed::Progress,
+    pub progress: declared_and_replays::Progress,
     /// Forgotten when it goes offline or its permissions change.
     pub refused: refusals::RefusedTopics,
 }

@@ -174,7 +174,7 @@ impl Shard {
             Timer::EndedReplays => self.ended_replays.timer_due(&mut self.cx),
             Timer::Receipts => self.receipts.retry(&mut self.cx, &mut self.persistence),
             Timer::Discards => self.discards.read_next(&mut self.cx),
-            Timer::GroupCheck => self.groups.check_managed(&mut self.cx),
+            Timer::GroupCheck => self.groups.run_periodic_check(&mut self.cx),
             Timer::Claim { session, repeats } => self.claims.repeat(&mut self.cx, session, repeats),
             Timer::Claims => self.claim_next_clients(),
             Timer::Move => self.redirect_due_clients(),

@@ -3,7 +3,7 @@
 
 use crate::context::Context;
 use crate::declared::GroupPolicy;
-use crate::group::kind::Managed;
+use crate::group::kind::PolicyState;
 use crate::group::leader::group_ref;
 use crate::group::order::{Keys, Next};
 use crate::group::{Group, Groups, Member};
@@ -31,7 +31,7 @@ const CURSOR_REFRESH_MS: u64 = 60_000;
 /// How long a node that shuts down waits for its groups' deliveries to be settled.
 const DRAIN_MS: u64 = 3000;
 
-/// A member's progress in a managed group.
+/// A member's progress in a declared group or a replay.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Progress {
     /// When it last settled a message, or received one while it held none.
@@ -50,7 +50,7 @@ impl Group {
     }
 
     pub(super) fn keys(&self) -> Option<&Keys> {
-        self.kind.managed()?.keys.as_ref()
+        self.kind.policy_state()?.keys.as_ref()
     }
 
     pub(super) fn keys_mut(&mut self) -> Option<&mut Keys> {
@@ -105,7 +105,7 @@ impl Group {
             Some(_) => Some(GroupPolicy { single_active: true, ..GroupPolicy::new(&self.filter) }),
             None => declared.filter(|policy| policy.filter == self.filter).cloned(),
         };
-        if policy.as_ref() == self.kind.managed().map(|managed| &managed.policy) {
+        if policy.as_ref() == self.kind.policy_state().map(|state| &state.policy) {
             return;
         }
         self.withheld.return_to(&mut self.feed);
@@ -124,10 +124,10 @@ impl Group {
         if let Some(keys) = &mut keys {
             self.outstanding.values().for_each(|sent| keys.hold(&sent.queued.message, sent.to.uid));
         }
-        let managed = Managed::new(policy, keys);
+        let state = PolicyState::new(policy, keys);
         match replay_since {
-            Some(since) => self.kind.begin_replay(since, managed),
-            None => self.kind.declare(managed),
+            Some(since) => self.kind.begin_replay(since, state),
+            None => self.kind.declare(state),
         }
     }
 
@@ -151,8 +151,8 @@ impl Group {
 
     /// Takes keys back from the members that are offline or stalled, if another member can have them.
     fn recall_keys(&mut self, cx: &mut Context, id: (u32, u32)) {
-        let Some(managed) = self.kind.managed().filter(|managed| managed.keys.is_some()) else { return };
-        let (now, timeout_ms) = (cx.clients.now.mono, managed.policy.ack_timeout_ms);
+        let Some(state) = self.kind.policy_state().filter(|state| state.keys.is_some()) else { return };
+        let (now, timeout_ms) = (cx.clients.now.mono, state.policy.ack_timeout_ms);
         let receiving = self.members.iter().filter(|member| member.window > 0).count();
         for member in self.members.iter_mut().filter(|member| member.held > 0) {
             if receiving <= usize::from(member.window > 0) {
@@ -232,7 +232,7 @@ impl Groups {
         ids.sort_unstable();
         for id in ids {
             let Some(group) = self.live(id) else { continue };
-            if !group.kind.is_managed() && cx.policies.of(group.tenant).declared().is_none() {
+            if !group.kind.has_policy() && cx.policies.of(group.tenant).declared().is_none() {
                 continue;
             }
             group.follow(&cx.policies, cx.hash_seed);
@@ -243,14 +243,14 @@ impl Groups {
     }
 
     /// Handles [`Timer::GroupCheck`].
-    pub(crate) fn check_managed(&mut self, cx: &mut Context) {
+    pub(crate) fn run_periodic_check(&mut self, cx: &mut Context) {
         let now = cx.clients.now.mono;
         self.check_departures(cx);
         for id in self.ids(|group| group.roster.is_waiting()) {
             self.read_next(cx, id);
         }
         let awaits_members = self.awaits_claims(cx);
-        for id in self.ids(|group| group.kind.is_managed() || !group.leavers.is_empty()) {
+        for id in self.ids(|group| group.kind.has_policy() || !group.leavers.is_empty()) {
             arm_check(cx);
             let Some(group) = self.live(id) else { continue };
             group.recall_from_leavers(cx, id);
@@ -264,9 +264,9 @@ impl Groups {
             if group.keys().is_some() {
                 group.retry_withheld();
             }
-            let Some(managed) = group.kind.managed_mut() else { continue };
-            if group.cursor.is_needed() && now >= managed.refreshed.after_millis(CURSOR_REFRESH_MS) {
-                managed.refreshed = now;
+            let Some(state) = group.kind.policy_state_mut() else { continue };
+            if group.cursor.is_needed() && now >= state.refreshed.after_millis(CURSOR_REFRESH_MS) {
+                state.refreshed = now;
                 group.cursor.note_moved(cx);
             }
             self.assign(cx, id);
