@@ -1,35 +1,22 @@
-//! The part of a group that only [declared groups](crate::declared) and [replays](crate::history) have: a policy, and the
-//! periodic check that applies its limits and takes messages back from members that do not acknowledge them.
+//! The policy of [declared groups](crate::declared) and [replays](crate::history).
 
 use crate::context::Context;
 use crate::declared::GroupPolicy;
 use crate::group::kind::PolicyState;
-use crate::group::leader::group_ref;
 use crate::group::order::{Keys, Next};
+use crate::group::periodic_check::arm_check;
 use crate::group::{Group, Groups, Member};
 use crate::history::Replay;
 use crate::ids::TenantId;
 use crate::message::{Message, QoS};
-use crate::peer::PeerMsg;
-use crate::peer::delivery::Recall;
-use crate::pending::timer::Timer;
 use crate::policy::TenantPolicies;
 use crate::session::feed::Queued;
-
 use crate::store::position::{Partition, Seq};
 use crate::sys::Drop;
 use crate::sys::drops::Lost;
 use crate::time::Mono;
 use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
-
-const CHECK_INTERVAL_MS: u64 = 1000;
-/// An offline member of an ordered group loses its keys after this long.
-const OFFLINE_MS: u64 = 2000;
-/// An idle group stores its cursor this often. Otherwise it would count the log that was trimmed meanwhile as lost.
-const CURSOR_REFRESH_MS: u64 = 60_000;
-/// How long a node that shuts down waits for its groups' deliveries to be settled.
-const DRAIN_MS: u64 = 3000;
 
 /// A member's progress in a declared group or a replay.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -71,20 +58,6 @@ impl Group {
     pub(super) fn inherit(&mut self, at: (Partition, Seq), message: &Message) {
         if let Some(keys) = self.kind.keys_mut() {
             keys.inherit(at, message, &self.members);
-        }
-    }
-
-    /// Asks the connected members whether they have completed their inherited messages.
-    fn check_inherited(&mut self, cx: &mut Context, id: (u32, u32)) {
-        let Some(keys) = self.kind.keys_mut() else { return };
-        keys.release_inherited(&self.members);
-        for member in
-            self.members.iter().filter(|member| member.window > 0 && keys.has_inherited_from(member))
-        {
-            cx.send(
-                member.at.shard,
-                PeerMsg::GroupRequest { group: group_ref(cx.me, id), member: member.at },
-            );
         }
     }
 
@@ -148,42 +121,9 @@ impl Group {
         }
         self.cursor.note_moved(cx);
     }
-
-    /// Takes keys back from the members that are offline or stalled, if another member can have them.
-    fn recall_keys(&mut self, cx: &mut Context, id: (u32, u32)) {
-        let Some(state) = self.kind.policy_state().filter(|state| state.keys.is_some()) else { return };
-        let (now, timeout_ms) = (cx.clients.now.mono, state.policy.ack_timeout_ms);
-        let receiving = self.members.iter().filter(|member| member.window > 0).count();
-        for member in self.members.iter_mut().filter(|member| member.held > 0) {
-            if receiving <= usize::from(member.window > 0) {
-                continue;
-            }
-            let group = group_ref(cx.me, id);
-            if member.away_since.is_some_and(|since| now.micros_since(since) / 1000 >= OFFLINE_MS) {
-                cx.send(member.at.shard, Recall::Offline.encode(group, member.at));
-            }
-            // A member without a window can be connected, for example if it is departing.
-            if now.micros_since(member.progress.at) / 1000 >= timeout_ms {
-                member.progress.at = now;
-                cx.send(member.at.shard, Recall::Stalled.encode(group, member.at));
-            }
-        }
-    }
-}
-
-pub(super) fn arm_check(cx: &mut Context) {
-    cx.arm_once(Timer::GroupCheck, CHECK_INTERVAL_MS);
 }
 
 impl Groups {
-    pub(super) fn ids(&self, chosen: impl Fn(&Group) -> bool) -> Vec<(u32, u32)> {
-        self.slab
-            .iter()
-            .filter(|(_, _, group)| chosen(group))
-            .map(|(idx, generation, _)| (idx, generation))
-            .collect()
-    }
-
     /// Like the assignment in `leader.rs`, for an ordered group.
     pub(super) fn assign_in_order(&mut self, cx: &mut Context, id: (u32, u32)) {
         let Some(group) = self.live(id) else { return };
@@ -240,73 +180,5 @@ impl Groups {
             arm_check(cx);
             self.assign(cx, id);
         }
-    }
-
-    /// Handles [`Timer::GroupCheck`].
-    pub(crate) fn run_periodic_check(&mut self, cx: &mut Context) {
-        let now = cx.clients.now.mono;
-        self.check_departures(cx);
-        for id in self.ids(|group| group.roster.is_waiting()) {
-            self.read_next(cx, id);
-        }
-        let awaits_members = self.awaits_claims(cx);
-        for id in self.ids(|group| group.kind.has_policy() || !group.leavers.is_empty()) {
-            arm_check(cx);
-            let Some(group) = self.live(id) else { continue };
-            group.recall_from_leavers(cx, id);
-            group.recall_keys(cx, id);
-            group.check_inherited(cx, id);
-            group.look_up_keys(cx, id);
-            // A limit must not skip the inherited messages of a member that has yet to report them.
-            if !(awaits_members || group.roster.is_waiting()) || group.keys().is_none() {
-                group.apply_limits(cx, id);
-            }
-            if group.keys().is_some() {
-                group.retry_withheld();
-            }
-            let Some(state) = group.kind.policy_state_mut() else { continue };
-            if group.cursor.is_needed() && now >= state.refreshed.after_millis(CURSOR_REFRESH_MS) {
-                state.refreshed = now;
-                group.cursor.note_moved(cx);
-            }
-            self.assign(cx, id);
-        }
-    }
-
-    /// Starts to hand this node's groups over. They assign nothing more, so that their final cursors list no QoS 2 message
-    /// that a member may still complete. The next leader would repeat it to a clean session.
-    ///
-    /// A single node only takes messages back from the sessions that have unsubscribed. The periodic check repeats that for
-    /// a client that is still connected.
-    pub(crate) fn begin_drain(&mut self, cx: &mut Context) {
-        let has_to_wait = if cx.is_clustered() {
-            self.slab.len() > 0
-        } else {
-            let ids = self.ids(Group::shares_messages_with_leavers);
-            for &id in &ids {
-                if let Some(group) = self.live(id) {
-                    group.recall_from_leavers(cx, id);
-                }
-            }
-            !ids.is_empty()
-        };
-        if has_to_wait {
-            cx.drain_ends = cx.clients.now.mono.after_millis(DRAIN_MS);
-            cx.set_timer(cx.drain_ends, Timer::GroupCheck);
-        }
-    }
-
-    /// Whether a drain still has to wait for an acknowledgement or a cursor write.
-    pub(crate) fn is_handing_over(&self, cx: &Context) -> bool {
-        let is_awaited = |group: &Group| {
-            let has_unsettled = if cx.is_clustered() {
-                group.outstanding.values().any(|sent| sent.queued.qos == QoS::ExactlyOnce)
-                    && group.members.iter().any(|member| member.held > 0 && member.qos == QoS::ExactlyOnce)
-            } else {
-                group.shares_messages_with_leavers()
-            };
-            has_unsettled || group.cursor.is_changed()
-        };
-        cx.clients.now.mono < cx.drain_ends && self.slab.iter().any(|(_, _, group)| is_awaited(group))
     }
 }

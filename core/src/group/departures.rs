@@ -6,8 +6,8 @@
 //! (`persistence/filters.rs`).
 
 use super::Groups;
-use super::declared_and_replays::arm_check;
 use super::memberships::Place;
+use super::periodic_check::arm_check;
 use crate::context::Context;
 use crate::delivery::{completions, sharing};
 use crate::ids::{SessionId, TenantId};

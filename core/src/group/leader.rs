@@ -14,9 +14,7 @@ use crate::group::deliveries::Deliveries;
 use crate::group::first_cursor::HeldJoin;
 use crate::group::key_lookup::KeyLookup;
 use crate::group::roster::Roster;
-use crate::group::{
-    Finished, Group, Groups, Member, Outstanding, Waiting, declared_and_replays, election, rejoin,
-};
+use crate::group::{Finished, Group, Groups, Member, Outstanding, Waiting, election, periodic_check, rejoin};
 use crate::history::Replay;
 use crate::ids::{SessionUid, ShardIx, TenantId};
 use crate::invariant::DebugExpect;
@@ -330,7 +328,7 @@ impl Groups {
         };
         group.follow(&cx.policies, cx.hash_seed);
         if group.kind.has_policy() {
-            declared_and_replays::arm_check(cx);
+            periodic_check::arm_check(cx);
         }
         let id = self.slab.insert(group);
         self.leadership.begin_leading(key, id);
@@ -407,7 +405,7 @@ impl Groups {
         let Some(group) = self.get(id) else { return };
         for member in group.members.iter().filter(|member| member.held > 0 && leaves(member)) {
             group.leavers.insert(member.at.uid, cx.clients.now.mono);
-            declared_and_replays::arm_check(cx);
+            periodic_check::arm_check(cx);
         }
         group.remove_members(cx, leaves);
         group.retry_withheld();

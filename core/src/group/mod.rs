@@ -16,6 +16,7 @@ mod cursor;
 mod declared_and_replays;
 mod deliveries;
 mod departures;
+mod drain;
 mod election;
 pub(crate) mod ended_replays;
 mod first_cursor;
@@ -29,6 +30,7 @@ mod log;
 pub(crate) mod memberships;
 mod order;
 mod orphans;
+mod periodic_check;
 mod refusals;
 mod rejoin;
 mod replacement;
@@ -389,6 +391,14 @@ impl Groups {
         self.restored.retain(|name, _| name.0 != tenant);
         self.joins.retain(|_, join| join.tenant != tenant);
         self.orphans.forget_tenant(tenant);
+    }
+
+    fn ids(&self, chosen: impl Fn(&Group) -> bool) -> Vec<(u32, u32)> {
+        self.slab
+            .iter()
+            .filter(|(_, _, group)| chosen(group))
+            .map(|(idx, generation, _)| (idx, generation))
+            .collect()
     }
 
     /// `None` once the group has ended, which is normal for a handle from a timer, a response or a member.

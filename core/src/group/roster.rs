@@ -3,7 +3,7 @@
 //! The cursor lists a member before it gets such a delivery. A group that resumes from that cursor reads nothing until all
 //! listed members have rejoined, because only their joins tell it which messages they have.
 
-use super::declared_and_replays::arm_check;
+use super::periodic_check::arm_check;
 use super::rejoin::JOIN_RETRY_MS;
 use super::{Group, Member};
 use crate::context::Context;
