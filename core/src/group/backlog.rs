@@ -419,7 +419,7 @@ mod tests {
             .entry(TENANT)
             .declare_group("g", GroupPolicy { max_messages: 3, max_bytes, ..GroupPolicy::new("#") });
         let group = groups.get(id).expect("the group exists");
-        group.follow(&policies, 0);
+        group.update_policy(&policies, 0);
         assert!(!group.exceeds_limits((2, 100)));
         assert!(group.exceeds_limits((3, 100)));
         assert!(group.exceeds_limits((2, 101)));

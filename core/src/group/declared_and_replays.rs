@@ -1,4 +1,13 @@
-//! The policy of [declared groups](crate::declared) and [replays](crate::history).
+//! Applies the policy of a declared group or a replay. An ordinary shared subscription has none.
+//!
+//! An administrator creates a [declared group](crate::declared), and its policy sets backlog limits and a delivery order. A
+//! [replay](crate::history) is a group with one member that reads stored history, and its policy is fixed.
+//!
+//! If the policy has an order, the group is *ordered*. Each message then has a *key*, such as its topic, and only one member
+//! at a time may have unacknowledged messages of a key (`order.rs`). A message is *inherited* if a member started its QoS 2
+//! delivery under an earlier leader. It keeps its key with that member, although this leader does not send it.
+//!
+//! `periodic_check.rs` enforces the policy's limits and timeouts.
 
 use crate::context::Context;
 use crate::declared::GroupPolicy;
@@ -25,17 +34,24 @@ pub(crate) struct Progress {
     pub(super) at: Mono,
     /// It has returned a message of an ordered group. It gets no more until it has settled the rest.
     pub(super) is_draining: bool,
+    /// The number of messages that it has acknowledged.
     pub(super) acknowledged: u64,
 }
 
 crate::field::fields! { Progress { at, is_draining, acknowledged } }
 
 impl Group {
-    /// Whether it is declared, so that one of its members is the anchor.
+    /// Whether it is a declared group. One of its members is then a hidden session that never receives, and only keeps the
+    /// group in existence.
     pub(crate) fn is_declared(&self) -> bool {
         self.kind.is_declared()
     }
 
+    pub(super) fn is_ordered(&self) -> bool {
+        self.keys().is_some()
+    }
+
+    /// `None` unless the group is ordered.
     pub(super) fn keys(&self) -> Option<&Keys> {
         self.kind.policy_state()?.keys.as_ref()
     }
@@ -49,12 +65,12 @@ impl Group {
         self.keys().into_iter().flat_map(Keys::waiting).map(|(_, queued)| queued).chain(self.withheld.iter())
     }
 
-    /// The log positions of the messages that only hold their key. The next leader has to read them to learn those keys.
+    /// The log positions of the inherited messages. The next leader has to read them to learn their keys.
     pub(super) fn inherited_messages(&self) -> impl Iterator<Item = (Partition, Seq)> {
         self.keys().into_iter().flat_map(Keys::inherited).chain(self.key_lookup.positions())
     }
 
-    /// Notes a message that is skipped because a member may have started its QoS 2 delivery.
+    /// Records a skipped message as inherited, if a member has started its QoS 2 delivery.
     pub(super) fn inherit(&mut self, at: (Partition, Seq), message: &Message) {
         if let Some(keys) = self.kind.keys_mut() {
             keys.inherit(at, message, &self.members);
@@ -69,39 +85,57 @@ impl Group {
         }
     }
 
-    /// Adopts the current declaration of this group, or its absence.
-    pub(super) fn follow(&mut self, policies: &TenantPolicies, seed: u64) {
+    /// Applies the group's current policy, if it has been created, changed or deleted.
+    pub(super) fn update_policy(&mut self, policies: &TenantPolicies, seed: u64) {
         let replay_since = Replay::of_group(&self.name).map(|replay| replay.since);
-        let declared =
-            policies.of(self.tenant).declared().and_then(|declared| declared.groups.get(&self.name));
         let policy = match replay_since {
             Some(_) => Some(GroupPolicy { single_active: true, ..GroupPolicy::new(&self.filter) }),
-            None => declared.filter(|policy| policy.filter == self.filter).cloned(),
+            None => self.declared_policy(policies),
         };
-        if policy.as_ref() == self.kind.policy_state().map(|state| &state.policy) {
+        let active_policy = self.kind.policy_state().map(|state| &state.policy);
+        if policy.as_ref() == active_policy {
             return;
         }
-        self.withheld.return_to(&mut self.feed);
-        if let Some(keys) = self.kind.keys_mut() {
-            keys.unpark(&mut self.feed, true);
-            self.key_lookup.want(keys.inherited());
-        }
-        if !policy.as_ref().is_some_and(GroupPolicy::is_ordered) {
+        self.unpark_for_new_policy();
+        let will_be_ordered = policy.as_ref().is_some_and(GroupPolicy::is_ordered);
+        if !will_be_ordered {
             self.key_lookup.cancel();
         }
         let Some(policy) = policy else {
             self.kind.delete_declaration();
             return;
         };
-        let mut keys = policy.is_ordered().then(|| Keys::new(&policy, seed));
-        if let Some(keys) = &mut keys {
-            self.outstanding.values().for_each(|sent| keys.hold(&sent.queued.message, sent.to.uid));
-        }
+        let keys = will_be_ordered.then(|| self.keys_of_outstanding(&policy, seed));
         let state = PolicyState::new(policy, keys);
         match replay_since {
             Some(since) => self.kind.begin_replay(since, state),
             None => self.kind.declare(state),
         }
+    }
+
+    /// The policy that the tenant has declared for this group's name and filter.
+    fn declared_policy(&self, policies: &TenantPolicies) -> Option<GroupPolicy> {
+        let policy = policies.of(self.tenant).declared()?.groups.get(&self.name)?;
+        (policy.filter == self.filter).then(|| policy.clone())
+    }
+
+    /// Returns all parked messages to the feed, because a new policy discards the keys. The keys of the inherited messages
+    /// then have to be looked up again.
+    fn unpark_for_new_policy(&mut self) {
+        self.withheld.return_to(&mut self.feed);
+        if let Some(keys) = self.kind.keys_mut() {
+            keys.unpark(&mut self.feed, true);
+            self.key_lookup.want(keys.inherited());
+        }
+    }
+
+    /// The keys that members hold under a new policy, because of the messages that they have not acknowledged yet.
+    fn keys_of_outstanding(&self, policy: &GroupPolicy, seed: u64) -> Keys {
+        let mut keys = Keys::new(policy, seed);
+        for sent in self.outstanding.values() {
+            keys.hold(&sent.queued.message, sent.to.uid);
+        }
+        keys
     }
 
     /// Drops the oldest message of the feed.
@@ -113,7 +147,8 @@ impl Group {
 
     fn count_drop(&mut self, cx: &mut Context, reason: Drop, queued: &Queued) {
         // A replay skips expired messages, as its reads of the log do. Only its session knows which ones were owed.
-        if !self.kind.is_replay() || reason != Drop::Expired {
+        let is_skipped_by_replay = self.kind.is_replay() && reason == Drop::Expired;
+        if !is_skipped_by_replay {
             cx.clients.dropped(reason, &self.party(), &Lost::message(&queued.message, queued.qos));
         }
         if let Some((partition, seq)) = queued.pos {
@@ -124,30 +159,35 @@ impl Group {
 }
 
 impl Groups {
-    /// Like the assignment in `leader.rs`, for an ordered group.
+    /// Assigns an ordered group's messages until none can be sent. [`Groups::assign`] does so for the other groups.
     pub(super) fn assign_in_order(&mut self, cx: &mut Context, id: (u32, u32)) {
         let Some(group) = self.live(id) else { return };
         if group.key_lookup.blocks_assignment() {
             return;
         }
-        let (wall, may_park) = (cx.clients.now.wall, cx.restrictions.of(group.tenant).is_none());
+        let now = cx.clients.now.wall;
+        let may_park = cx.restrictions.of(group.tenant).is_none();
         loop {
-            if group.feed.pending().front().is_some_and(|queued| queued.message.is_expired(wall)) {
+            let has_front_expired =
+                group.feed.pending().front().is_some_and(|queued| queued.message.is_expired(now));
+            if has_front_expired {
                 group.drop_front(cx, Drop::Expired);
                 continue;
             }
-            let upcoming = group.keys().and_then(|keys| keys.upcoming(&group.feed));
-            if upcoming.is_some_and(|queued| group.needs_reservation(cx, queued)) {
-                if group.members.iter().any(Member::is_free) {
-                    self.reserve(cx, id);
+            // Two kinds of message wait for a write of the cursor, so that a crash cannot repeat them: QoS 0 messages from a
+            // history stream (`reservation.rs`), and QoS 2 messages for a member that the cursor does not list (`roster.rs`).
+            if let Some(upcoming) = group.keys().and_then(|keys| keys.upcoming(&group.feed)) {
+                if group.needs_reservation(cx, upcoming) {
+                    if group.members.iter().any(Member::is_free) {
+                        self.reserve(cx, id);
+                    }
+                    return;
                 }
-                return;
-            }
-            let at_qos_2 = upcoming.filter(|queued| queued.qos == QoS::ExactlyOnce);
-            if at_qos_2
-                .is_some_and(|queued| group.members.iter().any(|member| group.needs_listing(queued, member)))
-            {
-                return self.write_cursor_if_idle(cx, id);
+                let has_unlisted_receiver = upcoming.qos == QoS::ExactlyOnce
+                    && group.members.iter().any(|member| group.needs_listing(upcoming, member));
+                if has_unlisted_receiver {
+                    return self.write_cursor_if_idle(cx, id);
+                }
             }
             let Some(keys) = group.kind.keys_mut() else { return };
             match keys.next(&mut group.feed, &group.members, group.turn, may_park) {
@@ -172,10 +212,12 @@ impl Groups {
         ids.sort_unstable();
         for id in ids {
             let Some(group) = self.live(id) else { continue };
-            if !group.kind.has_policy() && cx.policies.of(group.tenant).declared().is_none() {
+            let may_be_affected =
+                group.kind.has_policy() || cx.policies.of(group.tenant).declared().is_some();
+            if !may_be_affected {
                 continue;
             }
-            group.follow(&cx.policies, cx.hash_seed);
+            group.update_policy(&cx.policies, cx.hash_seed);
             group.look_up_keys(cx, id);
             arm_check(cx);
             self.assign(cx, id);

@@ -1,4 +1,10 @@
-//! Hands a node's groups over when it shuts down.
+//! Delays a node's shutdown briefly, so that its groups do not repeat messages afterwards.
+//!
+//! In a cluster, another node takes the groups over from their stored cursors. It would repeat to a clean session any QoS 2
+//! message that a cursor lists as unacknowledged. The groups therefore assign nothing more, and wait for those deliveries.
+//!
+//! A single node only takes messages back from the sessions that have unsubscribed (`leavers.rs`). After a restart, both the
+//! group and such a session would send them. The periodic check repeats the request for a client that is still connected.
 
 use super::{Group, Groups};
 use crate::context::Context;
@@ -9,11 +15,7 @@ use crate::pending::timer::Timer;
 const DRAIN_MS: u64 = 3000;
 
 impl Groups {
-    /// Starts to hand this node's groups over. They assign nothing more, so that their final cursors list no QoS 2 message
-    /// that a member may still complete. The next leader would repeat it to a clean session.
-    ///
-    /// A single node only takes messages back from the sessions that have unsubscribed. The periodic check repeats that for
-    /// a client that is still connected.
+    /// Starts the wait, if any group needs it.
     pub(crate) fn begin_drain(&mut self, cx: &mut Context) {
         let has_to_wait = if cx.is_clustered() {
             self.slab.len() > 0
@@ -34,15 +36,21 @@ impl Groups {
 
     /// Whether a drain still has to wait for an acknowledgement or a cursor write.
     pub(crate) fn is_handing_over(&self, cx: &Context) -> bool {
-        let is_awaited = |group: &Group| {
-            let has_unsettled = if cx.is_clustered() {
-                group.outstanding.values().any(|sent| sent.queued.qos == QoS::ExactlyOnce)
-                    && group.members.iter().any(|member| member.held > 0 && member.qos == QoS::ExactlyOnce)
-            } else {
-                group.shares_messages_with_leavers()
-            };
-            has_unsettled || group.cursor.is_changed()
-        };
-        cx.clients.now.mono < cx.drain_ends && self.slab.iter().any(|(_, _, group)| is_awaited(group))
+        let is_in_time = cx.clients.now.mono < cx.drain_ends;
+        is_in_time && self.slab.iter().any(|(_, _, group)| group.delays_drain(cx.is_clustered()))
+    }
+}
+
+impl Group {
+    fn delays_drain(&self, is_clustered: bool) -> bool {
+        let could_repeat =
+            if is_clustered { self.has_unsettled_qos_2() } else { self.shares_messages_with_leavers() };
+        could_repeat || self.cursor.is_changed()
+    }
+
+    /// Whether a member may be in the middle of a QoS 2 delivery.
+    fn has_unsettled_qos_2(&self) -> bool {
+        self.outstanding.values().any(|sent| sent.queued.qos == QoS::ExactlyOnce)
+            && self.members.iter().any(|member| member.held > 0 && member.qos == QoS::ExactlyOnce)
     }
 }

@@ -28,7 +28,7 @@ enum State {
     /// An ordinary shared subscription.
     #[default]
     Shared,
-    /// One of its members is the anchor.
+    /// A [declared group](crate::declared).
     Declared(Box<PolicyState>),
     /// It skips the messages before `since`.
     Replay { since: Wall, state: Box<PolicyState> },

@@ -326,7 +326,7 @@ impl Groups {
             roster,
             completions: Default::default(),
         };
-        group.follow(&cx.policies, cx.hash_seed);
+        group.update_policy(&cx.policies, cx.hash_seed);
         if group.kind.has_policy() {
             periodic_check::arm_check(cx);
         }

@@ -393,6 +393,7 @@ impl Groups {
         self.orphans.forget_tenant(tenant);
     }
 
+    /// The IDs of the groups led here for which `chosen` is true.
     fn ids(&self, chosen: impl Fn(&Group) -> bool) -> Vec<(u32, u32)> {
         self.slab
             .iter()
