@@ -3,9 +3,13 @@
 //! A connection holds a *slot*, which is one unit of the tenant's connection limit. If it will create a
 //! persistent session, it also reserves a *session slot*. A client that takes over its own connection
 //! inherits that connection's slot, so it can reconnect while the tenant is at its limit.
+//!
+//! If the tenant is spread over several shards, its home shard counts the slots. The CONNECT then waits for that shard's
+//! response, and is checked again. A repeated check asks only for what the connection still lacks.
 
 use crate::clients::Clients;
 use crate::codec::{Connect, Reason};
+use crate::conn::Conn;
 use crate::conn::handshake::Admission;
 use crate::conn::quota::Released;
 use crate::context::Context;
@@ -31,93 +35,145 @@ pub(crate) enum QuotaCheck {
     Refused(Reason),
 }
 
+/// The session that a CONNECT's client ID already has on this shard.
+#[derive(Clone, Copy)]
+pub(crate) struct ExistingSession {
+    /// The connection that the CONNECT takes over; `None` if the session is offline.
+    pub conn: Option<ConnId>,
+    pub is_persistent: bool,
+}
+
+/// The quota that a connection still lacks.
+struct Needs {
+    /// The limits from which it needs one unit each.
+    wants: Wants,
+    /// The displaced connection whose slot it inherits.
+    inherits_from: Option<ConnId>,
+    /// The client comes from another node, which still counts its slot.
+    is_moved: bool,
+}
+
+impl Needs {
+    /// `slot_holder` is the connection that `conn` takes over, if that has a slot.
+    fn of(
+        conn: &Conn,
+        slot_holder: Option<ConnId>,
+        is_first_check: bool,
+        adds_persistent_session: bool,
+    ) -> Needs {
+        let held = conn.quota();
+        // A connection that waited may already hold a slot. The displaced connection then releases its own.
+        let inherits_from = if held.has_slot() { None } else { slot_holder };
+        let lacks_slot = !held.has_slot() && inherits_from.is_none();
+        // Clients must not be able to keep their tenant's connectors from starting or resuming.
+        let is_client = !conn.is_connector();
+        let mut wants = Wants::default();
+        wants.push(Row::ConnectsPerSecond, is_client && is_first_check);
+        wants.push(Row::Connections, is_client && lacks_slot);
+        wants.push(Row::PersistentSessions, adds_persistent_session && !held.has_session_slot());
+        Needs { wants, inherits_from, is_moved: held.is_moved() }
+    }
+}
+
 impl Quotas {
-    /// Acquires quota for a connection, and for its persistent session if it creates one. `predecessor` is the
-    /// connection that it takes over. `persistent` is true if a persistent session already exists.
+    /// Acquires quota for a connection, and for its persistent session if it creates one.
     pub(crate) fn acquire_connect(
         &mut self,
         cx: &mut Context,
         id: ConnId,
         connect: &Connect<'_>,
         admission: &Admission,
-        predecessor: Option<ConnId>,
-        persistent: bool,
+        existing: Option<ExistingSession>,
     ) -> QuotaCheck {
         let tenant = admission.identity.tenant;
-        let creates_session =
-            self.caps(&cx.clients.settings, tenant).expiry(connect, admission, &cx.clients.settings) > 0
-                && !is_exempt_session(&admission.client_id);
-        if self.awaits_loading(tenant, Row::PersistentSessions)
-            && creates_session
-            && !persistent
-            && !admission.client_id.starts_with(CONNECTOR_PREFIX)
-        {
+        let has_persistent_session = existing.is_some_and(|session| session.is_persistent);
+        let adds_persistent_session =
+            !has_persistent_session && self.counts_as_persistent(&cx.clients.settings, connect, admission);
+        let may_wait_for_loading =
+            adds_persistent_session && !admission.client_id.starts_with(CONNECTOR_PREFIX);
+        if may_wait_for_loading && self.awaits_loading(tenant, Row::PersistentSessions) {
             self.hold_connect(cx, id, admission);
             return QuotaCheck::Pending;
         }
+
+        let v3_expiry = cx.clients.settings.v3_session_expiry;
+        let displaced = existing.and_then(|session| session.conn);
+        let slot_holder =
+            displaced.filter(|other| cx.clients.conn(*other).is_some_and(|conn| conn.quota().has_slot()));
         let Some(conn) = cx.clients.live_conn(id) else { return QuotaCheck::Pending };
-        let first = conn.quota_mut().begin_check();
-        if first && let Err(reason) = self.check_will(tenant, connect) {
-            return QuotaCheck::Refused(reason);
+        let is_first_check = conn.quota_mut().begin_check();
+        if is_first_check {
+            if let Err(reason) = self.check_will(tenant, connect) {
+                return QuotaCheck::Refused(reason);
+            }
+            self.count_connect(tenant, connect, v3_expiry);
         }
-        if first {
-            self.count_connect(&cx.clients.settings, tenant, connect);
-        }
-        if persistent
-            && let Some(conn) = cx.clients.conn(id)
-            && conn.quota_mut().take_session_slot()
-        {
+        let needs = Needs::of(conn, slot_holder, is_first_check, adds_persistent_session);
+        if has_persistent_session && conn.quota_mut().take_session_slot() {
             // The session was created while this connection waited, so its reservation is not needed.
             self.release_session(cx, tenant);
         }
-        let has_slot = cx.clients.conn(id).is_some_and(|c| c.quota().has_slot());
-        // A connection that waited may already hold a slot. The displaced connection then releases its own.
-        let inherits = !has_slot
-            && predecessor
-                .and_then(|displaced| cx.clients.conn(displaced))
-                .is_some_and(|c| c.quota().has_slot());
-        let Some(conn) = cx.clients.live_conn(id) else { return QuotaCheck::Pending };
-        let moved = conn.quota().is_moved();
-        let mut wants = Wants::default();
-        // Clients must not be able to keep their tenant's connectors from starting or resuming.
-        let is_client = !conn.is_connector();
-        wants.push(Row::ConnectsPerSecond, is_client && first);
-        wants.push(Row::Connections, is_client && !has_slot && !inherits);
-        wants.push(
-            Row::PersistentSessions,
-            creates_session && !persistent && !conn.quota().has_session_slot(),
-        );
-        if cx.is_spread(tenant) && wants.rows().any(|row| self.limit(tenant, row).is_some()) {
-            wants.retain(|row| self.limit(tenant, row).is_some());
-            let token = cx.new_token();
-            if let Some(conn) = cx.clients.conn(id) {
-                conn.quota_mut().wait_for_home();
-            }
-            self.pending
-                .insert(token, PendingRequest::Connect { conn: id, admission: Box::new(admission.clone()) });
-            let era = cx.rules_version;
-            super::send_home(
-                cx,
-                tenant,
-                QuotaMsg::Request(QuotaRequest { tenant, token, era, wants, partial: 0, moved }),
-            );
+
+        let is_home_shard_deciding =
+            cx.is_spread(tenant) && needs.wants.rows().any(|row| self.limit(tenant, row).is_some());
+        if is_home_shard_deciding {
+            self.request_connect(cx, id, admission, needs);
             return QuotaCheck::Pending;
         }
-        for row in wants.rows() {
-            let allowed = match row {
+        self.acquire_connect_locally(cx, id, tenant, &needs)
+    }
+
+    /// Whether the CONNECT asks for a session that counts towards the limit of persistent sessions.
+    fn counts_as_persistent(
+        &self,
+        settings: &Settings,
+        connect: &Connect<'_>,
+        admission: &Admission,
+    ) -> bool {
+        let expiry = self.caps(settings, admission.identity.tenant).expiry(connect, admission, settings);
+        expiry > 0 && !is_exempt_session(&admission.client_id)
+    }
+
+    /// Asks the home shard for the needs that have a limit, and pauses the connection until it responds.
+    fn request_connect(&mut self, cx: &mut Context, id: ConnId, admission: &Admission, needs: Needs) {
+        let tenant = admission.identity.tenant;
+        let Needs { mut wants, is_moved, .. } = needs;
+        wants.retain(|row| self.limit(tenant, row).is_some());
+        let token = cx.new_token();
+        if let Some(conn) = cx.clients.conn(id) {
+            conn.quota_mut().wait_for_home();
+        }
+        self.pending
+            .insert(token, PendingRequest::Connect { conn: id, admission: Box::new(admission.clone()) });
+        let request =
+            QuotaRequest { tenant, token, era: cx.rules_version, wants, partial: 0, moved: is_moved };
+        super::send_home(cx, tenant, QuotaMsg::Request(request));
+    }
+
+    /// Checks the needs against this shard's counts. The connection gets its slots only if every limit allows it.
+    fn acquire_connect_locally(
+        &mut self,
+        cx: &mut Context,
+        id: ConnId,
+        tenant: TenantId,
+        needs: &Needs,
+    ) -> QuotaCheck {
+        for row in needs.wants.rows() {
+            let is_allowed = match row {
                 Row::ConnectsPerSecond => self.take_connect(cx.clients.now.mono, tenant),
-                Row::Connections if moved => {
+                // The other nodes' usage still includes this client, so it is left out.
+                Row::Connections if needs.is_moved => {
                     !self.over(tenant, row, cx.tenants.usage(tenant).connections + 1)
                 }
                 row => self.acquire_local(&cx.tenants, tenant, row),
             };
-            if !allowed {
+            if !is_allowed {
                 cx.activity.note_limit(row);
                 return QuotaCheck::Refused(refusal_of(row));
             }
         }
-        occupy(&mut cx.clients, &mut cx.tenants, id, tenant, &wants);
-        if let Some(displaced) = predecessor.filter(|_| inherits) {
+        occupy(&mut cx.clients, &mut cx.tenants, id, tenant, &needs.wants);
+        if let Some(displaced) = needs.inherits_from {
             inherit(&mut cx.clients, displaced, id);
         }
         QuotaCheck::Granted
@@ -149,8 +205,8 @@ impl Quotas {
         self.release(cx, tenant, Row::Connections, u64::from(slot));
         self.release(cx, tenant, Row::PersistentSessions, u64::from(session));
         self.release(cx, tenant, Row::Subscriptions, u64::from(filters));
-        if let Some(answered) = retain {
-            self.release_retained(cx, tenant, &answered);
+        if let Some(decision) = retain {
+            self.release_retained(cx, tenant, &decision);
         }
     }
 
@@ -164,8 +220,8 @@ impl Quotas {
 
     /// Charges a session that has become persistent, using its connection's reservation if there is one.
     pub(crate) fn session_persists(&self, cx: &mut Context, id: ConnId, tenant: TenantId) {
-        let had = cx.clients.conn(id).is_some_and(|c| c.quota_mut().take_session_slot());
-        if had {
+        let was_reserved = cx.clients.conn(id).is_some_and(|c| c.quota_mut().take_session_slot());
+        if was_reserved {
             return;
         }
         if let Some(state) = cx.tenants.state_mut(tenant) {
@@ -192,8 +248,7 @@ impl Quotas {
     }
 
     /// Counts limit hits for a session expiry or keep alive that is adjusted rather than refused.
-    fn count_connect(&mut self, settings: &Settings, tenant: TenantId, connect: &Connect<'_>) {
-        let v3_expiry = settings.v3_session_expiry;
+    fn count_connect(&mut self, tenant: TenantId, connect: &Connect<'_>, v3_expiry: u32) {
         let Some(quota) = self.quota(tenant) else { return };
         quota.over(Row::SessionExpiry, u64::from(asked_expiry(connect, v3_expiry)));
         for row in [Row::KeepAliveMin, Row::KeepAliveMax] {

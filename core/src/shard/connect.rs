@@ -20,7 +20,7 @@ use crate::invariant::DebugExpect;
 use crate::pending::fallback::Fallback;
 use crate::pending::ops::{Connecting, Op};
 use crate::persistence;
-use crate::quota::connect::QuotaCheck;
+use crate::quota::connect::{ExistingSession, QuotaCheck};
 use crate::report::client_events::{self, ClientEvent};
 use crate::session::presence::Presence;
 use crate::session::will::Will;
@@ -173,16 +173,15 @@ impl Shard {
             }
             old_epoch = session.epoch();
             let busy = session.is_busy();
-            let persistent = session.is_persistent();
-            let predecessor = session.conn();
-            if predecessor.is_some_and(|former| successors::must_wait(self, id, admission, former)) {
+            let existing = ExistingSession { conn: session.conn(), is_persistent: session.is_persistent() };
+            if existing.conn.is_some_and(|former| successors::must_wait(self, id, admission, former)) {
                 return;
             }
             // If the record is being written, the quota is checked after that write completes.
             let check = if busy {
                 QuotaCheck::Granted
             } else {
-                self.quotas.acquire_connect(&mut self.cx, id, connect, admission, predecessor, persistent)
+                self.quotas.acquire_connect(&mut self.cx, id, connect, admission, Some(existing))
             };
             if !self.may_proceed(id, &check) {
                 return;
@@ -232,7 +231,7 @@ impl Shard {
             }
         }
         if found.is_none() {
-            let check = self.quotas.acquire_connect(&mut self.cx, id, connect, admission, None, false);
+            let check = self.quotas.acquire_connect(&mut self.cx, id, connect, admission, None);
             if !self.may_proceed(id, &check) {
                 return;
             }
