@@ -63,9 +63,39 @@ impl PreviewRequest {
 /// What follows a page of previews.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct PageEnd {
+    /// The next request continues after this position.
     pub upto: Position,
-    /// The bytes that the next request must allow. `None` at the end of the backlog, or if it cannot be read now.
-    pub next_bytes: Option<usize>,
+    pub next: NextPage,
+}
+
+/// Whether another page of previews can be requested.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum NextPage {
+    /// The backlog ends here, or cannot be read now.
+    Unavailable,
+    Available,
+    /// Its first message did not fit into this page. The request must allow this many bytes.
+    Needs {
+        bytes: usize,
+    },
+}
+
+impl NextPage {
+    fn decode(text: &str) -> NextPage {
+        match text.parse::<usize>() {
+            Ok(0) => NextPage::Available,
+            Ok(bytes) => NextPage::Needs { bytes },
+            Err(_) => NextPage::Unavailable,
+        }
+    }
+
+    fn encode(self) -> String {
+        match self {
+            NextPage::Unavailable => "none".into(),
+            NextPage::Available => "0".into(),
+            NextPage::Needs { bytes } => bytes.to_string(),
+        }
+    }
 }
 
 /// The packets around a page of previews.
@@ -81,16 +111,15 @@ impl PreviewMark {
         if text == "page" {
             return Some(PreviewMark::Start);
         }
-        let (next_bytes, upto) = text.strip_prefix("end ")?.split_once(' ')?;
-        Some(PreviewMark::End(PageEnd { upto: parse_position(upto)?, next_bytes: next_bytes.parse().ok() }))
+        let (next, upto) = text.strip_prefix("end ")?.split_once(' ')?;
+        Some(PreviewMark::End(PageEnd { upto: parse_position(upto)?, next: NextPage::decode(next) }))
     }
 
     pub fn encode(&self, out: &mut Vec<u8>) {
         match self {
             PreviewMark::Start => put_auth("page", out),
-            PreviewMark::End(PageEnd { upto, next_bytes }) => {
-                let next_bytes = next_bytes.map_or_else(|| "none".into(), |bytes| bytes.to_string());
-                put_auth(&format!("end {next_bytes} {}", position_text(upto)), out);
+            PreviewMark::End(PageEnd { upto, next }) => {
+                put_auth(&format!("end {} {}", next.encode(), position_text(upto)), out);
             }
         }
     }

@@ -5,7 +5,7 @@
 //! another message is appended. If the target has accepted it, the dispatcher recognizes the message when it arrives.
 
 use super::{Delivery, Session, SessionError};
-use crate::conn::flow_control::{PageEnd, PreviewMark, PreviewRequest};
+use crate::conn::flow_control::{NextPage, PageEnd, PreviewMark, PreviewRequest};
 use crate::connector::dispatch::Search;
 use crate::store::position::Position;
 use alloc::collections::{BTreeSet, VecDeque};
@@ -166,14 +166,14 @@ impl Session {
         match &self.previews.stage {
             Stage::Idle => self.previews.stage = Stage::Wanted,
             Stage::Wanted | Stage::Requested | Stage::Receiving => return,
-            Stage::Held(PageEnd { upto, next_bytes }) if self.previews.page.is_empty() => {
+            Stage::Held(PageEnd { upto, next }) if self.previews.page.is_empty() => {
                 self.previews.after = upto.clone();
-                self.previews.first_bytes = next_bytes.unwrap_or(0);
-                if next_bytes.is_some() {
-                    self.previews.stage = Stage::Wanted;
-                } else {
+                self.previews.first_bytes = if let NextPage::Needs { bytes } = *next { bytes } else { 0 };
+                if *next == NextPage::Unavailable {
                     self.previews.stage = Stage::Idle;
                     self.dispatcher.end_search();
+                } else {
+                    self.previews.stage = Stage::Wanted;
                 }
             }
             Stage::Held(_) if self.has_new_messages() => return,
