@@ -2,6 +2,7 @@
 
 mod dead_letters;
 mod delivery;
+mod envelope;
 mod erasures;
 mod flow;
 mod previews;
@@ -10,8 +11,9 @@ mod routes;
 mod side_queue;
 mod subscriptions;
 
-pub use dead_letters::{DeadLetter, Room};
+pub use dead_letters::Room;
 pub use delivery::{Delivery, Prepared, WaitingSince};
+pub use envelope::DeadLetter;
 pub use flow::Incoming;
 
 use delivery::decode;
@@ -278,7 +280,7 @@ impl Session {
                     let delivery = Delivery::new(self.detached_if_paused(packet.clone()), &publish, now);
                     let is_returned = self.dead_letters.is_retry_topic(publish.topic);
                     let delivery =
-                        is_returned.then(|| dead_letters::unwrapped(&delivery)).flatten().unwrap_or(delivery);
+                        is_returned.then(|| envelope::unwrapped(&delivery)).flatten().unwrap_or(delivery);
                     let delivery = self.erasures.applied_to(delivery);
                     if self.previews.is_receiving() {
                         self.previews.add(delivery);
