@@ -1,11 +1,15 @@
-//! Wraps a message in the properties of a dead letter, and unwraps it.
+//! Wraps a message so that it can wait on another topic, and unwraps it again.
+//!
+//! The wrapper keeps the payload and the properties. It appends User Properties, a [`DeadLetter`], with the original topic, ID and
+//! origin. Three kinds of message are stored like this: dead letters, the copies with which a rewind repeats history, and the
+//! messages in a side queue (`side_queue.rs`). [`Cause`] tells them apart.
 
 use super::{Delivery, forwarded};
 use crate::codec::{Packet, Place, Property, Props, PropsBuf, Publish, Version};
 use crate::conn::message_id;
 use crate::dead_letter::{ERASURE_NUMBER, FIELDS, erasure_number_of, fields_of};
 use crate::identity::{RESERVED_PREFIX, SIDE_QUEUE_SUFFIX};
-use crate::message::Message;
+use crate::message::{Message, QoS};
 use crate::origin::Origin;
 use crate::time::{Mono, Wall};
 use crate::topic::escape::is_disallowed;
@@ -13,6 +17,13 @@ use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 use bytes::Bytes;
+
+/// A longer reason is cut to this many characters.
+const MAX_REASON_CHARS: usize = 500;
+/// The stored reason of a rewound message.
+const NO_REASON: &str = "";
+/// The stored time of a message in a side queue.
+const NO_TIME: Wall = Wall(0);
 
 /// What a dead letter says about its message.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -31,15 +42,53 @@ pub struct DeadLetter<'a> {
     pub origin: Option<Origin<'a>>,
 }
 
-/// Why a message is wrapped. The format has no field for that, so it is encoded in a [`DeadLetter`]'s `reason` and `time`.
-#[derive(Clone, Copy, PartialEq, Eq)]
+/// Why a message is wrapped. The stored format has no field for this, so it follows from the reason and the time.
+#[derive(Clone, Copy)]
 enum Cause {
-    /// Both fields are set.
+    /// The target rejected it.
     Rejected,
-    /// The reason is empty.
+    /// A rewind sends it again.
     Rewound,
-    /// The reason is the ticket and the original QoS, with a space between them. The time is 0.
-    SetAside { ticket: u64, had_qos0: bool },
+    /// It waits in the side queue.
+    SetAside(SideQueueEntry),
+}
+
+impl Cause {
+    /// `stored_on` is the topic of the wrapped message, not that of its original.
+    fn of(wrapper: &DeadLetter<'_>, stored_on: &str) -> Cause {
+        if stored_on.ends_with(SIDE_QUEUE_SUFFIX)
+            && let Some(entry) = SideQueueEntry::decode(wrapper.reason)
+        {
+            return Cause::SetAside(entry);
+        }
+        let describes_rejection = wrapper.reason != NO_REASON && wrapper.time != NO_TIME;
+        if describes_rejection { Cause::Rejected } else { Cause::Rewound }
+    }
+}
+
+/// What the side queue stores about a message, in place of a reason.
+#[derive(Clone, Copy)]
+struct SideQueueEntry {
+    /// The message's number in the side queue.
+    ticket: u64,
+    /// The QoS of the original. The wrapped copy always has QoS 1.
+    qos: QoS,
+}
+
+impl SideQueueEntry {
+    fn encode(self) -> String {
+        format!("{} {}", self.ticket, self.qos as u8)
+    }
+
+    fn decode(text: &str) -> Option<SideQueueEntry> {
+        let (ticket, qos) = text.split_once(' ')?;
+        let qos = match qos {
+            "0" => QoS::AtMostOnce,
+            "2" => QoS::ExactlyOnce,
+            _ => QoS::AtLeastOnce,
+        };
+        Some(SideQueueEntry { ticket: ticket.parse().ok()?, qos })
+    }
 }
 
 impl<'a> DeadLetter<'a> {
@@ -84,7 +133,7 @@ impl<'a> DeadLetter<'a> {
             message.expires.map(|at| u32::try_from(at.millis_since(now).div_ceil(1000)).unwrap_or(u32::MAX));
         let mut props = forwarded(Props::parse(message.props(), Place::Publish).ok()?, expiry);
         let (topic, id) = (message.topic(), Some(message_id::of(message.publisher, origin.serial)));
-        DeadLetter { topic, reason: "", id, time: now, retain: false, origin: Some(origin) }
+        DeadLetter { topic, reason: NO_REASON, id, time: now, retain: false, origin: Some(origin) }
             .append_to(&mut props);
         Some(props)
     }
@@ -93,10 +142,12 @@ impl<'a> DeadLetter<'a> {
     pub(super) fn props_of_set_aside(delivery: &Delivery, ticket: u64, now: Mono) -> PropsBuf {
         let Publish { topic, qos, retain, props, .. } = delivery.publish();
         let origin = delivery.origin();
-        let qos = if origin.is_some_and(|origin| origin.is_stored_qos0) { 0 } else { qos as u8 };
-        let reason = &format!("{ticket} {qos}");
+        // A stored QoS 0 message reaches the connector with QoS 1.
+        let is_stored_qos0 = origin.is_some_and(|origin| origin.is_stored_qos0);
+        let qos = if is_stored_qos0 { QoS::AtMostOnce } else { qos };
+        let reason = &SideQueueEntry { ticket, qos }.encode();
         let mut props = forwarded(props, delivery.expiry(now));
-        DeadLetter { topic, reason, id: delivery.id(), time: Wall(0), retain, origin }.append_to(&mut props);
+        DeadLetter { topic, reason, id: delivery.id(), time: NO_TIME, retain, origin }.append_to(&mut props);
         props
     }
 
@@ -113,16 +164,6 @@ impl<'a> DeadLetter<'a> {
         unwrapped(&Delivery::new(letter.clone(), &publish, now)).map(Delivery::into_packet)
     }
 
-    fn decode_cause(&self, reserved_topic: &str) -> Cause {
-        if reserved_topic.ends_with(SIDE_QUEUE_SUFFIX)
-            && let Some((ticket, qos)) = self.reason.split_once(' ')
-            && let Ok(ticket) = ticket.parse()
-        {
-            return Cause::SetAside { ticket, had_qos0: qos == "0" };
-        }
-        if self.reason.is_empty() || self.time == Wall(0) { Cause::Rewound } else { Cause::Rejected }
-    }
-
     fn parse(props: Props<'a>) -> Option<DeadLetter<'a>> {
         let [topic, reason, id, time, retain, received, client_id, username] = fields_of(props)?;
         let (id, time) = (u128::from_str_radix(id, 16).ok(), Wall(time.parse().ok()?));
@@ -137,7 +178,8 @@ impl<'a> DeadLetter<'a> {
     fn append_to(&self, props: &mut PropsBuf) {
         let id = self.id.map(|id| format!("{id:032x}")).unwrap_or_default();
         // A reason can quote the target, and must be valid MQTT text.
-        let reason = String::from_iter(self.reason.chars().filter(|c| !is_disallowed(*c)).take(500));
+        let reason =
+            String::from_iter(self.reason.chars().filter(|c| !is_disallowed(*c)).take(MAX_REASON_CHARS));
         let received = self.origin.map(|origin| origin.time.0.to_string()).unwrap_or_default();
         let client_id = self.origin.map_or("", |origin| origin.client_id);
         let username = self.origin.and_then(|origin| origin.username).unwrap_or_default().replace('\0', "");
@@ -156,34 +198,50 @@ impl<'a> DeadLetter<'a> {
     }
 }
 
-/// The original of a wrapped message; `None` if it is malformed.
+/// The original of a wrapped message, as the broker would have delivered it. `None` if the wrapper is malformed.
 pub(super) fn unwrapped(returned: &Delivery) -> Option<Delivery> {
-    let letter = returned.publish();
-    let wrapper = DeadLetter::parse(letter.props)?;
-    let cause = wrapper.decode_cause(letter.topic);
+    let wrapped = returned.publish();
+    let wrapper = DeadLetter::parse(wrapped.props)?;
+    let cause = Cause::of(&wrapper, wrapped.topic);
     let DeadLetter { topic, id, retain, origin, .. } = wrapper;
-    let is_resent = cause == Cause::Rejected;
-    let ticket = if let Cause::SetAside { ticket, .. } = cause { Some(ticket) } else { None };
-    let is_stored_qos0 = matches!(cause, Cause::SetAside { had_qos0: true, .. });
+    let is_resent = matches!(cause, Cause::Rejected);
+    let side_entry = if let Cause::SetAside(entry) = cause { Some(entry) } else { None };
+    let is_stored_qos0 = side_entry.is_some_and(|entry| entry.qos == QoS::AtMostOnce);
     let origin = origin.map(|origin| Origin { is_stored_qos0, ..origin });
-    let added = FIELDS.len() + usize::from(erasure_number_of(letter.props).is_some());
-    let mut own = letter.props.user_properties().count() - added;
+
+    // The broker gives a connector the message's ID in Subscription Identifiers, and its origin before the payload.
+    let mut props = original_props(wrapped.props)?;
+    for part in message_id::encode(id, origin.is_some()) {
+        props.push(&Property::SubscriptionId(part)).ok()?;
+    }
+    let mut payload = Vec::new();
+    if let Some(origin) = origin {
+        origin.encode(&mut payload);
+    }
+    payload.extend_from_slice(wrapped.payload);
+
+    let original = Publish { topic, retain, props: props.as_props(), payload: &payload, ..wrapped };
+    let mut packet = Vec::new();
+    Packet::Publish(original).encode(Version::V5, &mut packet).ok()?;
+    // The topic comes from a User Property, so it may be invalid.
+    let is_valid = super::decode(&packet).is_some();
+    let ticket = side_entry.map(|entry| entry.ticket);
+    is_valid.then(|| Delivery::new(packet.into(), &original, returned.received()).returned(ticket, is_resent))
+}
+
+/// The properties of a wrapped message, without the User Properties that the wrapper has appended.
+fn original_props(wrapped: Props<'_>) -> Option<PropsBuf> {
+    let appended = FIELDS.len() + usize::from(erasure_number_of(wrapped).is_some());
+    let mut originals_left = wrapped.user_properties().count() - appended;
     let mut props = PropsBuf::new();
-    for property in forwarded(letter.props, letter.props.message_expiry()).as_props().iter() {
+    for property in forwarded(wrapped, wrapped.message_expiry()).as_props().iter() {
         if matches!(property, Property::UserProperty(..)) {
-            let Some(left) = own.checked_sub(1) else { continue };
-            own = left;
+            if originals_left == 0 {
+                continue;
+            }
+            originals_left -= 1;
         }
         props.push(&property).ok()?;
     }
-    let ids = message_id::encode(id, origin.is_some());
-    ids.into_iter().try_for_each(|id| props.push(&Property::SubscriptionId(id))).ok()?;
-    let (mut payload, mut packet) = (Vec::new(), Vec::new());
-    origin.iter().for_each(|origin| origin.encode(&mut payload));
-    payload.extend_from_slice(letter.payload);
-    let original = Publish { topic, retain, props: props.as_props(), payload: &payload, ..letter };
-    Packet::Publish(original).encode(Version::V5, &mut packet).ok()?;
-    super::decode(&packet)
-        .is_some()
-        .then(|| Delivery::new(packet.into(), &original, returned.received()).returned(ticket, is_resent))
+    Some(props)
 }
