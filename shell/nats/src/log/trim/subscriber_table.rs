@@ -3,7 +3,7 @@
 //! A write is never missed, because a key's latest revision stays in the bucket. A deletion can be, if its tombstone expires or
 //! its tenant is purged. That would keep messages for too long, so the table is then read again.
 
-use super::subscribers::{self, Cursors, FILTER_KEYS, Subscribers, SubscriptionKey};
+use super::subscribers::{self, ClientKey, Cursors, FILTER_KEYS, StateBucket, Subscribers, SubscriptionKey};
 use crate::api::ApiError;
 use crate::log::Log;
 use crate::log::format::slice::Slice;
@@ -140,7 +140,7 @@ impl SubscriberTable {
             while let Some(page) = scan.next().await? {
                 for stored in &page {
                     self.newest = self.newest.max(stored.seq);
-                    let Some(key) = SubscriptionKey::of(&log.reads, stored) else { continue };
+                    let Some(key) = ClientKey::of(&log.reads, stored) else { continue };
                     if keys == cursor_pages::KEYS {
                         cursor_page::clients(&stored.body)
                             .for_each(|client| self.mark_changed(&key.tenant, client));
@@ -174,13 +174,17 @@ impl SubscriberTable {
 
     /// Like [`subscribers::load`].
     pub async fn load(&mut self, log: &Log, slice: &mut Slice) -> Result<Subscribers, ApiError> {
-        let anchor = log.names().state.fence(log.node());
-        let revision = log.state.announced();
+        let fence = log.names().state.fence(log.node());
+        let bucket = StateBucket {
+            streams: &log.reads,
+            existing_subject: &fence,
+            min_revision: log.state.announced(),
+        };
         let settings = log.settings.load_full();
-        let cursors = Cursors::open(&log.reads, &anchor, revision, &settings.applications, slice).await?;
+        let cursors = Cursors::open(bucket, &settings.applications, slice).await?;
         self.read_filters(log).await?;
         if self.is_too_large {
-            return subscribers::load(&log.reads, &anchor, revision, &settings.applications, slice).await;
+            return subscribers::load(bucket, &settings.applications, slice).await;
         }
         self.read_sessions(log).await?;
         // A shared subscription also depends on its group's record.

@@ -15,7 +15,7 @@ use crate::log::streams::batch::{Fenced, Put};
 use crate::log::streams::placement;
 use crate::log::streams::scan::{Scan, last_of};
 use crate::log::trim::queues::{Queues, Transfer};
-use crate::log::trim::subscribers;
+use crate::log::trim::subscribers::{self, StateBucket};
 use crate::wire::Stored;
 use bytes::Bytes;
 use mast_core::store::key::Key;
@@ -166,10 +166,11 @@ impl Unopened {
         self.copy_records(source, &mut state, &mut retained).await?;
         let revision = state.flush().await?;
         let mut queues = Queues::new(streams, bucket, (self.options.clock)());
+        let state_bucket = StateBucket { streams, existing_subject: &fence, min_revision: revision };
         let mut next = Some(Slice::default());
         while let Some(mut slice) = next {
             let mut subscribers =
-                subscribers::load(streams, &fence, revision, &self.settings.applications, &mut slice).await?;
+                subscribers::load(state_bucket, &self.settings.applications, &mut slice).await?;
             queues.open(&mut slice, &mut subscribers, &Position::start()).await?;
             for (token, filters) in &subscribers {
                 let transfer = Transfer {
