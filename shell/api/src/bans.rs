@@ -3,20 +3,17 @@
 use super::Routes;
 use super::session_requests::SessionRequests;
 use super::wire::TenantPart;
-use super::wire::{
-    Body, Caller, Names, Page, Params, check_description, check_label, json_response, json_with_etag, page_of,
-};
+use super::wire::{Body, Caller, Names, Page, Params, json_response, json_with_etag, page_of};
 use crate::routing::routes;
 use axum::response::Response;
 use mast_admin::Admin;
 use mast_admin::access::tokens;
 use mast_admin::node::eviction::evict;
-use mast_admin::objects::bans::BanObject;
+use mast_admin::objects::bans::{BanObject, invalid_ban};
 use mast_base::model::problem::Problem;
 use mast_base::model::records::UserObject;
 use mast_base::task;
 use mast_config::bans::{Ban, Banned};
-use mast_config::mistyped;
 use mast_core::time::Wall;
 use mast_net::auth::{BanSource, Bans};
 use serde::{Deserialize, Serialize};
@@ -180,15 +177,19 @@ async fn target_exists(caller: &Caller, ban: &BanObject) -> bool {
     ban.user.as_deref().is_some_and(|user| caller.admin.state().get::<UserObject>(&[tenant, user]).is_some())
 }
 
-/// Refuses a new ban of a name that looks mistyped. A client cannot escape a ban by choosing such a name.
-pub(super) async fn check_target(caller: &Caller, ban: &BanObject) -> Result<(), Problem> {
-    let (field, name) = if ban.user.is_some() { ("user", &ban.user) } else { ("client_id", &ban.client_id) };
-    let Some(problem) = name.as_deref().and_then(mistyped::in_name) else { return Ok(()) };
-    if target_exists(caller, ban).await {
-        return Ok(());
-    }
-    let hint = "if a client really has this name, name its tenant, or use `mast revoke`";
-    Err(Problem::invalid(format!("{field}: {problem}"), hint).at(field))
+/// Checks a ban. A name that looks mistyped passes if it is banned already, or if a client has it, so that no client can
+/// escape a ban by choosing such a name.
+pub(super) async fn check(caller: &Caller, ban: &BanObject, is_stored: bool) -> Result<(), Problem> {
+    let spec = ban.as_spec();
+    let mistyped = spec.mistyped_name();
+    let exists = is_stored || (mistyped.is_some() && target_exists(caller, ban).await);
+    let Err(mistake) = spec.check(exists) else { return Ok(()) };
+    let hint = if mistyped.as_ref() == Some(&mistake) {
+        "if a client really has this name, name its tenant, or use `mast revoke`"
+    } else {
+        "correct it"
+    };
+    Err(invalid_ban(mistake, hint))
 }
 
 /// Creates a ban. Once the request returns, matching clients are refused, and those that were connected are
@@ -197,14 +198,8 @@ pub(super) async fn check_target(caller: &Caller, ban: &BanObject) -> Result<(),
     responses((status = 201, body = CreatedBan), (status = "4XX", body = Problem)))]
 pub async fn create(caller: Caller, Body(new): Body<NewBan>) -> Result<Response, Problem> {
     caller.may_write()?;
-    check_description(&new.reason)?;
-    for (field, text) in [("client_id", &new.client_id), ("user", &new.user), ("address", &new.address)] {
-        text.as_deref().map_or(Ok(()), |text| check_label(field, text, 1024))?;
-    }
-    let random =
-        |_| Problem::new(503, "no_random", "failed to get random bytes from the system", "try again");
     let object = BanObject {
-        id: tokens::generate_id().map_err(random)?,
+        id: tokens::generate_id().map_err(|_| Problem::no_random())?,
         until: expiry_of(&new, caller.admin.now())?,
         tenant: new.tenant.or_else(|| caller.tenant.clone()),
         client_id: new.client_id,
@@ -212,8 +207,8 @@ pub async fn create(caller: Caller, Body(new): Body<NewBan>) -> Result<Response,
         address: new.address,
         reason: new.reason,
     };
+    check(&caller, &object, false).await?;
     let ban = object.ban()?;
-    check_target(&caller, &object).await?;
     let (wanted, admin) = (ban.clone(), Arc::clone(&caller.admin));
     let created = caller
         .requester()

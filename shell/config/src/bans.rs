@@ -5,7 +5,7 @@ use std::time::Duration;
 use mast_core::{authz::Network, time::Wall};
 use toml_datetime::{Datetime, Offset};
 
-use super::{invalid, kind::Kind, layers::Layers, table::section};
+use super::{invalid, kind::Kind, layers::Layers, mistyped, table::section};
 
 /// The clients that a ban applies to.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -18,17 +18,26 @@ pub enum Banned {
     Address(Network),
 }
 
-impl Banned {
-    /// Builds it from exactly one of the three fields. A client ID with `*` is a pattern.
-    ///
-    /// # Errors
-    /// The name of the invalid field, and a message.
-    pub fn named(
-        client_id: Option<&str>,
-        user: Option<&str>,
-        address: Option<&str>,
-    ) -> Result<Banned, (&'static str, String)> {
-        match (client_id, user, address) {
+/// The most bytes of a ban's target, and of its reason.
+const MAX_TEXT_BYTES: usize = 1024;
+
+/// The key at fault, and what is wrong with it.
+pub type BanMistake = (&'static str, String);
+
+/// What the configuration file, the API and `mast apply` say about a ban, apart from its tenant and its expiry.
+#[derive(Debug, Clone, Copy)]
+pub struct BanSpec<'a> {
+    /// With `*`, it is a pattern.
+    pub client_id: Option<&'a str>,
+    pub user: Option<&'a str>,
+    pub address: Option<&'a str>,
+    pub reason: &'a str,
+}
+
+impl BanSpec<'_> {
+    /// The clients that it applies to. A stored ban needs only this, so it still loads when the checks become stricter.
+    pub fn target(self) -> Result<Banned, BanMistake> {
+        match (self.client_id, self.user, self.address) {
             (Some(pattern), None, None) if pattern.contains('*') => Ok(Banned::Pattern(pattern.to_owned())),
             (Some(id), None, None) => Ok(Banned::Client(id.to_owned())),
             (None, Some(user), None) => Ok(Banned::User(user.to_owned())),
@@ -37,6 +46,33 @@ impl Banned {
             }
             _ => Err(("client_id", "specify exactly one of client_id, user and address".to_owned())),
         }
+    }
+
+    /// Checks a ban that a user has written. A name that looks mistyped passes only if `target_exists`.
+    pub fn check(self, target_exists: bool) -> Result<Banned, BanMistake> {
+        let is_plain = |text: &str| text.len() <= MAX_TEXT_BYTES && !text.contains(char::is_control);
+        for (key, text) in [("client_id", self.client_id), ("user", self.user), ("address", self.address)] {
+            if text.is_some_and(|text| text.is_empty() || !is_plain(text)) {
+                return Err((key, format!("must be 1 to {MAX_TEXT_BYTES} bytes without control characters")));
+            }
+        }
+        if !is_plain(self.reason) {
+            return Err((
+                "reason",
+                format!("must be at most {MAX_TEXT_BYTES} bytes without control characters"),
+            ));
+        }
+        let target = self.target()?;
+        match self.mistyped_name() {
+            Some(mistake) if !target_exists => Err(mistake),
+            Some(_) | None => Ok(target),
+        }
+    }
+
+    /// Why its client ID or user would probably match nobody.
+    pub fn mistyped_name(self) -> Option<BanMistake> {
+        let names = [("client_id", self.client_id), ("user", self.user)];
+        names.into_iter().find_map(|(key, name)| Some((key, mistyped::in_name(name?)?)))
     }
 }
 
@@ -102,34 +138,30 @@ pub(super) fn bans(layers: &mut Layers) -> Vec<Ban> {
     bans
 }
 
-fn ban(name: &str, keys: &BanKeys) -> Result<Ban, (&'static str, String)> {
+fn ban(name: &str, keys: &BanKeys) -> Result<Ban, BanMistake> {
     if let Some(Err(what)) = keys.tenant.as_deref().map(crate::identity::check_reference) {
         return Err(("tenant", what));
     }
-    let who = Banned::named(keys.client_id.as_deref(), keys.user.as_deref(), keys.address.as_deref())?;
-    for (key, name) in [("client_id", &keys.client_id), ("user", &keys.user)] {
-        if let Some(problem) = name.as_deref().and_then(crate::mistyped::in_name) {
-            return Err((key, problem));
-        }
-    }
-    let until = match &keys.until {
-        None => None,
-        Some(text) => Some(wall(text).ok_or_else(|| {
-            (
-                "until",
-                format!(
-                    "\"{}\" needs a date, a time and a UTC offset, such as \"2027-01-31T12:00:00Z\"",
-                    text.escape_debug()
-                ),
-            )
-        })?),
+    let spec = BanSpec {
+        client_id: keys.client_id.as_deref(),
+        user: keys.user.as_deref(),
+        address: keys.address.as_deref(),
+        reason: keys.reason.as_deref().unwrap_or_default(),
     };
     Ok(Ban {
         id: format!("ban.{name}"),
         tenant: keys.tenant.clone(),
-        who,
-        until,
-        reason: keys.reason.clone().unwrap_or_default(),
+        who: spec.check(false)?,
+        until: keys.until.as_deref().map(expiry).transpose().map_err(|problem| ("until", problem))?,
+        reason: spec.reason.to_owned(),
+    })
+}
+
+/// Like [`wall`], with the message for an invalid expiry time in a file.
+pub fn expiry(text: &str) -> Result<Wall, String> {
+    wall(text).ok_or_else(|| {
+        let text = text.escape_debug();
+        format!("\"{text}\" needs a date, a time and a UTC offset, such as \"2027-01-31T12:00:00Z\"")
     })
 }
 

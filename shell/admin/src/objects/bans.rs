@@ -2,7 +2,7 @@
 
 use mast_base::model::problem::Problem;
 use mast_base::model::records::Object;
-use mast_config::bans::{Ban, Banned};
+use mast_config::bans::{Ban, BanMistake, BanSpec};
 use mast_core::time::Wall;
 use serde::{Deserialize, Serialize};
 
@@ -11,6 +11,11 @@ pub const SUSPENSION_PREFIX: &str = "suspended-";
 
 /// Begins the IDs of a revoked device's bans.
 pub const REVOCATION_PREFIX: &str = "revoked-";
+
+/// The API's error for a mistake in a ban.
+pub fn invalid_ban((field, what): BanMistake, hint: &str) -> Problem {
+    Problem::invalid(format!("{field}: {what}"), hint).at(field)
+}
 
 /// A stored ban. Exactly one of `client_id`, `user` and `address` is set.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -59,18 +64,24 @@ impl BanObject {
             .ok()
     }
 
+    pub fn as_spec(&self) -> BanSpec<'_> {
+        BanSpec {
+            client_id: self.client_id.as_deref(),
+            user: self.user.as_deref(),
+            address: self.address.as_deref(),
+            reason: &self.reason,
+        }
+    }
+
     /// Converts the record to the form that authentication checks.
     ///
     /// # Errors
     /// Not exactly one of `client_id`, `user` and `address` is set, or the address is invalid.
     pub fn ban(&self) -> Result<Ban, Problem> {
-        let who = Banned::named(self.client_id.as_deref(), self.user.as_deref(), self.address.as_deref());
         Ok(Ban {
             id: self.id.clone(),
             tenant: self.tenant.clone(),
-            who: who.map_err(|(field, what)| {
-                Problem::invalid(format!("{field}: {what}"), "correct it").at(field)
-            })?,
+            who: self.as_spec().target().map_err(|mistake| invalid_ban(mistake, "correct it"))?,
             until: self.until.map(Wall),
             reason: self.reason.clone(),
         })

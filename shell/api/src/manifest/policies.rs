@@ -4,7 +4,7 @@ use super::declarable::{Change, Declarable, Mistakes, Wanted, commit, spec_of, t
 use super::format::{RULES, Resource, Spec, ban_name};
 use crate::receipts::ReceiptsChange;
 use crate::sparkplug::Sparkplug;
-use crate::wire::{Body, Caller, Names, check_description, check_label};
+use crate::wire::{Body, Caller, Names, check_description};
 use crate::{bans, limits, presence, tenants};
 use mast_admin::node::removed_tenants;
 use mast_admin::objects::bans::BanObject;
@@ -26,11 +26,8 @@ use serde_json::{Value, json};
 use utoipa::ToSchema;
 
 pub(super) fn time_of(text: Option<String>) -> Result<Option<u64>, Mistakes> {
-    let parse = |text: String| mast_config::bans::wall(&text).map(|time| time.0);
-    text.map(|text| {
-        parse(text).ok_or_else(|| Mistakes::at("", "expected a time such as 2030-01-31T12:00:00Z"))
-    })
-    .transpose()
+    let Some(text) = text else { return Ok(None) };
+    mast_config::bans::expiry(&text).map(|time| Some(time.0)).map_err(|problem| Mistakes::at("", problem))
 }
 
 #[derive(Default, Serialize, Deserialize, ToSchema)]
@@ -310,22 +307,15 @@ impl Declarable for BanObject {
 
     async fn build(wanted: &Wanted<'_>, former: Option<&Self>) -> Result<Self, Mistakes> {
         let (keys, mut mistakes): (BanKeys, _) = (wanted.typed()?, Mistakes::default());
-        mistakes.check("reason", check_description(&keys.reason));
-        for (key, text) in [("client_id", &keys.client_id), ("user", &keys.user), ("address", &keys.address)]
-        {
-            mistakes.check(key, text.as_deref().map_or(Ok(()), |text| check_label(key, text, 1024)));
-        }
         let until = mistakes.check("until", time_of(keys.until.clone())).flatten();
         let ban = keys.object(
             wanted.resource.tenant.clone(),
             former.map(|former| former.id.clone()).unwrap_or_default(),
             until,
         );
-        if mistakes.check("", ban.ban()).is_some() && ban_name(&wanted.spec) != wanted.resource.name {
+        let checked = bans::check(wanted.caller, &ban, former.is_some()).await;
+        if mistakes.check("", checked).is_some() && ban_name(&wanted.spec) != wanted.resource.name {
             mistakes.add("", format!("the name of this ban is {}", ban_name(&wanted.spec)));
-        }
-        if former.is_none() {
-            mistakes.check("", bans::check_target(wanted.caller, &ban).await);
         }
         // A lockout already covers the file's ban, which must neither shorten nor replace it.
         mistakes.or(former.filter(|former| former.is_lockout()).cloned().unwrap_or(ban))
