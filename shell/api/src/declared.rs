@@ -3,16 +3,18 @@
 use super::change::describe_errors;
 use super::owner::Owner;
 use super::plans::owned_by_plan;
-use super::wire::Caller;
+use super::wire::{Caller, Part, json_response, page_of};
+use axum::response::Response;
+use mast_admin::Admin;
 use mast_admin::resources::declared::{self, Declaration};
 use mast_admin::resources::plans::copies::is_of_plan;
 use mast_admin::state::Stored;
 use mast_base::model::problem::Problem;
-use mast_config::declared::{GroupKeys, StreamKeys};
 use mast_config::given::Settings;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use utoipa::ToSchema;
 
 #[derive(Deserialize, ToSchema)]
@@ -56,6 +58,19 @@ pub(super) fn find<T: Declaration>(caller: &Caller, tenant: &str, name: &str) ->
     caller.admin.state().get::<T>(&[tenant, name]).cloned().ok_or_else(|| Problem::missing(T::KIND))
 }
 
+/// Responds with a page of a tenant's groups or streams.
+pub(super) fn list<T: Declaration, V: Serialize>(
+    caller: &Caller,
+    tenant: &str,
+    part: &Part,
+    view: impl Fn(&Stored<T>) -> V,
+) -> Result<Response, Problem> {
+    caller.tenant(tenant)?;
+    let all = Vec::from_iter(caller.admin.state().of_tenant::<T>(tenant).cloned());
+    let views = all.iter().map(|stored| (stored.value.own_name().to_owned(), view(stored)));
+    Ok(json_response(200, &page_of(views, part)?))
+}
+
 pub(super) fn may_change<T: Declaration>(caller: &Caller, tenant: &str, name: &str) -> Result<(), Problem> {
     let (kind, control) = (T::KIND, &caller.admin.control);
     if T::is_of_file(&control.config(), &[tenant.to_owned(), name.to_owned()]) {
@@ -71,12 +86,7 @@ pub(super) fn may_change<T: Declaration>(caller: &Caller, tenant: &str, name: &s
 pub(super) fn parse<T: Declaration>(tenant: &str, name: &str, settings: &Settings) -> Result<T, Problem> {
     T::parse(tenant, name, settings).map_err(|errors| {
         let (key, what) = describe_errors(&errors, &format!("tenant.{tenant}.{}.{name}.", T::KIND));
-        let field = GroupKeys::KEYS
-            .iter()
-            .chain(StreamKeys::KEYS)
-            .map(|known| known.name)
-            .chain(["name"])
-            .find(|known| *known == key);
+        let field = T::KEYS.iter().map(|known| known.name).chain(["name"]).find(|known| *known == key);
         Problem {
             field,
             ..Problem::invalid(what, "correct the settings; docs/configuration.md describes them")
@@ -111,4 +121,14 @@ pub(super) async fn write<T: Declaration>(
     let (caller, stored, is_new) = stored.await?;
     declared::start_or_undo(&caller.admin, stored.value.clone(), is_new).await?;
     Ok((caller, stored))
+}
+
+pub(super) async fn delete<T: Declaration>(
+    caller: Caller,
+    (tenant, name): (String, String),
+) -> Result<Response, Problem> {
+    let (id, own) = (caller.tenant(&tenant)?, name.clone());
+    may_change::<T>(&caller, &tenant, &name)?;
+    let stop = move |admin: Arc<Admin>| async move { T::stop(&admin, id, &own).await };
+    caller.delete::<T, _>(T::KIND, &[&tenant, &name], |_, _| Ok(()), stop).await
 }

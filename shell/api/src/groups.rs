@@ -5,7 +5,7 @@ use super::owner::Owner;
 use super::queue::{self, Purged, QueuedMessage};
 use super::subscribers::inspect;
 use super::wire::{
-    AdminHandle, Body, Caller, Names, Page, Params, Part, escape, json_response, json_with_etag, page_of,
+    AdminHandle, Body, Caller, Names, Page, Params, Part, escape, json_response, json_with_etag,
 };
 use super::{Routes, history, nodes};
 use crate::routing::routes;
@@ -14,7 +14,6 @@ use axum::http::Method;
 use axum::middleware::from_fn_with_state;
 use axum::response::Response;
 use mast_admin::Admin;
-use mast_admin::resources::declared::discard_anchor;
 use mast_base::model::declared::GroupObject;
 use mast_base::model::problem::Problem;
 use mast_core::admin_request::inspect::{GroupAction, GroupState, Inspected, Inspection};
@@ -23,7 +22,6 @@ use mast_core::declared::is_anchor;
 use mast_core::ids::{ShardIx, TenantId};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
-use std::sync::Arc;
 use std::time::Duration;
 use utoipa::{IntoParams, ToSchema};
 
@@ -296,10 +294,7 @@ async fn list_declared_groups(
     Names(tenant): Names<String>,
     Params(part): Params<Part>,
 ) -> Result<Response, Problem> {
-    caller.tenant(&tenant)?;
-    let all = Vec::from_iter(caller.admin.state().of_tenant::<GroupObject>(&tenant).cloned());
-    let views = all.iter().map(|stored| (stored.value.name.clone(), DeclarationView::of(&caller, stored)));
-    Ok(json_response(200, &page_of(views, &part)?))
+    declared::list::<GroupObject, _>(&caller, &tenant, &part, |stored| DeclarationView::of(&caller, stored))
 }
 
 /// Shows a group with its backlog and the lag of up to 1,000 members.
@@ -389,12 +384,6 @@ async fn patch_group(
 #[utoipa::path(delete, path = "/api/v1/tenants/{tenant}/groups/{name}", tag = "groups",
     params(("tenant" = String, Path, description = "The tenant"), ("name" = String, Path, description = "The group")),
     responses((status = 204), (status = "4XX", body = Problem)))]
-pub(super) async fn delete_group(
-    caller: Caller,
-    Names((tenant, name)): Names<(String, String)>,
-) -> Result<Response, Problem> {
-    let (id, own) = (caller.tenant(&tenant)?, name.clone());
-    declared::may_change::<GroupObject>(&caller, &tenant, &name)?;
-    let discard = move |admin: Arc<Admin>| async move { discard_anchor(&admin, id, &own).await };
-    caller.delete::<GroupObject, _>("group", &[&tenant, &name], |_, _| Ok(()), discard).await
+async fn delete_group(caller: Caller, Names(names): Names<(String, String)>) -> Result<Response, Problem> {
+    declared::delete::<GroupObject>(caller, names).await
 }

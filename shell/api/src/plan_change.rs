@@ -5,21 +5,17 @@ use super::{declared, limits};
 use mast_admin::Admin;
 use mast_admin::objects::plans::{PlanLimit, PlanObject};
 use mast_admin::objects::rules::RuleSpec;
-use mast_admin::resources::declared::Declaration;
+use mast_admin::resources::declared::{ANY_TENANT, Declaration};
 use mast_admin::resources::rules::check_replacement;
 use mast_base::model::declared::{GroupObject, StreamObject};
 use mast_base::model::problem::Problem;
 use mast_config::given::Settings;
 use mast_core::tenant::limits::Row;
 use mast_core::tenant::registry;
-use mast_core::topic;
 use serde::Deserialize;
 use serde_json::Value;
 use std::collections::BTreeMap;
 use utoipa::ToSchema;
-
-/// Stands for the tenant while a stream or group is validated.
-const ANY_TENANT: &str = "plan";
 
 /// A change of a plan's limit. With PATCH, omitted fields stay.
 #[derive(Deserialize, ToSchema)]
@@ -81,52 +77,36 @@ fn change_limit(plan: &mut PlanObject, name: String, change: Option<PlanLimitCha
     Ok(())
 }
 
-fn filter_of(settings: &Settings) -> &str {
-    settings.get("filter").and_then(Value::as_str).unwrap_or_default()
-}
-
 fn change_declarations<T: Declaration>(
     all: &mut BTreeMap<String, Settings>,
     changes: BTreeMap<String, Option<Settings>>,
 ) -> Result<(), Problem> {
-    let kind = T::KIND;
     for (name, change) in changes {
         let mut settings = all.remove(&name).unwrap_or_default();
         let Some(change) = change else { continue };
         settings.extend(change);
         settings.retain(|_, value| !value.is_null());
-        let object = declared::parse::<T>(ANY_TENANT, &name, &settings).map_err(|problem| Problem {
-            message: format!("{kind} {name:.64}: {}", problem.message),
+        all.insert(name, settings);
+    }
+    let mut earlier: Vec<T> = Vec::new();
+    for (name, settings) in all {
+        let named = |problem: Problem| Problem {
+            message: format!("{} {name:.64}: {}", T::KIND, problem.message),
             ..problem
-        })?;
-        all.insert(name, object.settings());
-    }
-    if all.len() > T::MAX_PER_TENANT {
-        return Err(Problem::invalid(
-            format!("a plan can have {} {kind}s", T::MAX_PER_TENANT),
-            "delete one first",
-        ));
-    }
-    if T::MAY_OVERLAP {
-        return Ok(());
-    }
-    for (count, (name, settings)) in all.iter().enumerate() {
-        let mut earlier = all.iter().take(count);
-        if let Some((other, _)) =
-            earlier.find(|(_, other)| topic::overlap(filter_of(other), filter_of(settings)))
-        {
-            let what = format!("the filter of the {kind} {name} overlaps that of the {kind} {other}");
-            return Err(Problem::invalid(what, "choose filters that share no topic"));
-        }
+        };
+        let object = declared::parse::<T>(ANY_TENANT, name, settings).map_err(named)?;
+        object.check_among(&Vec::from_iter(&earlier)).map_err(named)?;
+        *settings = object.settings();
+        earlier.push(object);
     }
     Ok(())
 }
 
 fn check_filters_of<T: Declaration>(former: &PlanObject, plan: &PlanObject) -> Result<(), Problem> {
-    for (name, settings) in T::of_plan(plan) {
-        if T::of_plan(former).get(name).is_some_and(|former| filter_of(former) != filter_of(settings)) {
-            let message = format!("the filter of the {} {name} cannot be changed", T::KIND);
-            return Err(Problem::invalid(message, "declare one with another name"));
+    let former = T::templates(former);
+    for object in T::templates(plan) {
+        if let Some(former) = former.iter().find(|former| former.own_name() == object.own_name()) {
+            object.check_update(former)?;
         }
     }
     Ok(())

@@ -2,7 +2,7 @@
 
 use super::Routes;
 use super::declared::{self, DeclarationView, DeclaredSettings};
-use super::wire::{Body, Caller, Names, Page, Params, Part, json_response, json_with_etag, page_of};
+use super::wire::{Body, Caller, Names, Page, Params, Part, json_with_etag};
 use crate::routing::routes;
 use axum::response::Response;
 use mast_admin::state::Stored;
@@ -70,11 +70,10 @@ async fn list_streams(
     Names(tenant): Names<String>,
     Params(part): Params<Part>,
 ) -> Result<Response, Problem> {
-    caller.tenant(&tenant)?;
     let usage = caller.admin.control.store().history_use().await;
-    let all = Vec::from_iter(caller.admin.state().of_tenant::<StreamObject>(&tenant).cloned());
-    let views = all.iter().map(|stored| (stored.value.name.clone(), view(&caller, stored, usage.as_deref())));
-    Ok(json_response(200, &page_of(views, &part)?))
+    declared::list::<StreamObject, _>(&caller, &tenant, &part, |stored| {
+        view(&caller, stored, usage.as_deref())
+    })
 }
 
 /// Shows a stream with its size.
@@ -116,11 +115,6 @@ async fn patch_stream(
 #[utoipa::path(delete, path = "/api/v1/tenants/{tenant}/streams/{name}", tag = "history",
     params(("tenant" = String, Path, description = "The tenant"), ("name" = String, Path, description = "The stream")),
     responses((status = 204), (status = "4XX", body = Problem)))]
-pub(super) async fn delete_stream(
-    caller: Caller,
-    Names((tenant, name)): Names<(String, String)>,
-) -> Result<Response, Problem> {
-    caller.tenant(&tenant)?;
-    declared::may_change::<StreamObject>(&caller, &tenant, &name)?;
-    caller.remove::<StreamObject>("stream", &[&tenant, &name], |_, _| Ok(())).await
+async fn delete_stream(caller: Caller, Names(names): Names<(String, String)>) -> Result<Response, Problem> {
+    declared::delete::<StreamObject>(caller, names).await
 }

@@ -2,18 +2,18 @@
 
 use super::error::ConfigErrors;
 use super::given::{self, Settings};
-use super::kind::Kind;
+use super::kind::{Kind, show_size, show_time};
 use super::layers::Layers;
-use super::table::section;
+use super::table::{Key, section};
 use mast_base::model::declared::{GroupObject, StreamObject};
+use mast_base::model::problem::Problem;
+use mast_base::model::records::Object;
 use mast_core::declared::OrderKey;
 use mast_core::topic;
+use serde_json::json;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-/// The most that one tenant can declare.
-pub const MAX_GROUPS: usize = 100;
-pub const MAX_STREAMS: usize = 32;
 const MAX_NAME_BYTES: usize = 64;
 const DAY_MS: u64 = 86_400_000;
 
@@ -144,9 +144,8 @@ pub(super) fn all(layers: &mut Layers, tenants: &[String]) -> Declarations {
         for name in layers.children(&["tenant", tenant, "stream"]) {
             let Some(new) = stream(layers, tenant, &name) else { continue };
             let mut own = all.streams.iter().filter(|other| other.tenant == *tenant);
-            if let Some(other) = own.find(|other| topic::overlap(&other.filter, &new.filter)) {
-                let problem = format!("it overlaps the stream {}", other.name);
-                invalid(layers, &["tenant", tenant, "stream", &name], "filter", problem);
+            if let Err(problem) = own.try_for_each(|other| new.check_overlap(other)) {
+                invalid(layers, &["tenant", tenant, "stream", &name], "filter", problem.message);
             }
             all.streams.push(new);
         }
@@ -164,12 +163,114 @@ fn given<T>(
     built.filter(|_| layers.errors.is_empty()).ok_or(ConfigErrors(layers.errors))
 }
 
-/// Parses and validates a group from the API.
-pub fn given_group(tenant: &str, name: &str, settings: &Settings) -> Result<GroupObject, ConfigErrors> {
-    given(["tenant", tenant, "group", name], settings, group)
+/// The settings of a group or stream, and the checks that need no running broker. The configuration file, the API,
+/// `mast apply` and plans share them.
+pub trait DeclarationSpec: Object {
+    const KEYS: &'static [Key];
+    const MAX_PER_TENANT: usize;
+    /// Whether two of a tenant can match the same topic.
+    const MAY_OVERLAP: bool;
+
+    /// Parses and validates the keys of its section in the configuration file.
+    fn parse(tenant: &str, name: &str, settings: &Settings) -> Result<Self, ConfigErrors>;
+    /// All keys, in the form that [`DeclarationSpec::parse`] reads.
+    fn settings(&self) -> Settings;
+    /// Its name within its tenant.
+    fn own_name(&self) -> &str;
+    fn filter(&self) -> &str;
+
+    /// Checks it against all of its kind that its tenant or plan has, which may include its former version.
+    fn check_among(&self, all: &[&Self]) -> Result<(), Problem> {
+        if let Some(former) = all.iter().find(|other| other.own_name() == self.own_name()) {
+            return self.check_update(former);
+        }
+        if all.len() >= Self::MAX_PER_TENANT {
+            return Err(Problem::invalid(Self::describe_limit(), "delete one first"));
+        }
+        all.iter().try_for_each(|other| self.check_overlap(other))
+    }
+
+    /// The stored messages match the former filter, so it cannot change.
+    fn check_update(&self, former: &Self) -> Result<(), Problem> {
+        if former.filter() == self.filter() {
+            return Ok(());
+        }
+        let (kind, name) = (Self::KIND, self.own_name());
+        let message = format!("the filter of the {kind} {name} cannot be changed; use another name");
+        let hint = format!("deleting a tenant's {kind} frees its name, but drops its messages");
+        Err(Problem::invalid(message, hint).at("filter"))
+    }
+
+    fn check_overlap(&self, other: &Self) -> Result<(), Problem> {
+        if Self::MAY_OVERLAP || !topic::overlap(self.filter(), other.filter()) {
+            return Ok(());
+        }
+        let message =
+            format!("the filter overlaps {} of the {} {}", other.filter(), Self::KIND, other.own_name());
+        Err(Problem::invalid(message, "choose a filter that shares no topic with it").at("filter"))
+    }
+
+    fn describe_limit() -> String {
+        format!("a tenant can have {} {}s", Self::MAX_PER_TENANT, Self::KIND)
+    }
 }
 
-/// Parses and validates a stream from the API.
-pub fn given_stream(tenant: &str, name: &str, settings: &Settings) -> Result<StreamObject, ConfigErrors> {
-    given(["tenant", tenant, "stream", name], settings, stream)
+fn settings_of(value: serde_json::Value) -> Settings {
+    serde_json::from_value(value).unwrap_or_default()
+}
+
+impl DeclarationSpec for GroupObject {
+    const KEYS: &'static [Key] = GroupKeys::KEYS;
+    const MAX_PER_TENANT: usize = 100;
+    const MAY_OVERLAP: bool = true;
+
+    fn parse(tenant: &str, name: &str, settings: &Settings) -> Result<Self, ConfigErrors> {
+        given(["tenant", tenant, "group", name], settings, group)
+    }
+
+    fn settings(&self) -> Settings {
+        settings_of(json!({
+            "filter": self.filter,
+            "order": self.order,
+            "single_active": self.single_active,
+            "max_messages": self.max_messages,
+            "max_size": show_size(self.max_bytes),
+            "ack_timeout": show_time(Duration::from_millis(self.ack_timeout_ms)),
+        }))
+    }
+
+    fn own_name(&self) -> &str {
+        &self.name
+    }
+
+    fn filter(&self) -> &str {
+        &self.filter
+    }
+}
+
+impl DeclarationSpec for StreamObject {
+    const KEYS: &'static [Key] = StreamKeys::KEYS;
+    const MAX_PER_TENANT: usize = 32;
+    const MAY_OVERLAP: bool = false;
+
+    fn parse(tenant: &str, name: &str, settings: &Settings) -> Result<Self, ConfigErrors> {
+        given(["tenant", tenant, "stream", name], settings, stream)
+    }
+
+    fn settings(&self) -> Settings {
+        settings_of(json!({
+            "filter": self.filter,
+            "keep": show_time(Duration::from_millis(self.keep_ms)),
+            "max_size": show_size(self.max_bytes),
+            "keep_qos0": self.keep_qos0,
+        }))
+    }
+
+    fn own_name(&self) -> &str {
+        &self.name
+    }
+
+    fn filter(&self) -> &str {
+        &self.filter
+    }
 }

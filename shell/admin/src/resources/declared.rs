@@ -11,17 +11,13 @@ use mast_base::model::declared::{ReceiptsObject, SparkplugObject};
 use mast_base::model::problem::Problem;
 use mast_base::ticks::until_tick;
 use mast_config::Config;
-use mast_config::declared::{MAX_GROUPS, MAX_STREAMS};
+use mast_config::declared::DeclarationSpec;
 use mast_config::given::Settings;
-use mast_config::kind::{show_size, show_time};
-use mast_config::{ConfigErrors, declared as keys};
 use mast_core::codec::{Connect, Packet, Property, PropsBuf, Version};
 use mast_core::declared::anchor_id;
 use mast_core::identity::ClientType;
 use mast_core::ids::TenantId;
-use mast_core::topic;
 use mast_runtime::accept::local;
-use serde_json::json;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
@@ -30,17 +26,11 @@ use std::time::Duration;
 const EVICTION_POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// How often storing the file's declarations is tried if other edges do the same.
 const MAX_ATTEMPTS: usize = 3;
+/// Stands for the tenant of a plan's stream or group.
+pub const ANY_TENANT: &str = "plan";
 
-/// What groups and streams have in common.
-pub trait Declaration: Kind + Clone + PartialEq + Send + Sync + 'static {
-    const MAX_PER_TENANT: usize;
-    /// Whether two of a tenant can match the same topic.
-    const MAY_OVERLAP: bool;
-
-    fn parse(tenant: &str, name: &str, settings: &Settings) -> Result<Self, ConfigErrors>;
-    /// All keys, in the form that [`Declaration::parse`] reads.
-    fn settings(&self) -> Settings;
-    fn filter(&self) -> &str;
+/// What groups and streams have in common in a running broker.
+pub trait Declaration: DeclarationSpec + Kind + PartialEq + Send + Sync + 'static {
     fn of_file(config: &Config) -> &[Self];
     /// The settings of those that a plan declares, by name.
     fn of_plan(plan: &PlanObject) -> &BTreeMap<String, Settings>;
@@ -50,39 +40,21 @@ pub trait Declaration: Kind + Clone + PartialEq + Send + Sync + 'static {
     fn complete(self, admin: &Admin, former: Option<&Self>) -> Result<Self, Problem>;
     /// Makes a stored object collect messages.
     fn start(&self, admin: &Admin) -> impl Future<Output = Result<(), Problem>> + Send;
+    /// Undoes [`Declaration::start`] after the object was deleted.
+    fn stop(admin: &Admin, tenant: TenantId, name: &str) -> impl Future<Output = Result<(), Problem>> + Send;
 
     fn is_of_file(config: &Config, name: &[String]) -> bool {
         Self::of_file(config).iter().any(|own| own.name() == name)
     }
-}
 
-fn settings_of(value: serde_json::Value) -> Settings {
-    serde_json::from_value(value).unwrap_or_default()
+    /// Those that a plan declares, with a placeholder as their tenant.
+    fn templates(plan: &PlanObject) -> Vec<Self> {
+        let all = Self::of_plan(plan).iter();
+        all.filter_map(|(name, settings)| Self::parse(ANY_TENANT, name, settings).ok()).collect()
+    }
 }
 
 impl Declaration for GroupObject {
-    const MAX_PER_TENANT: usize = MAX_GROUPS;
-    const MAY_OVERLAP: bool = true;
-
-    fn parse(tenant: &str, name: &str, settings: &Settings) -> Result<Self, ConfigErrors> {
-        keys::given_group(tenant, name, settings)
-    }
-
-    fn settings(&self) -> Settings {
-        settings_of(json!({
-            "filter": self.filter,
-            "order": self.order,
-            "single_active": self.single_active,
-            "max_messages": self.max_messages,
-            "max_size": show_size(self.max_bytes),
-            "ack_timeout": show_time(Duration::from_millis(self.ack_timeout_ms)),
-        }))
-    }
-
-    fn filter(&self) -> &str {
-        &self.filter
-    }
-
     fn of_file(config: &Config) -> &[Self] {
         &config.declared.groups
     }
@@ -115,29 +87,13 @@ impl Declaration for GroupObject {
             ),
         })
     }
+
+    async fn stop(admin: &Admin, tenant: TenantId, name: &str) -> Result<(), Problem> {
+        discard_anchor(admin, tenant, name).await
+    }
 }
 
 impl Declaration for StreamObject {
-    const MAX_PER_TENANT: usize = MAX_STREAMS;
-    const MAY_OVERLAP: bool = false;
-
-    fn parse(tenant: &str, name: &str, settings: &Settings) -> Result<Self, ConfigErrors> {
-        keys::given_stream(tenant, name, settings)
-    }
-
-    fn settings(&self) -> Settings {
-        settings_of(json!({
-            "filter": self.filter,
-            "keep": show_time(Duration::from_millis(self.keep_ms)),
-            "max_size": show_size(self.max_bytes),
-            "keep_qos0": self.keep_qos0,
-        }))
-    }
-
-    fn filter(&self) -> &str {
-        &self.filter
-    }
-
     fn of_file(config: &Config) -> &[Self] {
         &config.declared.streams
     }
@@ -171,15 +127,6 @@ impl Declaration for StreamObject {
             self.created_after = created_after;
             return Ok(self);
         }
-        let state = admin.state();
-        let overlaps = |other: &&StreamObject| topic::overlap(&other.filter, &self.filter);
-        let found = state.of_tenant::<Self>(&self.tenant).map(|stored| &stored.value).find(overlaps);
-        if let Some(other) = found {
-            let message = format!("the filter overlaps {} of the stream {}", other.filter, other.name);
-            return Err(
-                Problem::invalid(message, "choose a filter that shares no topic with it").at("filter")
-            );
-        }
         let id = format!("{:016x}", mast_base::entropy::entropy().map_err(|_| Problem::no_random())?);
         self.id = id;
         self.created = admin.now();
@@ -188,6 +135,10 @@ impl Declaration for StreamObject {
     }
 
     async fn start(&self, _: &Admin) -> Result<(), Problem> {
+        Ok(())
+    }
+
+    async fn stop(_: &Admin, _: TenantId, _: &str) -> Result<(), Problem> {
         Ok(())
     }
 }
@@ -272,28 +223,22 @@ pub(super) async fn create_anchor(
 }
 
 /// Ends a deleted group's anchor. The backlog stays while the group has other members.
-pub async fn discard_anchor(admin: &Admin, tenant: TenantId, name: &str) -> Result<(), Problem> {
+async fn discard_anchor(admin: &Admin, tenant: TenantId, name: &str) -> Result<(), Problem> {
     InternalClient::discard(admin, tenant, &anchor_id(name)).await.map_err(|error| {
         let message = format!("the group was deleted, but its backlog was not: {error}");
         Problem::new(503, "backlog_left", message, format!("delete the session {}", anchor_id(name)))
     })
 }
 
+fn check_among_stored<T: Declaration>(state: &State, object: &T) -> Result<(), Problem> {
+    let stored = state.of_tenant::<T>(object.tenant().unwrap_or_default());
+    object.check_among(&Vec::from_iter(stored.map(|stored| &stored.value)))
+}
+
 /// Checks and stores an object, and returns it with its revision. Call it only within [`Admin::change`].
 pub async fn store<T: Declaration>(admin: &Admin, who: &str, object: T) -> Result<(T, u64), Problem> {
-    let (kind, tenant) = (T::KIND, object.tenant().unwrap_or_default().to_owned());
     let former = T::table(&admin.state()).get(&object.name()).cloned();
-    match &former {
-        Some(former) if former.value.filter() != object.filter() => {
-            let hint = format!("delete the {kind} and create it again, which drops its messages");
-            return Err(Problem::invalid(format!("a {kind}'s filter cannot be changed"), hint).at("filter"));
-        }
-        None if admin.state().of_tenant::<T>(&tenant).count() >= T::MAX_PER_TENANT => {
-            let message = format!("a tenant can have {} {kind}s", T::MAX_PER_TENANT);
-            return Err(Problem::invalid(message, "delete one first"));
-        }
-        _ => {}
-    }
+    check_among_stored(&admin.state(), &object)?;
     object.check_store(admin, former.as_ref().map(|former| &former.value))?;
     let object = object.complete(admin, former.as_ref().map(|former| &former.value))?;
     let revision = match &former {
@@ -325,7 +270,7 @@ pub async fn start_or_undo<T: Declaration>(
         undo.await?;
         if let Some(tenant) = admin.control.tenant(&name[0]) {
             // The limit that refused the session can refuse this too, and then there is nothing to discard.
-            discard_anchor(admin, tenant, &name[1]).await.unwrap_or_default();
+            T::stop(admin, tenant, &name[1]).await.unwrap_or_default();
         }
     }
     Err(problem)

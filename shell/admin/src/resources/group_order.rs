@@ -29,12 +29,6 @@ impl Partitioning {
     }
 }
 
-/// The groups of a plan. Their tenant is a placeholder.
-fn groups_of(plan: &PlanObject) -> Vec<GroupObject> {
-    let groups = plan.groups.iter();
-    groups.filter_map(|(name, settings)| GroupObject::parse("plan", name, settings).ok()).collect()
-}
-
 /// Checks a new or changed order. A group that a restore or a move has brought along can still be edited.
 pub(super) fn check_group(
     admin: &Admin,
@@ -58,8 +52,8 @@ pub(super) fn check_group(
 
 /// Checks the new or changed orders of a plan's groups.
 pub fn check_plan(admin: &Admin, plan: &PlanObject, former: Option<&PlanObject>) -> Result<(), Problem> {
-    let former = former.map(groups_of).unwrap_or_default();
-    for group in groups_of(plan) {
+    let former = former.map(GroupObject::templates).unwrap_or_default();
+    for group in GroupObject::templates(plan) {
         check_group(admin, &group, former.iter().find(|former| former.name == group.name))?;
     }
     Ok(())
@@ -81,7 +75,7 @@ pub fn check_partitions(admin: &Admin, count: u16, levels: Option<u8>) -> Result
     };
     let state = admin.state();
     for plan in state.plans() {
-        for group in groups_of(plan) {
+        for group in GroupObject::templates(plan) {
             check(&group, "plan", &plan.name)?;
         }
     }

@@ -5,7 +5,7 @@ use super::format::Spec;
 use crate::connector_checks::{check_local, local_connector};
 use crate::ownership::{self, Decisions};
 use crate::wire::{Caller, Names};
-use crate::{connectors, declared, groups, streams, tenant_identity};
+use crate::{connectors, declared, tenant_identity};
 use mast_admin::objects::connector_name::ConnectorName;
 use mast_admin::objects::connectors::ConnectorObject;
 use mast_admin::objects::ownership::Lockable;
@@ -17,6 +17,7 @@ use mast_base::model::declared::{GroupObject, StreamObject};
 use mast_base::model::problem::Problem;
 use mast_base::model::records::Object;
 use mast_config::connector::HIDDEN;
+use mast_config::declared::DeclarationSpec;
 use mast_config::given;
 use mast_config::secret::SecretSettings;
 use mast_config::tenant_identity::Part;
@@ -221,26 +222,20 @@ fn build_declaration<T: Declaration>(wanted: &Wanted<'_>, former: Option<&T>) ->
     declared::may_change::<T>(wanted.caller, &tenant, &name)?;
     let object = T::parse(&tenant, &name, &wanted.spec)
         .map_err(|errors| Mistakes::of_settings(errors, &format!("tenant.{tenant}.{kind}.{name}.")))?;
-    if former.is_some_and(|former| former.filter() != object.filter()) {
-        return Err(Mistakes::at(
-            "filter",
-            format!("a {kind}'s filter cannot be changed; declare a {kind} with another name"),
-        ));
-    }
+    former.map_or(Ok(()), |former| object.check_update(former))?;
+    object.check_store(&wanted.caller.admin, former)?;
     Ok(object)
 }
 
 macro_rules! declarable {
-    ($object:ty, $delete:path, $check:expr) => {
+    ($object:ty) => {
         impl Declarable for $object {
             fn spec(&self) -> Spec {
                 self.settings()
             }
 
             async fn build(wanted: &Wanted<'_>, former: Option<&Self>) -> Result<Self, Mistakes> {
-                let object: Self = build_declaration(wanted, former)?;
-                object.check_store(&wanted.caller.admin, former)?;
-                Ok(object)
+                build_declaration(wanted, former)
             }
 
             fn is_exported(&self, admin: &Admin) -> bool {
@@ -249,15 +244,13 @@ macro_rules! declarable {
             }
 
             fn check_beside(&self, earlier: &[&Self]) -> Result<(), Mistakes> {
-                earlier
-                    .iter()
-                    .filter(|other| other.tenant == self.tenant)
-                    .try_for_each(|other| $check(self, other))
+                let mut own = earlier.iter().filter(|other| other.tenant == self.tenant);
+                own.try_for_each(|other| self.check_overlap(other)).map_err(Mistakes::from)
             }
 
             fn room(&self, caller: &Caller) -> Option<(String, usize)> {
                 let count = caller.admin.state().of_tenant::<Self>(&self.tenant).count();
-                let limit = format!("the limit: a tenant can have {} {}s", Self::MAX_PER_TENANT, Self::KIND);
+                let limit = format!("the limit: {}", Self::describe_limit());
                 Some((limit, Self::MAX_PER_TENANT.saturating_sub(count)))
             }
 
@@ -281,7 +274,7 @@ macro_rules! declarable {
 
             async fn delete(caller: &Caller, objects: Vec<Self>) -> Result<(), Problem> {
                 for object in objects {
-                    $delete(caller.duplicate(), Names((object.tenant, object.name))).await?;
+                    declared::delete::<Self>(caller.duplicate(), (object.tenant, object.name)).await?;
                 }
                 Ok(())
             }
@@ -289,15 +282,5 @@ macro_rules! declarable {
     };
 }
 
-fn check_overlap(stream: &StreamObject, other: &StreamObject) -> Result<(), Mistakes> {
-    if mast_core::topic::overlap(&stream.filter, &other.filter) {
-        return Err(Mistakes::at(
-            "filter",
-            format!("the filter overlaps {} of the stream {}", other.filter, other.name),
-        ));
-    }
-    Ok(())
-}
-
-declarable!(StreamObject, streams::delete_stream, check_overlap);
-declarable!(GroupObject, groups::delete_group, |_, _| Ok(()));
+declarable!(StreamObject);
+declarable!(GroupObject);

@@ -8,7 +8,7 @@ use crate::node::limit_layers::enforced;
 use crate::objects::kinds::{GroupObject, LimitObject, ServiceObject, StreamObject};
 use mast_base::model::consequences::Effect;
 use mast_config::WhenFull;
-use mast_config::declared::{given_group, given_stream};
+use mast_config::declared::DeclarationSpec;
 use mast_config::kind::{show_size, show_time};
 use mast_core::declared::service_group;
 use mast_core::tenant::limits::Row;
@@ -25,7 +25,7 @@ fn stream_in(view: View<'_>, stored: &StreamObject) -> Option<StreamObject> {
         view.config.declared.streams.iter().any(|own| own.tenant == *tenant && own.name == *name);
     if !is_of_file
         && let Some(settings) = view.plan_of(tenant).and_then(|plan| plan.streams.get(name))
-        && let Ok(of_plan) = given_stream(tenant, name, settings)
+        && let Ok(of_plan) = StreamObject::parse(tenant, name, settings)
         && of_plan.filter == *filter
     {
         return Some(of_plan);
@@ -39,7 +39,7 @@ fn group_in(view: View<'_>, stored: &GroupObject) -> Option<GroupObject> {
     let is_of_file = view.config.declared.groups.iter().any(|own| own.tenant == *tenant && own.name == *name);
     if !is_of_file
         && let Some(settings) = view.plan_of(tenant).and_then(|plan| plan.groups.get(name))
-        && let Ok(of_plan) = given_group(tenant, name, settings)
+        && let Ok(of_plan) = GroupObject::parse(tenant, name, settings)
         && of_plan.filter == *filter
     {
         return Some(of_plan);

@@ -5,7 +5,7 @@ use crate::node::limit_layers::enforced;
 use crate::objects::kinds::{LimitObject, PlanObject, StreamObject};
 use crate::state::State;
 use mast_config::Config;
-use mast_config::declared::given_stream;
+use mast_config::declared::DeclarationSpec;
 use mast_config::queue_limits::ROWS;
 use mast_runtime::backup::file::{Manifest, Totals};
 use std::collections::BTreeMap;
@@ -43,7 +43,7 @@ pub(super) fn note(
         }
         for stream in saved.of_tenant::<StreamObject>(tenant).map(|stored| &stored.value) {
             if let Some(settings) = plan.and_then(|plan| plan.streams.get(&stream.name))
-                && let Ok(of_plan) = given_stream(tenant, &stream.name, settings)
+                && let Ok(of_plan) = StreamObject::parse(tenant, &stream.name, settings)
                 && (of_plan.keep_ms < stream.keep_ms || of_plan.max_bytes < stream.max_bytes)
             {
                 lower.push(format!("stream/{tenant}/{}", stream.name));
