@@ -17,14 +17,14 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use utoipa::ToSchema;
 
-#[derive(Deserialize, ToSchema)]
+#[derive(Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
-pub(super) struct DeclaredSettings {
+pub struct DeclaredSettings {
     /// The keys of the section in the configuration file. `null` restores a key's default.
     pub settings: BTreeMap<String, Value>,
 }
 
-#[derive(Serialize, ToSchema)]
+#[derive(Serialize, Deserialize, ToSchema)]
 pub(super) struct DeclarationView {
     name: String,
     /// `file`: the configuration sets it. `plan`: the tenant's plan does. `store`: this API does.

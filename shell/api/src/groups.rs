@@ -46,8 +46,8 @@ struct Rewind {
     to: String,
 }
 
-#[derive(Serialize, ToSchema)]
-struct GroupDetails {
+#[derive(Serialize, Deserialize, ToSchema)]
+pub struct GroupDetails {
     name: String,
     filter: String,
     /// For a declared group: `file` if the configuration sets it, `plan` if the tenant's plan does, and `store` if this API does.
@@ -57,24 +57,24 @@ struct GroupDetails {
     /// 0 if the group is not declared.
     revision: u64,
     #[serde(flatten)]
-    load: GroupLoad,
+    pub load: GroupLoad,
 }
 
 #[derive(Default, Serialize, Deserialize, ToSchema)]
-struct GroupLoad {
+pub struct GroupLoad {
     /// In a cluster: the edge that leads it.
     node: Option<String>,
     /// Messages that no member has received. Null if they could not be counted in time, or the group is changing its leader.
-    backlog: Option<u64>,
+    pub backlog: Option<u64>,
     /// Messages that members have not acknowledged.
     inflight: u64,
     /// When the oldest unacknowledged message was published, in milliseconds since the epoch.
     oldest: Option<u64>,
-    members: Vec<MemberView>,
+    pub members: Vec<MemberView>,
 }
 
 #[derive(Serialize, Deserialize, ToSchema)]
-struct MemberView {
+pub struct MemberView {
     /// The session's unique ID. It stands in for `client` if the member's edge does not respond.
     id: String,
     client: Option<String>,

@@ -8,18 +8,18 @@ use axum::response::Response;
 use mast_admin::state::Stored;
 use mast_base::model::declared::{HistoryUse, StreamObject};
 use mast_base::model::problem::Problem;
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use utoipa::ToSchema;
 
-#[derive(Serialize, ToSchema)]
-struct StreamDetails {
+#[derive(Serialize, Deserialize, ToSchema)]
+pub struct StreamDetails {
     #[serde(flatten)]
     declaration: DeclarationView,
     /// The history is complete from this time on, in milliseconds since the epoch.
     since: u64,
     /// Null if the store does not respond. A cluster counts only the messages that have left its log.
-    messages: Option<u64>,
+    pub messages: Option<u64>,
     bytes: Option<u64>,
 }
 

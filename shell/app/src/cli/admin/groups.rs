@@ -1,13 +1,15 @@
 //! `mast group`: shared subscription groups.
 
 use super::args::{Access, TenantArg};
-use super::http::escape;
+use super::http::{escape, parse};
 use super::plans::{Plan, PlanArg};
-use super::report::its;
-use super::{Job, queue, settings_body, show};
+use super::report::counted_or_its;
+use super::{Job, declared_settings, queue, show};
 use crate::cli::{Failure, print};
 use clap::{Args, Subcommand};
-use serde_json::{Value, json};
+use mast_api::groups::GroupDetails;
+use serde::Serialize;
+use serde_json::Value;
 
 #[derive(Debug, Args)]
 pub struct GroupArgs {
@@ -21,7 +23,7 @@ pub struct GroupArgs {
     command: GroupCommand,
 }
 
-#[derive(Debug, Args)]
+#[derive(Debug, Args, Serialize)]
 struct GroupFlags {
     /// The messages that stay in order: topic, publisher, level:N (a topic level, from 1) or none. Default: none.
     #[arg(long, value_name = "KEY")]
@@ -89,27 +91,18 @@ enum GroupCommand {
     },
 }
 
-impl GroupFlags {
-    fn settings(self, filter: Option<String>) -> Value {
-        let GroupFlags { order, single_active, max_messages, max_size, ack_timeout } = self;
-        json!({
-            "filter": filter, "order": order, "single_active": single_active,
-            "max_messages": max_messages, "max_size": max_size, "ack_timeout": ack_timeout,
-        })
-    }
-}
-
 fn show_group(job: &Job, mut group: Value) -> Result<(), Failure> {
     if job.json {
         return job.show(&group);
     }
-    let members = group["members"].take();
+    let members = parse::<GroupDetails>(&group)?.load.members;
+    group["members"] = Value::Null;
     job.show(&group)?;
-    let Some(members) = members.as_array().filter(|members| !members.is_empty()) else {
+    if members.is_empty() {
         return print(b"members: 0\n");
-    };
+    }
     let table =
-        show::table(members, &["client", "connected", "inflight", "waiting", "lag_ms", "acknowledged"]);
+        show::table(&members, &["client", "connected", "inflight", "waiting", "lag_ms", "acknowledged"]);
     print(format!("\n{table}").as_bytes())
 }
 
@@ -122,9 +115,9 @@ fn run_on_plan(job: &Job, plan: &Plan<'_>, command: GroupCommand) -> Result<(), 
         GroupCommand::List => plan.list("group", &["name", "filter", "order", "max_messages", "max_size"]),
         GroupCommand::Show(group) => job.show(plan.entry("group", &group.name)?),
         GroupCommand::Create { name, filter, flags } => {
-            plan.declare("group", &name, &flags.settings(Some(filter)))
+            plan.declare("group", &name, &declared_settings(&flags, Some(filter)))
         }
-        GroupCommand::Set { name, flags } => plan.update("group", &name, &flags.settings(None)),
+        GroupCommand::Set { name, flags } => plan.update("group", &name, &declared_settings(&flags, None)),
         GroupCommand::Delete { name } => plan.withdraw("group", &name),
         GroupCommand::Peek(_) | GroupCommand::Purge(_) | GroupCommand::Rewind { .. } => {
             Err(Failure::usage("a plan holds no messages: name one of its tenants with --tenant"))
@@ -152,12 +145,12 @@ pub fn run(args: GroupArgs) -> Result<(), Failure> {
         }
         GroupCommand::Show(group) => show_group(&job, job.client.get(&select(group, ""))?),
         GroupCommand::Create { name, filter, flags } => {
-            let group = job.declare("group", &at(&name), flags.settings(Some(filter)))?;
+            let group = job.declare("group", &at(&name), &declared_settings(&flags, Some(filter)))?;
             job.report(format!("created the group {name}"));
             show_changed_group(&job, group)
         }
         GroupCommand::Set { name, flags } => {
-            let group = job.client.send("PATCH", &at(&name), &settings_body(flags.settings(None)))?;
+            let group = job.client.send("PATCH", &at(&name), &declared_settings(&flags, None))?;
             job.report(format!("updated the group {name}"));
             show_changed_group(&job, group)
         }
@@ -173,7 +166,8 @@ pub fn run(args: GroupArgs) -> Result<(), Failure> {
             format!("rewound the group {name} to {to}; its members receive the messages since then again"),
         ),
         GroupCommand::Delete { name } => job.delete(&at(&name), |last| {
-            let backlog = its(&last["backlog"], "waiting message");
+            let count = parse::<GroupDetails>(last).ok().and_then(|group| group.load.backlog);
+            let backlog = counted_or_its(count, "waiting message");
             format!("deleted the declared group {name}; unless it still has members, that drops {backlog}")
         }),
     }

@@ -60,6 +60,7 @@ pub use limits::{LimitArgs, LoginsArgs, limit, logins};
 pub use listeners::{ListenerArgs, run as listener};
 pub use manifest::{ApplyArgs, ExportArgs, apply, export};
 use mast_admin::access::recovery::{self, DirectoryKey};
+use mast_api::declared::DeclaredSettings;
 use mast_api::explain::{ExplainRequest, Explanation};
 use mast_api::lockout::Suspension;
 use mast_api::nodes::Gathered;
@@ -244,14 +245,14 @@ impl Job {
     }
 
     /// Creates an object from its settings, unless it exists. `kind` is its command.
-    fn declare(&mut self, kind: &str, path: &str, settings: Value) -> Result<Value, Failure> {
+    fn declare(&mut self, kind: &str, path: &str, settings: &DeclaredSettings) -> Result<Value, Failure> {
         if self.client.exists(path)? {
             return Err(Failure::new(format!(
                 "this {kind} already exists; change it with `mast {kind} set`"
             )));
         }
         self.client.revision = Some(0);
-        self.client.send("PUT", path, &settings_body(settings))
+        self.client.send("PUT", path, settings)
     }
 
     /// Fetches up to `at_most` items of a paged list and prints them.
@@ -297,9 +298,11 @@ fn given(request: &impl Serialize) -> Value {
     request
 }
 
-/// A request body with the settings that were given.
-fn settings_body(settings: Value) -> Value {
-    json!({ "settings": given(&settings) })
+/// The settings of a group or stream that were given. The fields of `flags` are named like the keys.
+fn declared_settings(flags: &impl Serialize, filter: Option<String>) -> DeclaredSettings {
+    let mut settings: mast_config::given::Settings = serde_json::from_value(given(flags)).unwrap_or_default();
+    settings.extend(filter.map(|filter| ("filter".to_owned(), Value::String(filter))));
+    DeclaredSettings { settings }
 }
 
 fn warn_withheld(count: u64) {

@@ -6,6 +6,7 @@ use super::report::counted;
 use super::{Job, given, show};
 use crate::cli::Failure;
 use clap::{Args, Subcommand};
+use mast_api::declared::DeclaredSettings;
 use serde_json::{Value, json};
 
 const PLANS: &str = "/api/v1/plans";
@@ -141,19 +142,19 @@ impl<'a> Plan<'a> {
     }
 
     /// Adds a stream or group.
-    pub fn declare(&self, kind: &str, name: &str, settings: &Value) -> Result<(), Failure> {
+    pub fn declare(&self, kind: &str, name: &str, change: &DeclaredSettings) -> Result<(), Failure> {
         if self.entry(kind, name).is_ok() {
             return Err(Failure::new(format!(
                 "this {kind} already exists; change it with `mast {kind} set`"
             )));
         }
-        self.change_entry(kind, name, given(settings), &format!("created the {kind} {name}"))
+        self.change_entry(kind, name, json!(change.settings), &format!("created the {kind} {name}"))
     }
 
     /// Changes some settings of a stream or group.
-    pub fn update(&self, kind: &str, name: &str, settings: &Value) -> Result<(), Failure> {
+    pub fn update(&self, kind: &str, name: &str, change: &DeclaredSettings) -> Result<(), Failure> {
         self.entry(kind, name)?;
-        self.change_entry(kind, name, given(settings), &format!("updated the {kind} {name}"))
+        self.change_entry(kind, name, json!(change.settings), &format!("updated the {kind} {name}"))
     }
 
     /// Removes a stream or group.

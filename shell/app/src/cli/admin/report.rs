@@ -127,5 +127,9 @@ impl Job {
 
 /// Such as "2 messages", or "its messages" if the broker could not count them.
 pub(super) fn its(count: &Value, noun: &str) -> String {
-    count.as_u64().map_or_else(|| format!("its {noun}s"), |count| counted(count, noun))
+    counted_or_its(count.as_u64(), noun)
+}
+
+pub(super) fn counted_or_its(count: Option<u64>, noun: &str) -> String {
+    count.map_or_else(|| format!("its {noun}s"), |count| counted(count, noun))
 }

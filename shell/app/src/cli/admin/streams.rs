@@ -1,13 +1,14 @@
 //! `mast stream`: the filters whose messages are kept.
 
 use super::args::{Access, TenantArg};
-use super::http::escape;
+use super::http::{escape, parse};
 use super::plans::{Plan, PlanArg};
-use super::report::its;
-use super::{Job, settings_body};
+use super::report::counted_or_its;
+use super::{Job, declared_settings};
 use crate::cli::Failure;
 use clap::{Args, Subcommand};
-use serde_json::{Value, json};
+use mast_api::streams::StreamDetails;
+use serde::Serialize;
 
 #[derive(Debug, Args)]
 pub struct StreamArgs {
@@ -21,7 +22,7 @@ pub struct StreamArgs {
     command: StreamCommand,
 }
 
-#[derive(Debug, Args)]
+#[derive(Debug, Args, Serialize)]
 struct StreamFlags {
     /// How long messages are kept. Default: 7d.
     #[arg(long, value_name = "DURATION")]
@@ -66,20 +67,14 @@ enum StreamCommand {
     },
 }
 
-impl StreamFlags {
-    fn settings(self, filter: Option<String>) -> Value {
-        json!({ "filter": filter, "keep": self.keep, "max_size": self.max_size, "keep_qos0": self.keep_qos0 })
-    }
-}
-
 fn run_on_plan(job: &Job, plan: &Plan<'_>, command: StreamCommand) -> Result<(), Failure> {
     match command {
         StreamCommand::List => plan.list("stream", &["name", "filter", "keep", "max_size"]),
         StreamCommand::Show { name } => job.show(plan.entry("stream", &name)?),
         StreamCommand::Create { name, filter, flags } => {
-            plan.declare("stream", &name, &flags.settings(Some(filter)))
+            plan.declare("stream", &name, &declared_settings(&flags, Some(filter)))
         }
-        StreamCommand::Set { name, flags } => plan.update("stream", &name, &flags.settings(None)),
+        StreamCommand::Set { name, flags } => plan.update("stream", &name, &declared_settings(&flags, None)),
         StreamCommand::Delete { name } => plan.withdraw("stream", &name),
     }
 }
@@ -106,18 +101,19 @@ pub fn run(args: StreamArgs) -> Result<(), Failure> {
         }
         StreamCommand::Show { name } => job.get(&at(&name)),
         StreamCommand::Create { name, filter, flags } => {
-            let stream = job.declare("stream", &at(&name), flags.settings(Some(filter)))?;
+            let stream = job.declare("stream", &at(&name), &declared_settings(&flags, Some(filter)))?;
             job.report(format!("created the stream {name} for messages from now on"));
             job.show_change(&stream)
         }
         StreamCommand::Set { name, flags } => job.change(
             "PATCH",
             &at(&name),
-            &settings_body(flags.settings(None)),
+            &declared_settings(&flags, None),
             format!("updated the stream {name}"),
         ),
         StreamCommand::Delete { name } => job.delete(&at(&name), |last| {
-            format!("deleted the stream {name} with {}", its(&last["messages"], "message"))
+            let count = parse::<StreamDetails>(last).ok().and_then(|stream| stream.messages);
+            format!("deleted the stream {name} with {}", counted_or_its(count, "message"))
         }),
     }
 }
