@@ -14,6 +14,7 @@ mod commands;
 mod consequences;
 mod drift;
 mod endpoint;
+mod interfaces;
 mod listener_updates;
 mod logins;
 mod outcomes;
