@@ -1,9 +1,10 @@
 //! Adds the headers and errors that extractors and middleware handle for all routes to the OpenAPI document.
 
+use mast_base::model::switches::Switch;
 use serde_json::{Map, Value, json};
 
 /// The ends of the paths whose PUT or DELETE concerns nothing with a revision.
-const WITHOUT_REVISION: [&str; 16] = [
+const WITHOUT_REVISION: [&str; 14] = [
     "/cluster/nodes/{node}",
     "/cluster/partitions",
     "/console-logins/{who}",
@@ -12,12 +13,10 @@ const WITHOUT_REVISION: [&str; 16] = [
     "/hosts/{name}",
     "/login",
     "/password",
-    "/presence",
     "/queue",
     "/recordings",
     "/retained/message",
     "/sessions/{client}",
-    "/sparkplug",
     "/tokens/{id}",
     "/traces/{client}",
 ];
@@ -45,7 +44,11 @@ const MISSING: &str = "In a cluster, the edges that have not confirmed a change.
 const RETRY_AFTER: &str = "With status 429, if the request was not started: the seconds to wait.";
 
 fn has_revision(path: &str) -> bool {
-    !WITHOUT_REVISION.iter().any(|end| path.ends_with(end))
+    match path.strip_prefix("/api/v1/tenants/{tenant}/").and_then(Switch::named) {
+        // No switch has one, but released documents list the headers for receipts, and generated clients may name them.
+        Some(switch) => switch == Switch::Receipts,
+        None => !WITHOUT_REVISION.iter().any(|end| path.ends_with(end)),
+    }
 }
 
 fn takes_if_match(method: &str, path: &str) -> bool {

@@ -57,12 +57,10 @@ pub mod owner;
 mod ownership;
 mod plan_change;
 mod plans;
-pub mod presence;
 pub mod publish;
 mod publish_batch;
 pub mod queue;
 mod ranking;
-pub mod receipts;
 pub mod recordings;
 pub mod reload;
 mod request;
@@ -76,9 +74,9 @@ mod service_access;
 mod services;
 mod session_requests;
 pub mod sessions;
-pub mod sparkplug;
 pub mod streams;
 mod subscribers;
+pub mod switches;
 mod tenant_identity;
 pub mod tenants;
 pub mod tokens;
@@ -165,9 +163,7 @@ fn routes(handle: &AdminHandle) -> Routes {
         .merge(configured::routes())
         .merge(devices::routes(handle))
         .merge(plans::routes())
-        .merge(presence::routes())
-        .merge(sparkplug::routes())
-        .merge(receipts::routes())
+        .merge(switches::routes())
         .merge(erasures::routes())
         .merge(lockout::routes())
         .merge(locks::routes())

@@ -1,4 +1,4 @@
-//! Builds the shards' [`TenantPolicies`] from the configuration, the connectors, and the tenants' groups, streams and presence.
+//! Builds the shards' [`TenantPolicies`] from the configuration, the connectors, and the tenants' groups, streams and switches.
 //! A change rebuilds only the policies of the tenants that it affects.
 
 use crate::Admin;
@@ -8,11 +8,10 @@ use crate::objects::shared_connectors::MemberObject;
 use crate::state::Kind;
 use crate::state::State;
 use crate::state::changed::{Changed, Follower, Seen};
-use mast_base::model::declared::{
-    GroupObject, PresenceObject, ReceiptsObject, SparkplugObject, StreamObject,
-};
+use mast_base::model::declared::{GroupObject, StreamObject};
 use mast_base::model::erasure::ErasureObject;
 use mast_base::model::problem::Problem;
+use mast_base::model::switches::Switch;
 use mast_base::sync::lock;
 use mast_config::Config;
 use mast_config::connector::shared::marked_name;
@@ -138,13 +137,9 @@ impl Inputs {
             policy.declare_group(&group.value.name, group.value.policy());
         }
         add_memberships(&mut policy, state, tenant);
-        let plan = state.plan_of(tenant);
-        policy.presence = config.declared.presence.contains(tenant)
-            || state.get::<PresenceObject>(&[tenant]).is_some()
-            || plan.is_some_and(|plan| plan.presence);
-        policy.receipts =
-            state.get::<ReceiptsObject>(&[tenant]).is_some() || plan.is_some_and(|plan| plan.receipts);
-        policy.sparkplug = state.get::<SparkplugObject>(&[tenant]).is_some();
+        for switch in Switch::ALL {
+            switch.set_in(&mut policy, state.switch_source(config, switch, tenant).is_some());
+        }
         policy.service = self.services.get(tenant).map(|(revision, cache_ttl)| ServicePolicy {
             revision: *revision,
             cache_ttl_ms: cache_ttl.as_millis() as u64,
@@ -281,6 +276,7 @@ mod tests {
     use crate::objects::plans::{AssignmentObject, PlanObject};
     use crate::state::catalog::Catalog;
     use mast_base::model::records::{Object, encode, key};
+    use mast_base::model::switches::SparkplugObject;
     use mast_config::Place;
     use mast_core::store::port::CommittedRecord;
     use mast_core::store::position::Seq;

@@ -14,10 +14,10 @@ pub(crate) use super::rules::RulesObject;
 pub(crate) use super::services::{ServiceGroupObject, ServiceObject};
 pub(crate) use super::shared_connectors::{MemberObject, SharedConnectorObject};
 pub(crate) use super::tenant_identity::{ClaimObject, IdentityObject};
-pub(crate) use mast_base::model::declared::ReceiptsObject;
-pub(crate) use mast_base::model::declared::{GroupObject, PresenceObject, SparkplugObject, StreamObject};
+pub(crate) use mast_base::model::declared::{GroupObject, StreamObject};
 pub(crate) use mast_base::model::erasure::ErasureObject;
 pub(crate) use mast_base::model::operators::{BrandingObject, LoginObject, OperatorObject};
 pub(crate) use mast_base::model::records::{
     AuditObject, LimitObject, MarkObject, TenantObject, TokenObject, UserObject,
 };
+pub(crate) use mast_base::model::switches::*;

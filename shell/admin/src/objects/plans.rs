@@ -2,6 +2,7 @@
 
 use super::rules::RuleSpec;
 use mast_base::model::records::Object;
+use mast_base::model::switches::Switch;
 use mast_config::given::Settings;
 use mast_core::tenant::limits::{Limit, Row};
 use serde::{Deserialize, Serialize};
@@ -38,6 +39,29 @@ impl PlanObject {
 
     pub fn has_share_limits(&self) -> bool {
         self.limits.keys().any(|name| Row::named(name).is_some_and(Row::is_share))
+    }
+
+    /// Whether it turns a switch on for its tenants.
+    pub fn has_switch(&self, switch: Switch) -> bool {
+        match switch {
+            Switch::Presence => self.presence,
+            Switch::Receipts => self.receipts,
+            _ => false,
+        }
+    }
+
+    /// It ignores a switch that no plan can have.
+    pub fn set_switch(&mut self, switch: Switch, enabled: bool) {
+        match switch {
+            Switch::Presence => self.presence = enabled,
+            Switch::Receipts => self.receipts = enabled,
+            _ => {}
+        }
+    }
+
+    /// The switches that it turns on.
+    pub fn switches(&self) -> impl Iterator<Item = Switch> {
+        Switch::ALL.into_iter().filter(move |switch| self.has_switch(*switch))
     }
 
     /// Whether it has streams or groups, of which each tenant stores a copy.
@@ -102,5 +126,23 @@ impl Object for SetupObject {
 
     fn tenant(&self) -> Option<&str> {
         Some(&self.tenant)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::json;
+
+    #[test]
+    fn a_plan_stores_exactly_the_switches_that_the_table_offers_to_plans() {
+        for switch in Switch::ALL {
+            let mut plan = PlanObject::default();
+            plan.set_switch(switch, true);
+            let expected = Vec::from_iter(switch.is_in_plans().then_some(switch));
+            assert_eq!(Vec::from_iter(plan.switches()), expected);
+            let stored = json!(plan);
+            assert_eq!(stored[switch.name()].as_bool(), switch.is_in_plans().then_some(true), "{switch:?}");
+        }
     }
 }

@@ -6,8 +6,7 @@ use crate::node::internal_client::{ClientError, InternalClient, identity};
 use crate::objects::plans::PlanObject;
 use crate::state::{Kind, State};
 use crate::{Admin, SELF};
-use mast_base::model::declared::{GroupObject, PresenceObject, StreamObject};
-use mast_base::model::declared::{ReceiptsObject, SparkplugObject};
+use mast_base::model::declared::{GroupObject, StreamObject};
 use mast_base::model::problem::Problem;
 use mast_base::ticks::until_tick;
 use mast_config::Config;
@@ -144,24 +143,6 @@ impl Declaration for StreamObject {
 }
 
 impl Resource for GroupObject {
-    async fn reconcile(admin: &Arc<Admin>, _: Cause<'_>) -> Result<(), Problem> {
-        admin.apply_tenant_policies().await
-    }
-}
-
-impl Resource for PresenceObject {
-    async fn reconcile(admin: &Arc<Admin>, _: Cause<'_>) -> Result<(), Problem> {
-        admin.apply_tenant_policies().await
-    }
-}
-
-impl Resource for ReceiptsObject {
-    async fn reconcile(admin: &Arc<Admin>, _: Cause<'_>) -> Result<(), Problem> {
-        admin.apply_tenant_policies().await
-    }
-}
-
-impl Resource for SparkplugObject {
     async fn reconcile(admin: &Arc<Admin>, _: Cause<'_>) -> Result<(), Problem> {
         admin.apply_tenant_policies().await
     }

@@ -15,6 +15,7 @@ mod restores;
 pub mod rotations;
 pub mod rules;
 pub mod services;
+mod switches;
 pub mod tenant_identity;
 pub(crate) mod users;
 pub(crate) mod weak_hashes;

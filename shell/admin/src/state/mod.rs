@@ -7,6 +7,7 @@ pub(crate) mod enrollments;
 mod plans;
 mod services;
 mod shared_connectors;
+pub mod switches;
 
 use self::catalog::Catalog;
 use crate::objects::kinds::*;

@@ -1,6 +1,7 @@
 //! The resources of `mast export` and `mast apply`, as the API and the command line exchange them.
 
 use mast_base::model::consequences::Consequences;
+use mast_base::model::switches::Switch;
 use mast_config::secret;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -62,6 +63,20 @@ macro_rules! kinds {
 }
 
 mast_base::with_resource_kinds!(kinds);
+
+macro_rules! switch_kinds {
+    ($($switch:ident $columns:tt)*) => {
+        impl Kind {
+            const fn of_switch(switch: Switch) -> Kind {
+                match switch {
+                    $(Switch::$switch => Kind::$switch,)*
+                }
+            }
+        }
+    };
+}
+
+mast_base::with_switches!(switch_kinds);
 
 // The document lists the kinds in the order in which they are applied, which a derived schema would not.
 impl PartialSchema for Kind {
@@ -125,6 +140,11 @@ impl Kind {
         }
     }
 
+    /// The tenant switch that it stands for, if any.
+    pub fn switch(self) -> Option<Switch> {
+        Switch::ALL.into_iter().find(|switch| Kind::of_switch(*switch) == self)
+    }
+
     /// Whether it can belong to a tenant, or else to the broker.
     pub const fn exists_in(self, tenant: bool) -> bool {
         match self.owner() {
@@ -137,11 +157,11 @@ impl Kind {
     /// Whether such a change can be part of a request with [`ApplyRequest::with`].
     pub fn is_transactional(self, action: Action) -> bool {
         match self {
-            Kind::Assignment | Kind::Rule | Kind::Limit | Kind::Presence | Kind::Receipts => true,
+            Kind::Assignment | Kind::Rule | Kind::Limit => true,
             Kind::Tenant => action == Action::Create,
             Kind::Plan => action != Action::Delete,
             Kind::Stream | Kind::Group | Kind::Service | Kind::SharedConnector => action == Action::Update,
-            _ => false,
+            _ => self.switch().is_some_and(Switch::is_in_plans),
         }
     }
 
@@ -161,21 +181,26 @@ impl Kind {
 }
 
 /// The kinds whose keys a plan's file can have. The tenant's is the description.
-pub const PLAN_PARTS: [Kind; 7] =
-    [Kind::Tenant, Kind::Limit, Kind::Presence, Kind::Receipts, Kind::Rule, Kind::Stream, Kind::Group];
+pub fn plan_parts() -> Vec<Kind> {
+    let mut kinds = vec![Kind::Tenant, Kind::Limit];
+    kinds.extend(Switch::ALL.into_iter().filter(|switch| switch.is_in_plans()).map(Kind::of_switch));
+    kinds.extend([Kind::Rule, Kind::Stream, Kind::Group]);
+    kinds
+}
 
-/// The kind and name of what a key of a plan holds: `description`, `rules`, `presence`, `receipts`, `limits.NAME`,
+/// The kind and name of what a key of a plan holds: `description`, `rules`, the name of a switch, `limits.NAME`,
 /// `stream.NAME` or `group.NAME`. The value of each but the first two is that kind's table.
 pub fn plan_part(key: &str) -> Option<(Kind, &str)> {
     match key.split_once('.') {
         None if key == "description" => Some((Kind::Tenant, "")),
         None if key == RULES => Some((Kind::Rule, "")),
-        None if key == "presence" => Some((Kind::Presence, "")),
-        None if key == "receipts" => Some((Kind::Receipts, "")),
+        None => Switch::named(key)
+            .filter(|switch| switch.is_in_plans())
+            .map(|switch| (Kind::of_switch(switch), "")),
         Some(("limits", name)) => Some((Kind::Limit, name)),
         Some(("stream", name)) => Some((Kind::Stream, name)),
         Some(("group", name)) => Some((Kind::Group, name)),
-        Some(_) | None => None,
+        Some(_) => None,
     }
 }
 

@@ -1,13 +1,13 @@
 //! Plans, and the `plan` key of a tenant's file, as resources.
 
-use super::declarable::{Change, Declarable, Mistakes, Wanted, spec_of, typed};
+use super::declarable::{Change, Declarable, Mistakes, Wanted, spec_of};
 use super::format::{Kind, RULES, Resource, Spec, plan_part};
-use super::policies::{PresenceKeys, check_rules, parse_limit};
-use super::schema;
+use super::policies::{check_rules, parse_limit};
+use super::{schema, switches};
 use crate::limits;
 use crate::plan_change::{self, PlanChange};
 use crate::plans::{self, MAX_PLANS, Mode};
-use crate::receipts::ReceiptsChange;
+use crate::switches::SwitchSpec;
 use crate::tenants::{self, NewTenant, TenantChange};
 use crate::wire::{Caller, Names, check_description};
 use mast_admin::objects::plans::{AssignmentObject, PlanLimit, PlanObject};
@@ -50,10 +50,10 @@ fn add_table(plan: &mut PlanObject, kind: Kind, name: &str, value: &Value) -> Re
         Kind::Group => {
             plan.groups.insert(name.to_owned(), declaration::<GroupObject>(name, &spec)?);
         }
-        Kind::Receipts => {
-            plan.receipts = typed::<ReceiptsChange>(&spec, &json!({ "enabled": true }))?.enabled
+        _ => {
+            let switch = kind.switch().ok_or_else(|| Mistakes::at("", "a plan has no such table"))?;
+            plan.set_switch(switch, switches::parse(switch, &spec)?);
         }
-        _ => plan.presence = typed::<PresenceKeys>(&spec, &json!({}))?.enabled,
     }
     Ok(())
 }
@@ -108,11 +108,8 @@ impl Declarable for PlanObject {
         if let Some(rules) = &self.rules {
             spec.insert(RULES.to_owned(), json!(rules));
         }
-        if self.presence {
-            spec.insert("presence".to_owned(), json!({ "enabled": true }));
-        }
-        if self.receipts {
-            spec.insert("receipts".to_owned(), json!({ "enabled": true }));
+        for switch in self.switches() {
+            spec.insert(switch.name().to_owned(), json!(SwitchSpec { enabled: true }));
         }
         spec.extend(self.streams.iter().map(|(name, settings)| (format!("stream.{name}"), json!(settings))));
         spec.extend(self.groups.iter().map(|(name, settings)| (format!("group.{name}"), json!(settings))));

@@ -1,11 +1,9 @@
-//! Tenants, limits, presence, rules and bans as resources.
+//! Tenants, limits, rules and bans as resources.
 
 use super::declarable::{Change, Declarable, Mistakes, Wanted, commit, spec_of, typed};
 use super::format::{RULES, Resource, Spec, ban_name};
-use crate::receipts::ReceiptsChange;
-use crate::sparkplug::Sparkplug;
 use crate::wire::{Body, Caller, Names, check_description};
-use crate::{bans, limits, presence, tenants};
+use crate::{bans, limits, tenants};
 use mast_admin::node::removed_tenants;
 use mast_admin::objects::bans::BanObject;
 use mast_admin::objects::plans::AssignmentObject;
@@ -13,7 +11,6 @@ use mast_admin::objects::rules::{self, NODE, RuleSpec, RulesObject};
 use mast_admin::resources::plans::{self, Joining};
 use mast_admin::resources::rules::check_replacement;
 use mast_admin::{Admin, Batch};
-use mast_base::model::declared::{PresenceObject, ReceiptsObject, SparkplugObject};
 use mast_base::model::problem::Problem;
 use mast_base::model::records::{LimitObject, TenantObject};
 use mast_base::timestamp::rfc3339;
@@ -168,67 +165,6 @@ impl Declarable for LimitObject {
 
     fn is_exported(&self, admin: &Admin) -> bool {
         limits::check_stored(admin, self).is_ok()
-    }
-}
-
-#[derive(Default, Deserialize, ToSchema)]
-#[serde(default)]
-pub(super) struct PresenceKeys {
-    /// Keep a retained `$presence/CLIENT` message for each client.
-    pub enabled: bool,
-}
-
-/// A stored object means that presence is on. The tenant is empty if it is off.
-impl Declarable for PresenceObject {
-    fn spec(&self) -> Spec {
-        spec_of(&json!({ "enabled": true }))
-    }
-
-    async fn build(wanted: &Wanted<'_>, _: Option<&Self>) -> Result<Self, Mistakes> {
-        let PresenceKeys { enabled } = wanted.typed()?;
-        presence::check_change(wanted.caller, &wanted.tenant(), enabled)?;
-        Ok(PresenceObject { tenant: if enabled { wanted.tenant() } else { String::new() } })
-    }
-
-    fn is_exported(&self, admin: &Admin) -> bool {
-        !presence::is_of_file(admin, &self.tenant)
-    }
-
-    fn is_void(&self, _: &Admin) -> bool {
-        self.tenant.is_empty()
-    }
-}
-
-/// As for presence, the tenant is empty if it is off.
-impl Declarable for SparkplugObject {
-    fn spec(&self) -> Spec {
-        spec_of(&Sparkplug { enabled: true })
-    }
-
-    async fn build(wanted: &Wanted<'_>, _: Option<&Self>) -> Result<Self, Mistakes> {
-        let keys: Sparkplug = typed(&wanted.spec, &json!({ "enabled": true }))?;
-        Ok(SparkplugObject { tenant: if keys.enabled { wanted.tenant() } else { String::new() } })
-    }
-
-    fn is_void(&self, _: &Admin) -> bool {
-        self.tenant.is_empty()
-    }
-}
-
-/// As for presence, the tenant is empty if they are off.
-impl Declarable for ReceiptsObject {
-    fn spec(&self) -> Spec {
-        spec_of(&ReceiptsChange { enabled: true })
-    }
-
-    async fn build(wanted: &Wanted<'_>, _: Option<&Self>) -> Result<Self, Mistakes> {
-        let keys: ReceiptsChange = typed(&wanted.spec, &json!({ "enabled": true }))?;
-        keys.check(&wanted.caller.admin, &wanted.tenant())?;
-        Ok(ReceiptsObject { tenant: if keys.enabled { wanted.tenant() } else { String::new() } })
-    }
-
-    fn is_void(&self, _: &Admin) -> bool {
-        self.tenant.is_empty()
     }
 }
 

@@ -4,9 +4,9 @@ use super::broker::ChainKeys;
 use super::credentials::{OperatorKeys, TokenKeys, UserKeys};
 use super::declarable::Mistakes;
 use super::enrollments::EnrollmentKeys;
-use super::format::{Kind, Layout, PLAN_PARTS, RULES, plan_part};
+use super::format::{Kind, Layout, RULES, plan_part, plan_parts};
 use super::plans::AssignmentKeys;
-use super::policies::{BanKeys, LimitKeys, PresenceKeys, TenantKeys};
+use super::policies::{BanKeys, LimitKeys, TenantKeys};
 use super::services::{APPROVED, LOCKED};
 use mast_admin::objects::listener_tls::ListenerTls;
 use mast_admin::objects::listeners::ListenerObject;
@@ -58,6 +58,17 @@ fn flag(name: &str, description: &str) -> (String, Value) {
     (name.to_owned(), json!({ "type": "boolean", "default": true, "description": description }))
 }
 
+macro_rules! define_any_switch {
+    ($($switch:ident $columns:tt)*) => {
+        /// The pattern that matches the kind of every switch.
+        macro_rules! any_switch {
+            () => { $(Kind::$switch)|* };
+        }
+    };
+}
+
+mast_base::with_switches!(define_any_switch);
+
 fn properties(kind: Kind) -> Properties {
     let approved =
         flag(APPROVED, "If false, connectors.allow applies to its URLs, and a host name is not served.");
@@ -68,9 +79,7 @@ fn properties(kind: Kind) -> Properties {
         Kind::Plan => Properties::new(),
         Kind::Assignment => of_type::<AssignmentKeys>(),
         Kind::Limit => of_type::<LimitKeys>(),
-        Kind::Presence => of_type::<PresenceKeys>(),
-        Kind::Receipts => of_type::<crate::receipts::ReceiptsChange>(),
-        Kind::Sparkplug => of_type::<crate::sparkplug::Sparkplug>(),
+        any_switch!() => kind.switch().map(super::switches::properties).unwrap_or_default(),
         Kind::Branding => of_type::<BrandingObject>(),
         Kind::Rule => {
             let mut keys = of_type::<RuleSpec>();
@@ -194,8 +203,8 @@ pub fn document() -> String {
             _ if kind == Kind::Connector => {
                 "In a tenant's file. In broker.toml, it is a shared connector, which needs tenants or plans."
             }
-            (true, true) if PLAN_PARTS.contains(&kind) => "In any file.",
-            (true, false) if PLAN_PARTS.contains(&kind) => "In the file of a tenant or a plan.",
+            (true, true) if plan_parts().contains(&kind) => "In any file.",
+            (true, false) if plan_parts().contains(&kind) => "In the file of a tenant or a plan.",
             (true, true) => "In broker.toml or a tenant's file.",
             (true, false) => "Only in a tenant's file.",
             (false, _) => "Only in broker.toml.",

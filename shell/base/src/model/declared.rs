@@ -1,4 +1,4 @@
-//! The stored form of declared groups, streams and presence.
+//! The stored form of declared groups and streams.
 
 use super::records::Object;
 use mast_core::declared::{GroupPolicy, StreamPolicy};
@@ -118,57 +118,3 @@ macro_rules! of_tenant {
 }
 
 of_tenant!(GroupObject = "group", StreamObject = "stream");
-
-/// Turns presence on for a tenant.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct PresenceObject {
-    pub tenant: String,
-}
-
-impl Object for PresenceObject {
-    const KIND: &'static str = "presence";
-
-    fn name(&self) -> Vec<String> {
-        vec![self.tenant.clone()]
-    }
-
-    fn tenant(&self) -> Option<&str> {
-        Some(&self.tenant)
-    }
-}
-
-/// Turns receipts on for a tenant.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct ReceiptsObject {
-    pub tenant: String,
-}
-
-impl Object for ReceiptsObject {
-    const KIND: &'static str = "receipts";
-
-    fn name(&self) -> Vec<String> {
-        vec![self.tenant.clone()]
-    }
-
-    fn tenant(&self) -> Option<&str> {
-        Some(&self.tenant)
-    }
-}
-
-/// Turns Sparkplug birth certificates on for a tenant.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct SparkplugObject {
-    pub tenant: String,
-}
-
-impl Object for SparkplugObject {
-    const KIND: &'static str = "sparkplug";
-
-    fn name(&self) -> Vec<String> {
-        vec![self.tenant.clone()]
-    }
-
-    fn tenant(&self) -> Option<&str> {
-        Some(&self.tenant)
-    }
-}

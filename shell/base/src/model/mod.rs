@@ -11,4 +11,5 @@ pub mod operators;
 pub mod problem;
 pub mod records;
 pub mod scope;
+pub mod switches;
 pub mod usage;

@@ -94,7 +94,8 @@ impl Admin {
         self.control.follow_plans(&state, tenants);
         let plans = Vec::from_iter(tenants.iter().filter_map(|tenant| state.plan_of(tenant)));
         let has_shares = plans.iter().copied().any(PlanObject::has_share_limits);
-        let has_options = plans.iter().any(|plan| plan.presence || plan.receipts || plan.has_declarations());
+        let has_options =
+            plans.iter().any(|plan| plan.switches().next().is_some() || plan.has_declarations());
         let has_streams = plans.iter().any(|plan| !plan.streams.is_empty());
         drop(state);
         if has_shares {

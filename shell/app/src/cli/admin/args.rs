@@ -1,5 +1,6 @@
 //! Arguments of the commands that administer a running broker.
 
+use super::switches::TenantSwitches;
 use clap::{Args, Subcommand};
 use mast_base::model::client_type::ClientType;
 use std::path::PathBuf;
@@ -86,15 +87,8 @@ pub enum TenantCommand {
         /// Take it out of its plan. It keeps its streams and groups.
         #[arg(long, group = "change", conflicts_with = "plan")]
         no_plan: bool,
-        /// Keep a retained `$presence/CLIENT` message for each client.
-        #[arg(long, group = "change", value_parser = ["on", "off"])]
-        presence: Option<String>,
-        /// Keep Sparkplug birth certificates under `$sparkplug/certificates/`.
-        #[arg(long, group = "change", value_parser = ["on", "off"])]
-        sparkplug: Option<String>,
-        /// Publish the outcome of each command on `$receipts/CLIENT`.
-        #[arg(long, group = "change", value_parser = ["on", "off"])]
-        receipts: Option<String>,
+        #[command(flatten)]
+        switches: TenantSwitches,
     },
     /// Disconnect and refuse a tenant's clients, and make its tokens read-only. Its data stays.
     Suspend {

@@ -34,6 +34,7 @@ mod services;
 mod show;
 mod status;
 mod streams;
+mod switches;
 mod usage;
 mod user_sessions;
 mod users;
@@ -65,10 +66,8 @@ use mast_api::explain::{ExplainRequest, Explanation};
 use mast_api::lockout::Suspension;
 use mast_api::nodes::Gathered;
 use mast_api::overview::Overview;
-use mast_api::presence::PresenceChange;
-use mast_api::receipts::ReceiptsChange;
 use mast_api::retained::RetainedMessage;
-use mast_api::sparkplug::Sparkplug;
+use mast_api::switches::SwitchSpec;
 use mast_api::tenants::{NewTenant, TenantChange, TenantView};
 use mast_api::tokens::NewToken;
 use mast_api::wire::Page;
@@ -374,7 +373,7 @@ pub fn tenant(args: TenantArgs) -> Result<(), Failure> {
             let body = NewTenant { name: name.clone(), description, plan, adopt };
             job.change("POST", "/api/v1/tenants", &body, format!("created the tenant {name}{with_plan}"))
         }
-        TenantCommand::Set { name, description, plan, no_plan, presence, sparkplug, receipts } => {
+        TenantCommand::Set { name, description, plan, no_plan, switches } => {
             let mut parts = Vec::new();
             if description.is_some() {
                 parts.push(format!("changed the description of the tenant {name}"));
@@ -388,20 +387,10 @@ pub fn tenant(args: TenantArgs) -> Result<(), Failure> {
                 let plan = if no_plan { Some(None) } else { plan.map(Some) };
                 job.change("PATCH", &at(&name), &TenantChange { description, plan }, parts.join(", and "))?;
             }
-            if let Some(state) = presence {
-                let sentence = format!("turned presence {state} for the tenant {name}");
-                let body = PresenceChange { enabled: state == "on" };
-                job.change("PUT", &format!("{}/presence", at(&name)), &body, sentence)?;
-            }
-            if let Some(state) = receipts {
-                let sentence = format!("turned receipts {state} for the tenant {name}");
-                let body = ReceiptsChange { enabled: state == "on" };
-                job.change("PUT", &format!("{}/receipts", at(&name)), &body, sentence)?;
-            }
-            if let Some(state) = sparkplug {
-                let sentence = format!("turned sparkplug {state} for the tenant {name}");
-                let body = Sparkplug { enabled: state == "on" };
-                job.change("PUT", &format!("{}/sparkplug", at(&name)), &body, sentence)?;
+            for (switch, state) in switches.0 {
+                let sentence = format!("turned {} {state} for the tenant {name}", switch.name());
+                let body = SwitchSpec { enabled: state == "on" };
+                job.change("PUT", &format!("{}/{}", at(&name), switch.name()), &body, sentence)?;
             }
             Ok(())
         }

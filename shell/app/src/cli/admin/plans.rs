@@ -3,6 +3,7 @@
 use super::args::Access;
 use super::http::escape;
 use super::report::counted;
+use super::switches::PlanSwitches;
 use super::{Job, given, show};
 use crate::cli::Failure;
 use clap::{Args, Subcommand};
@@ -44,12 +45,8 @@ enum PlanCommand {
         /// Free-form description.
         #[arg(long, group = "change")]
         description: Option<String>,
-        /// Keep a retained `$presence/CLIENT` message for each client of its tenants.
-        #[arg(long, group = "change", value_parser = ["on", "off"])]
-        presence: Option<String>,
-        /// Publish the outcome of each command in its tenants on `$receipts/CLIENT`.
-        #[arg(long, group = "change", value_parser = ["on", "off"])]
-        receipts: Option<String>,
+        #[command(flatten)]
+        switches: PlanSwitches,
     },
     /// Delete a plan that no tenant has.
     Delete {
@@ -174,17 +171,16 @@ pub fn run(args: PlanArgs) -> Result<(), Failure> {
             let body = json!({ "name": name, "description": description });
             job.change("POST", PLANS, &body, format!("created the plan {name}"))
         }
-        PlanCommand::Set { name, description, presence, receipts } => {
+        PlanCommand::Set { name, description, switches } => {
             let mut parts = Vec::new();
             if description.is_some() {
                 parts.push("changed the description".to_owned());
             }
-            parts.extend(presence.as_ref().map(|state| format!("turned presence {state}")));
-            parts.extend(receipts.as_ref().map(|state| format!("turned receipts {state}")));
-            let receipts = receipts.map(|state| state == "on");
-            let presence = presence.map(|state| state == "on");
-            let body =
-                given(&json!({ "description": description, "presence": presence, "receipts": receipts }));
+            let mut body = given(&json!({ "description": description }));
+            for (switch, state) in switches.0 {
+                parts.push(format!("turned {} {state}", switch.name()));
+                body[switch.name()] = json!(state == "on");
+            }
             Plan::read(&job, &name)?.change(&body, &parts.join(" and "))
         }
         PlanCommand::Delete { name } => job.remove(&path_of(&name), format!("deleted the plan {name}")),

@@ -4,7 +4,7 @@ use super::references::{Field, Resolved, Resolver};
 use super::{Failure, file_of, file_of_plan};
 use crate::cli::admin::report::counted;
 use mast_api::manifest::format::{KeyChange, needs_reference};
-use mast_api::manifest::format::{Kind, Layout, PLAN_PARTS, RULES, Resource, Spec, ban_name};
+use mast_api::manifest::format::{Kind, Layout, RULES, Resource, Spec, ban_name, plan_parts};
 use mast_api::manifest::schema::unknown;
 use mast_base::user_file::lines::Lines;
 use mast_base::user_file::mistakes::{MAX_SHOWN, shortened};
@@ -357,7 +357,7 @@ impl Reader<'_, '_> {
     /// Reads the tables as those of a tenant, and joins them into one resource.
     fn plan(&mut self, name: &str, document: &DeTable<'_>) {
         let mut plan = self.declare(Kind::Plan, name, 0);
-        let parts = PLAN_PARTS.into_iter().filter(|kind| *kind != Kind::Tenant);
+        let parts = plan_parts().into_iter().filter(|kind| *kind != Kind::Tenant);
         let tables = Vec::from_iter(parts.map(|kind| (kind.table(), kind)));
         for (key, node) in document {
             if self.report.is_full() {
@@ -380,8 +380,8 @@ impl Reader<'_, '_> {
                 plan.lines.extend(part.lines.into_iter().filter(|(key, _)| !key.is_empty()));
                 continue;
             }
-            let path = match part.kind {
-                Kind::Presence | Kind::Receipts => part.kind.table(),
+            let path = match part.kind.layout() {
+                Layout::Table => part.kind.table(),
                 _ => format!("{}.{}", part.kind.table(), part.resource.name),
             };
             for (key, line) in part.lines {

@@ -5,6 +5,7 @@
 
 use super::change::Change;
 use mast_api::manifest::format::{Action, Kind, MAX_TRANSACTION_RESOURCES, RULES};
+use mast_base::model::switches::Switch;
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -52,7 +53,7 @@ fn depends_on(own: &Change, of_broker: &Change) -> bool {
         Kind::Rule => changes_rules,
         Kind::Plan => of_broker.keys.iter().any(|edit| match edit.key.as_str() {
             RULES => changes_rules,
-            "presence" | "receipts" => edit.after.is_null() && own.kind != Kind::Rule,
+            key if Switch::named(key).is_some() => edit.after.is_null() && own.kind != Kind::Rule,
             _ => false,
         }),
         _ if own.kind == Kind::Assignment => {
