@@ -11,14 +11,14 @@ use super::wire::{
 use crate::routing::routes;
 use axum::middleware::from_fn_with_state;
 use axum::response::Response;
-use mast_admin::Admin;
 use mast_admin::jobs::restore::online;
 use mast_admin::jobs::{tenant_deletion, unloaded_tenants};
 use mast_admin::node::removed_tenants;
 use mast_admin::objects::restores::RestoreObject;
 use mast_admin::resources::membership;
-use mast_admin::resources::plans::copies::roll_out;
+use mast_admin::resources::plans::copies::{TENANTS_PER_STEP, roll_out};
 use mast_admin::resources::plans::{self, Joining};
+use mast_admin::{Admin, Batch};
 use mast_base::model::problem::Problem;
 use mast_base::model::records::{Object, TenantObject, UserObject};
 use mast_core::admin_request::{AdminRequest, AdminResponse};
@@ -71,7 +71,7 @@ pub enum TenantState {
 }
 
 /// A tenant to create.
-#[derive(Serialize, Deserialize, utoipa::ToSchema)]
+#[derive(Clone, Serialize, Deserialize, utoipa::ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct NewTenant {
     /// 1 to 64 characters from A-Z, a-z, 0-9, _ and -.
@@ -215,65 +215,88 @@ pub(super) fn check_tenant_name(name: &str) -> Result<(), Problem> {
 #[utoipa::path(post, path = "/api/v1/tenants", tag = "tenants", request_body = NewTenant,
     responses((status = 201, body = TenantView), (status = "4XX", body = Problem)))]
 async fn create(caller: Caller, Body(new): Body<NewTenant>) -> Result<Response, Problem> {
-    add(caller, new).await
+    add(&caller, std::slice::from_ref(&new)).await?;
+    response_with(&caller.admin, &new.name, 201)
 }
 
-/// Starts the groups that a tenant has got from its plan and its shared connectors, and returns the tenant.
-async fn finish(admin: &Arc<Admin>, name: String, status: u16) -> Result<Response, Problem> {
-    let (of_plan, of_readers) = tokio::join!(
-        roll_out(admin, std::slice::from_ref(&name)),
-        membership::settle(admin, membership::Scope::Tenant(&name))
-    );
-    if let Err(problem) = of_plan.and(of_readers) {
-        let message = format!("the tenant is stored, but not set up yet: {}", problem.message);
-        let hint = format!("the broker keeps trying; {}", problem.hint);
-        return Err(Problem::new(problem.status, "not_started", message, hint));
-    }
-    if admin.is_starting(&name) {
-        // A background job may have stored the last step, and not yet have admitted the tenant.
-        admin.change(|admin| async move { admin.admit_ready_tenants().await }).await?;
-    }
-    let view = find_tenant(admin, &name).ok_or_else(|| Problem::missing("tenant"))?;
+fn response_with(admin: &Admin, tenant: &str, status: u16) -> Result<Response, Problem> {
+    let view = find_tenant(admin, tenant).ok_or_else(|| Problem::missing("tenant"))?;
     Ok(json_with_etag(status, view.revision, &view))
 }
 
-pub(super) async fn add(caller: Caller, new: NewTenant) -> Result<Response, Problem> {
-    caller.is_global()?;
-    caller.may_write()?;
-    check_tenant_name(&new.name)?;
-    check_description(&new.description)?;
-    let who = caller.who.clone();
-    let name = new.name.clone();
-    caller
-        .requester()
-        .change(|admin| async move {
-            match find_tenant(&admin, &new.name).map(|view| view.state) {
-                Some(TenantState::Deleting) => {
-                    let hint = "wait for the deletion to finish; the name can then be reused";
-                    return Err(Problem::new(409, "ending", "a tenant of this name is being deleted", hint));
-                }
-                Some(TenantState::Restoring) => return Err(online::problem(&new.name)),
-                Some(TenantState::Unloaded) => return Err(unloaded_tenants::problem(&new.name)),
-                Some(TenantState::Removed) if !new.adopt => return Err(removed_tenants::problem(&new.name)),
-                Some(TenantState::Removed) | None => {}
-                Some(_) => return Err(Problem::exists("tenant", "choose another name").at("name")),
-            }
-            let object = TenantObject {
-                name: new.name.clone(),
-                description: new.description,
-                created: admin.now(),
-                ending: false,
-            };
-            let mut batch = admin.batch(&who);
-            plans::assign(&admin, &mut batch, &new.name, new.plan.as_deref(), Joining::NewTenant)?;
-            batch.put(&admin.state(), object)?;
-            admin.commit(batch).await?;
-            admin.open_new_tenants(&[&new.name]);
-            admin.admit_ready_tenants().await?;
-            admin.settle().await
-        })
-        .await?;
-    finish(&caller.admin, name, 201).await
+/// Starts the groups that tenants have got from their plans, and their shared connectors and services.
+async fn set_up(admin: &Arc<Admin>, names: &[String]) -> Result<(), Problem> {
+    let (of_plan, of_readers) =
+        tokio::join!(roll_out(admin, names), membership::settle(admin, membership::Scope::Tenants(names)));
+    if let Err(problem) = of_plan.and(of_readers) {
+        let subject = if names.len() == 1 { "the tenant is" } else { "the tenants are" };
+        let message = format!("{subject} stored, but not set up yet: {}", problem.message);
+        let hint = format!("the broker keeps trying; {}", problem.hint);
+        return Err(Problem::new(problem.status, "not_started", message, hint));
+    }
+    let is_any_starting = names.iter().any(|name| admin.is_starting(name));
+    if is_any_starting {
+        // A background job may have stored the last step, and not yet have admitted the tenant.
+        admin.change(|admin| async move { admin.admit_ready_tenants().await }).await?;
+    }
+    Ok(())
+}
+
+/// Creates tenants with different names. Several share each commit, and other changes get their turn in between.
+pub(super) async fn add(caller: &Caller, tenants: &[NewTenant]) -> Result<(), Problem> {
+    for new in tenants {
+        caller.is_global()?;
+        caller.may_write()?;
+        check_tenant_name(&new.name)?;
+        check_description(&new.description)?;
+    }
+    for step in tenants.chunks(TENANTS_PER_STEP) {
+        let mut stored = 0;
+        while stored < step.len() {
+            let who = caller.who.clone();
+            let rest = step[stored..].to_vec();
+            stored += caller.requester().change(move |admin| commit_new(admin, who, rest)).await?;
+        }
+        let names = Vec::from_iter(step.iter().map(|new| new.name.clone()));
+        set_up(&caller.admin, &names).await?;
+    }
+    Ok(())
+}
+
+/// Stores and opens the first tenant and as many further ones as fit into its commit. Returns how many it stored.
+async fn commit_new(admin: Arc<Admin>, who: String, tenants: Vec<NewTenant>) -> Result<usize, Problem> {
+    let mut batch = admin.batch(&who);
+    let mut names = Vec::new();
+    for new in tenants {
+        if !batch.has_room_for_tenant() {
+            break;
+        }
+        names.push(new.name.clone());
+        add_to_batch(&admin, &mut batch, new)?;
+    }
+    admin.commit(batch).await?;
+    admin.open_new_tenants(&Vec::from_iter(names.iter().map(String::as_str)));
+    admin.admit_ready_tenants().await?;
+    admin.settle().await?;
+    Ok(names.len())
+}
+
+fn add_to_batch(admin: &Admin, batch: &mut Batch, new: NewTenant) -> Result<(), Problem> {
+    let NewTenant { name, description, plan, adopt } = new;
+    match find_tenant(admin, &name).map(|view| view.state) {
+        Some(TenantState::Deleting) => {
+            let hint = "wait for the deletion to finish; the name can then be reused";
+            return Err(Problem::new(409, "ending", "a tenant of this name is being deleted", hint));
+        }
+        Some(TenantState::Restoring) => return Err(online::problem(&name)),
+        Some(TenantState::Unloaded) => return Err(unloaded_tenants::problem(&name)),
+        Some(TenantState::Removed) if !adopt => return Err(removed_tenants::problem(&name)),
+        Some(TenantState::Removed) | None => {}
+        Some(_) => return Err(Problem::exists("tenant", "choose another name").at("name")),
+    }
+    plans::assign(admin, batch, &name, plan.as_deref(), Joining::NewTenant)?;
+    let object = TenantObject { name, description, created: admin.now(), ending: false };
+    batch.put(&admin.state(), object)
 }
 
 /// Returns a tenant.
@@ -321,7 +344,8 @@ pub(super) async fn update(caller: Caller, name: String, change: TenantChange) -
     let admin = Arc::clone(&caller.admin);
     let tenant = name.clone();
     caller.requester().change(move |_| commit_update(caller, tenant, change)).await?;
-    finish(&admin, name, 200).await
+    set_up(&admin, std::slice::from_ref(&name)).await?;
+    response_with(&admin, &name, 200)
 }
 
 async fn commit_update(caller: Caller, name: String, change: TenantChange) -> Result<(), Problem> {

@@ -175,6 +175,33 @@ fn a_new_tenant_never_runs_without_its_rules() {
 }
 
 #[test]
+fn new_tenants_share_a_commit_and_collect_for_their_plan_and_service_afterwards() {
+    let broker = Broker::with(LISTENER);
+    put(&broker, "git/secrets/ann", "pw");
+    put(&broker, "git/secrets/backend", SECRET);
+    put(&broker, "git/plans/pro.toml", "[group.jobs]\nfilter = 'm/#'\n");
+    let service =
+        "[service.backend]\nplans = ['pro']\ntopics = ['m/#']\nsecret = { file = 'secrets/backend' }\n";
+    put(&broker, "git/broker.toml", service);
+    sh(&broker, APPLY);
+    put(&broker, "git/tenants/a.toml", "plan = 'pro'\n");
+    put(&broker, "git/tenants/acme.toml", &format!("plan = 'pro'\n{USER}"));
+    sh(&broker, APPLY);
+
+    let api = Api::bootstrap(&broker);
+    let objects = api.get("/api/v1/audit").items("object");
+    for shared in ["tenant/a,acme", "service/backend/a,backend/acme"] {
+        assert!(objects.iter().any(|object| *object == shared), "{shared} in {objects:?}");
+    }
+    assert_eq!(api.get("/api/v1/tenants/a").ok()["state"], "serving");
+    ann(&broker).publish("m/1", "first", 1);
+    assert_eq!(api.get("/api/v1/tenants/acme/groups/jobs").ok()["backlog"], 1);
+    let mut backend = Connect::v5("").login("_global:backend", SECRET).open(&broker);
+    assert_eq!(backend.subscribe("+/m/#", 1), 1);
+    assert_eq!(backend.message().text(), "first");
+}
+
+#[test]
 fn a_prune_keeps_the_stream_and_group_that_a_plan_takes_over() {
     let declarations = "[stream.s]\nfilter = 'm/#'\n[group.jobs]\nfilter = 'm/#'\n";
     let broker = Broker::with("");

@@ -21,6 +21,9 @@ use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
 
+/// A commit takes no further tenant once it has this many writes. A cluster's store accepts at most 1000.
+const WRITES_PER_COMMIT: usize = 400;
+
 /// The writes of one change, which are committed together.
 pub struct Batch {
     pub(crate) who: String,
@@ -115,6 +118,11 @@ impl Batch {
             }
         });
         self.entries.push(BatchEntry { key, write, install, tenant: None, audit: None });
+    }
+
+    /// Whether the streams and groups of one more tenant's plan fit in, together with the audit records.
+    pub const fn has_room_for_tenant(&self) -> bool {
+        self.entries.len() < WRITES_PER_COMMIT
     }
 
     /// The object with this name that the batch writes.

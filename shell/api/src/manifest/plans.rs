@@ -199,17 +199,21 @@ impl Declarable for AssignmentObject {
     }
 
     async fn store(caller: &Caller, changes: Vec<Change<Self>>) -> Result<(), Problem> {
+        let mut new = Vec::new();
         for Change { object: AssignmentObject { tenant, plan }, .. } in changes {
             if caller.admin.control.id_of(&tenant).is_some() {
                 let update = TenantChange { description: None, plan: Some(Some(plan)) };
                 tenants::update(caller.duplicate(), tenant, update).await?;
             } else {
-                let new =
-                    NewTenant { name: tenant, description: String::new(), plan: Some(plan), adopt: false };
-                tenants::add(caller.duplicate(), new).await?;
+                new.push(NewTenant {
+                    name: tenant,
+                    description: String::new(),
+                    plan: Some(plan),
+                    adopt: false,
+                });
             }
         }
-        Ok(())
+        tenants::add(caller, &new).await
     }
 
     async fn delete(caller: &Caller, objects: Vec<Self>) -> Result<(), Problem> {

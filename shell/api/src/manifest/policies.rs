@@ -96,19 +96,16 @@ impl Declarable for TenantObject {
     }
 
     async fn store(caller: &Caller, changes: Vec<Change<Self>>) -> Result<(), Problem> {
+        let mut new = Vec::new();
         for Change { former, object: TenantObject { name, description, .. } } in changes {
             if former.is_some() {
                 let change = tenants::TenantChange { description: Some(description), plan: None };
                 tenants::update(caller.duplicate(), name, change).await?;
             } else {
-                tenants::add(
-                    caller.duplicate(),
-                    tenants::NewTenant { name, description, plan: None, adopt: false },
-                )
-                .await?;
+                new.push(tenants::NewTenant { name, description, plan: None, adopt: false });
             }
         }
-        Ok(())
+        tenants::add(caller, &new).await
     }
 
     async fn delete(caller: &Caller, objects: Vec<Self>) -> Result<(), Problem> {

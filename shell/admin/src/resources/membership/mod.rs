@@ -37,6 +37,7 @@ const MAX_REFUSALS: usize = 4;
 pub enum Scope<'a> {
     All,
     Tenant(&'a str),
+    Tenants(&'a [String]),
     /// Without its mark.
     Connector(&'a str),
     Services,
@@ -45,7 +46,8 @@ pub enum Scope<'a> {
 impl Scope<'_> {
     fn covers(self, reader: &Reader) -> bool {
         match (self, reader) {
-            (Scope::All | Scope::Tenant(_), _) | (Scope::Services, Reader::Service { .. }) => true,
+            (Scope::All | Scope::Tenant(_) | Scope::Tenants(_), _)
+            | (Scope::Services, Reader::Service { .. }) => true,
             (Scope::Connector(only), Reader::Connector(name)) => only == name,
             (Scope::Connector(_), Reader::Service { .. }) | (Scope::Services, Reader::Connector(_)) => false,
         }
@@ -173,6 +175,9 @@ fn candidates(admin: &Admin, scope: Scope<'_>) -> BTreeSet<Member> {
     let tenants = match scope {
         _ if defined.is_empty() && !has_records => Vec::new(),
         Scope::Tenant(tenant) => Vec::from_iter(admin.control.tenant(tenant).map(|_| tenant.to_owned())),
+        Scope::Tenants(names) => {
+            names.iter().filter(|name| admin.control.tenant(name).is_some()).cloned().collect()
+        }
         Scope::All | Scope::Connector(_) | Scope::Services => admin.control.tenant_names(),
     };
     let state = admin.state();

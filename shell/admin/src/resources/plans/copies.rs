@@ -16,9 +16,7 @@ use mast_core::topic;
 use std::sync::Arc;
 
 /// The tenants that are set up together. Other changes get their turn in between.
-const TENANTS_PER_STEP: usize = 32;
-/// A commit takes no further tenant once it has this many writes. A cluster's store accepts at most 1000.
-const WRITES_PER_COMMIT: usize = 400;
+pub const TENANTS_PER_STEP: usize = 32;
 /// How often a step is tried if other edges interrupt it.
 const MAX_ATTEMPTS: usize = 4;
 
@@ -172,7 +170,7 @@ async fn store_copies(admin: Arc<Admin>, tenants: Vec<String>) -> Result<(), Pro
     let mut batch = admin.batch(SELF);
     let mut changed = Vec::new();
     for tenant in tenants {
-        if batch.entries.len() >= WRITES_PER_COMMIT {
+        if !batch.has_room_for_tenant() {
             break;
         }
         if let Some(missing) = Missing::of_tenant(&admin, &tenant).filter(|missing| !missing.is_empty()) {

@@ -6,10 +6,21 @@ use super::schedule::Schedule;
 use super::{Failure, Job, Progress};
 use crate::cli::admin::http::{Client, parse};
 use crate::cli::admin::show;
-use mast_api::manifest::format::{Applied, ApplyRequest, MAX_RESOURCES, ResourceList};
+use mast_admin::resources::plans::copies::TENANTS_PER_STEP;
+use mast_api::manifest::format::{Applied, ApplyRequest, Kind, MAX_RESOURCES, ResourceList};
 use mast_base::model::consequences::Consequences;
 use mast_net::auth::client_binding::MAX_WARNINGS;
 use std::collections::BTreeSet;
+
+/// How many resources of a kind the broker stores well within a request's timeout.
+const fn per_request(kind: Kind) -> usize {
+    match kind {
+        // These create tenants, which wait for their groups together.
+        Kind::Assignment => TENANTS_PER_STEP,
+        _ if kind.is_slow() => 1,
+        _ => MAX_RESOURCES,
+    }
+}
 
 /// Sends changes as one transaction. Returns them in the order of the response's items.
 fn send_transaction<'a>(
@@ -91,7 +102,7 @@ impl Execution<'_> {
         for mut alike in changes.chunk_by(|a, b| a.order() == b.order()) {
             let kind = alike[0].kind;
             let resources = alike.iter().map(|change| change.resource.clone()).collect();
-            for request in requests(resources, if kind.is_slow() { 1 } else { MAX_RESOURCES }) {
+            for request in requests(resources, per_request(kind)) {
                 let (sent, later) = alike.split_at(request.len());
                 let applied = send(self.job, "apply", kind, request, false)
                     .map_err(|failure| self.stopped(sent[0], &failure.message))?;
