@@ -170,11 +170,12 @@ impl<N: Clone + Ord> Ownership<N> {
         Ownership { connectors: BTreeMap::new(), is_cluster, is_ready: false, has_news: false }
     }
 
-    /// The connectors that were started and not stopped.
-    pub fn running(&self) -> impl Iterator<Item = &N> {
-        let running =
-            self.connectors.iter().filter(|(_, connector)| matches!(connector.state, State::Running(_)));
-        running.map(|(name, _)| name)
+    /// The connectors that were started and not stopped, with their latest progress. Reporting that again has no effect.
+    pub fn running(&self) -> impl Iterator<Item = (&N, Progress)> {
+        self.connectors.iter().filter_map(|(name, connector)| match connector.state {
+            State::Running(progress) => Some((name, progress)),
+            State::Standby { .. } | State::Proposed { .. } | State::Stopped => None,
+        })
     }
 
     /// The connectors to announce.

@@ -9,6 +9,7 @@ use mast_core::store::position::Position;
 use mast_core::store::read::Read;
 use mast_core::tenant::limits::Limits;
 use mast_core::tenant::registry::Registry;
+use mast_core::time::Wall;
 use mast_core::timeline::Timeline;
 use mast_core::topic::Shapes;
 use mast_nats::NatsClient;
@@ -217,6 +218,18 @@ impl StoreHandle {
         match self {
             StoreHandle::Own(store) => Some(Arc::new(store.history_use())),
             StoreHandle::Shared(store) => store.log().history_use().await.ok(),
+        }
+    }
+
+    /// [`HistoryUse::evicted`] by ID, for only the streams that have lost a message. `None` if the store does not respond.
+    pub async fn evictions(&self) -> Option<BTreeMap<String, Wall>> {
+        match self {
+            StoreHandle::Own(store) => Some(store.evictions()),
+            StoreHandle::Shared(store) => {
+                let usage = store.log().history_use().await.ok()?;
+                let shortened = usage.iter().filter(|(_, usage)| usage.evicted != Wall(0));
+                Some(shortened.map(|(id, usage)| (id.clone(), usage.evicted)).collect())
+            }
         }
     }
 

@@ -18,6 +18,7 @@ use mast_core::store::position::{Partition, Position};
 use mast_core::store::read::{LogEntry, LogRead, Read};
 use mast_core::tenant::limits::Limits;
 use mast_core::tenant::registry::Registry;
+use mast_core::time::Wall;
 use mast_core::timeline::{Downtime, Timeline};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -317,6 +318,11 @@ impl StoreClient {
     /// What is stored of each stream, by ID.
     pub fn history_use(&self) -> BTreeMap<String, HistoryUse> {
         self.shared.index().history_use()
+    }
+
+    /// [`HistoryUse::evicted`] by ID, for only the streams that have lost a message.
+    pub fn evictions(&self) -> BTreeMap<String, Wall> {
+        self.shared.index().evictions()
     }
 
     /// Replaces the weights and reservations that differ from the default.

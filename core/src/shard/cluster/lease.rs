@@ -121,8 +121,8 @@ impl Shard {
     /// Shortens the lease while a group is declared, and restores it afterwards.
     pub(crate) fn adapt_lease(&mut self) {
         let now = self.cx.clients.now.mono;
-        let is_wanted = self.cx.policies.has_groups();
         let Some(membership) = &mut self.cx.membership else { return };
+        let is_wanted = self.cx.policies.has_groups();
         let lease_ms = membership.config().lease_ms;
         if let Some((configured_ms, _)) = self.cx.short_lease.take_if(|_| !is_wanted) {
             membership.set_lease_ms(configured_ms, now);

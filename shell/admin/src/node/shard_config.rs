@@ -247,11 +247,11 @@ impl Admin {
 
     /// Tells the shards where limits have shortened a history.
     pub async fn note_evictions(&self) {
-        let Some(usage) = self.control.store().history_use().await else { return };
+        let Some(evictions) = self.control.store().evictions().await else { return };
         let timeline = self.timeline();
         let now = self.steady_time().0;
         let early = |stream: &StreamObject| {
-            let evicted = usage.get(&stream.id)?.evicted;
+            let evicted = *evictions.get(&stream.id)?;
             (timeline.moment_of(evicted).0 > now.saturating_sub(stream.keep_ms))
                 .then(|| (stream.id.clone(), evicted))
         };

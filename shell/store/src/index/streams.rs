@@ -138,6 +138,13 @@ impl Index {
             .collect()
     }
 
+    /// See [`StoreClient::evictions`](crate::StoreClient::evictions).
+    pub fn evictions(&self) -> BTreeMap<String, Wall> {
+        let streams = self.tenants.iter().flat_map(|tenant| &tenant.streams);
+        let shortened = streams.filter(|stream| stream.evicted != Wall(0));
+        shortened.map(|stream| (stream.id.to_string(), stream.evicted)).collect()
+    }
+
     /// A sequence up to which every message was received before the steady time `time`.
     pub(crate) fn seq_before(&self, time: Wall) -> u64 {
         let time = Wall(time.0.saturating_sub(CLOCK_MARGIN_MS));

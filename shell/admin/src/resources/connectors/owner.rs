@@ -49,6 +49,10 @@ impl Entry {
         self.running.as_ref().map_or(Start::Standby, |running| running.start.borrow().clone())
     }
 
+    fn has_ended(&self) -> bool {
+        self.running.as_ref().is_none_or(|running| running.task.is_finished())
+    }
+
     fn progress(&self) -> Progress {
         let Some(running) = &self.running else { return Progress::Unserved };
         match &*running.start.borrow() {
@@ -106,7 +110,7 @@ impl Table {
         for name in names {
             let Some(entry) = self.entries.get(name) else { continue };
             // This is read first, so that the progress of a task that has ended is final.
-            let has_ended = entry.running.as_ref().is_none_or(|running| running.task.is_finished());
+            let has_ended = entry.has_ended();
             reports.push(Event::Progressed(name.clone(), entry.progress()));
             if has_ended {
                 reports.push(Event::Ended(name.clone()));
@@ -115,9 +119,20 @@ impl Table {
         reports
     }
 
+    /// The running connectors whose tasks have ended or progressed since their latest report.
+    fn unreported(&self) -> impl Iterator<Item = &ConnectorName> {
+        // Both are in the order of their names, which saves a lookup for each of many idle connectors.
+        let mut entries = self.entries.iter().peekable();
+        self.ownership.running().filter_map(move |(name, reported)| {
+            while entries.next_if(|(other, _)| *other < name).is_some() {}
+            let (_, entry) = entries.next_if(|(other, _)| *other == name)?;
+            (entry.has_ended() || entry.progress() != reported).then_some(name)
+        })
+    }
+
     /// Reports how far the tasks have come, and then `events`.
     fn report(&mut self, admin: &Arc<Admin>, events: impl IntoIterator<Item = Event<ConnectorName>>) {
-        let reports = self.progress_of(self.ownership.running());
+        let reports = self.progress_of(self.unreported());
         for event in reports.into_iter().chain(events) {
             self.handle(admin, event);
         }
@@ -145,7 +160,7 @@ impl Table {
 
     /// The connectors that run here, if the other edges have to hear of them now.
     fn take_announcement(&mut self, admin: &Admin, is_interval_over: bool) -> Option<Vec<ConnectorName>> {
-        let is_due = self.ownership.take_news() || is_interval_over;
+        let is_due = admin.is_shared() && (self.ownership.take_news() || is_interval_over);
         is_due.then(|| self.ownership.owned(admin.clock.mono())).filter(|owned| !owned.is_empty())
     }
 }
