@@ -6,6 +6,7 @@ use crate::node::internal_client::{ClientError, InternalClient, identity};
 use crate::objects::plans::PlanObject;
 use crate::state::{Kind, State};
 use crate::{Admin, SELF};
+use futures_util::future::join_all;
 use mast_base::model::declared::{GroupObject, StreamObject};
 use mast_base::model::problem::Problem;
 use mast_base::ticks::until_tick;
@@ -27,6 +28,8 @@ const EVICTION_POLL_INTERVAL: Duration = Duration::from_secs(1);
 const MAX_ATTEMPTS: usize = 3;
 /// Stands for the tenant of a plan's stream or group.
 pub const ANY_TENANT: &str = "plan";
+/// The anchors that are restored at once, so that they share the store's syncs.
+const ANCHORS_PER_STEP: usize = 32;
 
 /// What groups and streams have in common in a running broker.
 pub trait Declaration: DeclarationSpec + Kind + PartialEq + Send + Sync + 'static {
@@ -297,21 +300,25 @@ pub async fn apply_configured(admin: &Arc<Admin>) -> Vec<String> {
     warnings
 }
 
+async fn restore_anchor(admin: &Admin, group: &GroupObject) {
+    let exists = admin.state().get::<GroupObject>(&[&group.tenant, &group.name]).is_some();
+    if exists && let Err(problem) = group.start(admin).await {
+        mast_base::warn!(
+            tenant = group.tenant,
+            group = group.name,
+            problem = problem.message,
+            "failed to check a group"
+        );
+    }
+}
+
 /// Restores the anchors that a crash has left out, and then follows the store's evictions.
 pub async fn maintain(admin: Arc<Admin>) {
     let groups = Vec::from_iter(admin.state().groups.values().map(|stored| stored.value.clone()));
-    for group in groups {
-        if admin.state().get::<GroupObject>(&[&group.tenant, &group.name]).is_some()
-            && let Err(problem) = group.start(&admin).await
-        {
-            mast_base::warn!(
-                tenant = group.tenant,
-                group = group.name,
-                problem = problem.message,
-                "failed to check a group"
-            );
-        }
+    for step in groups.chunks(ANCHORS_PER_STEP) {
+        join_all(step.iter().map(|group| restore_anchor(&admin, group))).await;
     }
+    drop(groups);
     let mut changes = admin.shard_config.watch_streams();
     loop {
         if admin.state().streams.is_empty() && changes.changed().await.is_err() {

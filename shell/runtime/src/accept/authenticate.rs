@@ -4,6 +4,7 @@
 use super::scram::{Renewals, ScramStep};
 use super::tenant_login::Origin;
 use arc_swap::ArcSwap;
+use mast_base::sync::lock;
 use mast_base::task;
 use mast_config::bans::{Ban, Banned};
 use mast_config::{Authenticator as Link, Config, Listener};
@@ -27,7 +28,7 @@ use mast_net::auth::{
 use mast_obs::log::{ClientText, RateLimited};
 use std::collections::BTreeSet;
 use std::net::IpAddr;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 /// The method of enhanced authentication (MQTT 5, 4.12) whose data is a JSON web token.
@@ -78,7 +79,7 @@ pub struct Authenticator {
     /// The tenants that accept clients. A new tenant is added only after the store and the shards know it.
     pub(super) registry: ArcSwap<Registry>,
     /// The new tenants whose clients are refused, because their plans are not in place yet.
-    held: ArcSwap<BTreeSet<String>>,
+    held: Mutex<BTreeSet<String>>,
     pub(super) default_tenant: Option<String>,
     pub(super) chains: ChainRunner,
     pub(super) renewals: Renewals,
@@ -100,7 +101,7 @@ impl Authenticator {
         Authenticator {
             state,
             registry,
-            held: ArcSwap::default(),
+            held: Mutex::default(),
             default_tenant,
             chains,
             renewals: Renewals::default(),
@@ -133,27 +134,19 @@ impl Authenticator {
 
     /// Refuses a tenant's clients with 0x88 until [`Authenticator::admit_tenant`].
     pub fn hold_tenant(&self, name: &str) {
-        self.held.rcu(|held| {
-            let mut held = BTreeSet::clone(held);
-            held.insert(name.to_owned());
-            held
-        });
+        lock(&self.held).insert(name.to_owned());
     }
 
     pub fn admit_tenant(&self, name: &str) {
-        self.held.rcu(|held| {
-            let mut held = BTreeSet::clone(held);
-            held.remove(name);
-            held
-        });
+        lock(&self.held).remove(name);
     }
 
     pub fn is_held(&self, name: &str) -> bool {
-        self.held.load().contains(name)
+        lock(&self.held).contains(name)
     }
 
     pub fn held_tenants(&self) -> Vec<String> {
-        self.held.load().iter().cloned().collect()
+        lock(&self.held).iter().cloned().collect()
     }
 
     /// Runs one step of a client's authentication. `state` is the same for all steps of a connection. `ip` is `None` for
