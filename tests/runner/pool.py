@@ -1,7 +1,6 @@
 """Runs jobs in parallel, each in its own process group."""
 
 import os
-import select
 import signal
 import subprocess
 import tempfile
@@ -13,7 +12,7 @@ from pathlib import Path
 
 # A higher value would leave CPU-bound jobs almost no time on a busy machine.
 NICENESS = 5
-HANG_CHECK_SECONDS = 0.5
+POLL_SECONDS = 0.01
 
 
 @dataclass(frozen=True)
@@ -65,8 +64,6 @@ class Process:
             stderr=subprocess.STDOUT,
             process_group=0,
         )
-        # It becomes readable when the job ends.
-        self.pidfd = os.pidfd_open(self.child.pid)
 
     def restart_hang_limit(self) -> None:
         self.hang_limit_started = time.monotonic()
@@ -86,7 +83,6 @@ class Process:
             self.kill()
             _, status, usage = os.wait4(self.child.pid, 0)
             failure = f"killed at the hang limit of {hang_seconds} s"
-        os.close(self.pidfd)
         code = os.waitstatus_to_exitcode(status)
         self.child.returncode = code
         if failure is None and code != 0:
@@ -116,7 +112,7 @@ def run(jobs: list[Job], limits: Limits, report: Callable[[Result], None]) -> No
         while cpu_bound or others or running:
             while job := next_job():
                 running.append(Process(job))
-            select.select([process.pidfd for process in running], [], [], HANG_CHECK_SECONDS)
+            time.sleep(POLL_SECONDS)
             has_jobs_with_slots = any(process.job.slots for process in running)
             for process in list(running):
                 if has_jobs_with_slots and process.job.slots == 0:
