@@ -10,8 +10,8 @@ use crate::routing::routes;
 use axum::body::Body;
 use axum::response::Response;
 use http_body_util::BodyExt;
-use mast_admin::Admin;
 use mast_admin::node::client_binding;
+use mast_admin::{Admin, Batch};
 use mast_base::model::problem::Problem;
 use mast_base::model::records::UserObject;
 use mast_base::sync::lock;
@@ -34,11 +34,8 @@ const MAX_LARGE_IMPORTS: usize = 2;
 /// The measured peak memory of an import, per user and per byte of its request.
 const MEMORY_PER_USER: u64 = 6 << 10;
 const MEMORY_PER_BYTE: u64 = 6;
-/// Users per commit.
+/// Users per commit on a single node.
 const BATCH_ROWS: usize = 900;
-/// A cluster splits a commit above 500 writes. It would then not be atomic, and this node would activate parts of it as if
-/// another node had written them.
-const CLUSTER_BATCH_ROWS: usize = 490;
 const BATCH_BYTES: usize = 1 << 20;
 /// Attempts to store a batch while other nodes make changes.
 const BATCH_ATTEMPTS: u32 = 10;
@@ -356,7 +353,7 @@ impl Import {
     async fn store_batch(self: Arc<Self>, stored: usize) -> Result<usize, Problem> {
         let Import { caller, tenant, users, corrections } = &*self;
         let admin = &caller.admin;
-        let rows = if admin.is_shared() { CLUSTER_BATCH_ROWS } else { BATCH_ROWS };
+        let rows = if admin.is_shared() { Batch::MAX_WRITES } else { BATCH_ROWS };
         let next = &users[stored..users.len().min(stored + rows)];
         caller.tenant(tenant)?;
         let created = creation_time(admin, &next.iter().map(|user| &*user.name).collect());

@@ -24,8 +24,8 @@ use std::time::Duration;
 
 /// The most messages that the server accepts in one batch.
 pub const MAX_MESSAGES: usize = 1000;
-/// A commit with more writes than this is split into portions.
-const MAX_PORTION_WRITES: usize = MAX_MESSAGES / 2;
+/// A commit with more writes than this is split into portions, and is then not atomic.
+pub const MAX_ATOMIC_WRITES: usize = MAX_MESSAGES / 2;
 /// A sequence that no message has, for a condition that must fail.
 const IMPOSSIBLE_SEQ: u64 = i64::MAX as u64;
 /// An upper bound on the header and subject bytes that are not counted individually.
@@ -91,7 +91,7 @@ impl Part {
 /// again, or later finds them without the record that they belong to.
 #[must_use]
 pub fn portions(writes: Vec<Write>) -> Vec<Vec<Write>> {
-    if writes.len() <= MAX_PORTION_WRITES {
+    if writes.len() <= MAX_ATOMIC_WRITES {
         return vec![writes];
     }
     let is_unconditional = |write: &Write| {
@@ -107,7 +107,7 @@ pub fn portions(writes: Vec<Write>) -> Vec<Vec<Write>> {
     let conditions: Vec<Write> = rest.iter().filter_map(condition).collect();
     let with_conditions = |chunk: &[Write]| conditions.iter().chain(chunk).cloned().collect();
     let mut portions: Vec<Vec<Write>> =
-        unconditional.chunks(MAX_PORTION_WRITES).map(with_conditions).collect();
+        unconditional.chunks(MAX_ATOMIC_WRITES).map(with_conditions).collect();
     if !rest.is_empty() {
         portions.push(rest);
     }

@@ -7,8 +7,7 @@ use mast_base::model::problem::Problem;
 use mast_base::model::records::{Object, TokenObject};
 use std::collections::BTreeMap;
 
-/// Each also takes an audit record, and may evict one.
-const TOKENS_PER_COMMIT: usize = 200;
+const TOKENS_PER_COMMIT: usize = crate::Batch::MAX_WRITES / crate::Batch::WRITES_PER_AUDITED;
 
 /// The person behind a token for `tenant` that the caller `who` creates.
 ///

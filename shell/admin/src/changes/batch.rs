@@ -13,16 +13,19 @@ use mast_base::model::kinds::is_statistics;
 use mast_base::model::problem::Problem;
 use mast_base::model::records;
 use mast_base::model::records::{Object, encode, key, key_of};
+use mast_config::declared::DeclarationSpec;
 use mast_core::store::key::Key;
 use mast_core::store::port::{CommitResult, CommittedRecord, Expect, Write};
 use mast_core::store::position::Seq;
+use mast_nats::plan::MAX_ATOMIC_WRITES;
 use serde_json::Value;
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
 
-/// A commit takes no further tenant once it has this many writes. A cluster's store accepts at most 1000.
-const WRITES_PER_COMMIT: usize = 400;
+/// The most writes of a new tenant: its record, its assignment, its setup marker, and its plan's streams and groups.
+const MAX_TENANT_WRITES: usize =
+    2 * Batch::WRITES_PER_AUDITED + 1 + StreamObject::MAX_PER_TENANT + GroupObject::MAX_PER_TENANT;
 
 /// The writes of one change, which are committed together.
 pub struct Batch {
@@ -74,6 +77,12 @@ impl BatchEntry {
 }
 
 impl Batch {
+    /// The most writes that a cluster is sure to store atomically. The margin is for a note, the evictions that earlier notes
+    /// have left, and the user history. A node would apply parts of a split commit as if another node had written them.
+    pub const MAX_WRITES: usize = MAX_ATOMIC_WRITES - 10;
+    /// An audited write also stores its audit record, and may evict an old one.
+    pub(crate) const WRITES_PER_AUDITED: usize = 3;
+
     /// Creates or replaces an object, and adds an audit record.
     pub fn put<T: Kind + Send + 'static>(&mut self, state: &State, value: T) -> Result<(), Problem> {
         let before = T::table(state).get(&value.name()).map(|stored| stored.value.shown());
@@ -120,9 +129,11 @@ impl Batch {
         self.entries.push(BatchEntry { key, write, install, tenant: None, audit: None });
     }
 
-    /// Whether the streams and groups of one more tenant's plan fit in, together with the audit records.
-    pub const fn has_room_for_tenant(&self) -> bool {
-        self.entries.len() < WRITES_PER_COMMIT
+    /// Whether the commit stays atomic with one more tenant, even if that has the largest plan.
+    pub fn has_room_for_tenant(&self) -> bool {
+        const { assert!(MAX_TENANT_WRITES <= Batch::MAX_WRITES, "an empty batch must have room") };
+        let writes = |entry: &BatchEntry| if entry.audit.is_some() { Batch::WRITES_PER_AUDITED } else { 1 };
+        self.entries.iter().map(writes).sum::<usize>() + MAX_TENANT_WRITES <= Batch::MAX_WRITES
     }
 
     /// The object with this name that the batch writes.
@@ -370,6 +381,44 @@ impl Admin {
         match self.writer.commit(writes).await {
             CommitResult::Done { .. } => Ok(()),
             result @ (CommitResult::Refused(_) | CommitResult::Unknown) => Err(Problem::not_stored(&result)),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Adds the same number of writes as a new tenant whose plan has `copies` streams and groups.
+    fn add_tenant(batch: &mut Batch, copies: usize) -> Result<(), Problem> {
+        let state = State::default();
+        let name = format!("t{}", batch.entries.len());
+        batch.put(&state, AssignmentObject { tenant: name.clone(), plan: "pro".into() })?;
+        for _ in 0..=copies {
+            batch.put_assured(SetupObject { tenant: name.clone(), holds_clients: true })?;
+        }
+        batch.put(&state, TenantObject { name, description: String::new(), created: 0, ending: false })
+    }
+
+    #[test]
+    fn a_commit_of_new_tenants_is_not_split_even_if_the_audit_log_is_full() {
+        for copies in [0, 10, StreamObject::MAX_PER_TENANT + GroupObject::MAX_PER_TENANT] {
+            let mut batch = Batch {
+                who: String::new(),
+                at: 0,
+                next: 0,
+                shared: true,
+                entries: Vec::new(),
+                conditions: BTreeMap::new(),
+                is_declarative: false,
+            };
+            while batch.has_room_for_tenant() {
+                add_tenant(&mut batch, copies).expect("valid objects");
+            }
+            batch.add_audit_records(&Catalog::default()).expect("valid records");
+            let evictions = batch.next as usize;
+            let writes = batch.entries.len() + evictions;
+            assert!((MAX_ATOMIC_WRITES / 2..=MAX_ATOMIC_WRITES).contains(&writes), "{copies}: {writes}");
         }
     }
 }

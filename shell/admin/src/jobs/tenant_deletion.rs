@@ -28,8 +28,9 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 /// An edge that has not reached a milestone within this time responds with 202, and is asked again.
 const HOLD_TIMEOUT: Duration = Duration::from_millis(500);
 const HOLD_POLL_INTERVAL: Duration = Duration::from_millis(10);
-/// The most admin records that one commit removes. A cluster's store accepts at most 1000 writes at once.
+/// The most admin records that one commit removes.
 const RECORDS_PER_COMMIT: usize = 400;
+const _: () = assert!(RECORDS_PER_COMMIT < crate::Batch::MAX_WRITES);
 
 /// The deletions on this node whose tenants still hold their names.
 #[derive(Debug, Default)]

@@ -14,7 +14,7 @@ use std::time::Duration;
 
 /// How often the rotations that have ended are removed from the store.
 const SWEEP_INTERVAL: Duration = Duration::from_secs(30);
-const MAX_REMOVALS_PER_CHANGE: usize = 500;
+const MAX_REMOVALS_PER_CHANGE: usize = Batch::MAX_WRITES;
 
 impl RotationObject {
     pub fn is_active(&self, state: &State, now: u64) -> bool {
