@@ -92,12 +92,15 @@ fn a_purged_qos_2_exchange_ends_with_a_pubrel() {
         if !is_online {
             node.drop_socket(reader);
         }
-        assert_eq!(counts_of_purge(&mut node).dropped, 1);
+        assert_eq!(counts_of_purge(&mut node), PurgeCounts { dropped: 1, inflight: 1 });
         if crashes {
             node.crash();
         }
         let reader = node.connect(Version::V5, "reader", 60);
         let first_bytes = Vec::from_iter(node.take(reader).iter().map(|packet| packet[0]));
         assert_eq!(first_bytes, [0x62], "online: {is_online}, crash: {crashes}");
+        assert_eq!(counts_of_purge(&mut node), PurgeCounts { dropped: 0, inflight: 1 });
+        node.send(reader, &packet(0x70, &[&[0, 1]]));
+        assert_eq!(counts_of_purge(&mut node), PurgeCounts { dropped: 0, inflight: 0 });
     }
 }

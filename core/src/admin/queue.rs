@@ -168,8 +168,7 @@ fn purge_inflight(cx: &mut Context, id: SessionId, unsent: u64) -> Option<PurgeC
     let marked = if is_running_connector { 0 } else { session.window_mut().mark_purged() };
     let next_write = session.stored().version() + 1;
     session.window_mut().end_purged(next_write);
-    let inflight =
-        session.window().inflight().iter().filter(|entry| entry.is_unacknowledged()).count() as u64;
+    let inflight = session.window().inflight().iter().filter(|entry| entry.may_still_arrive()).count() as u64;
     cx.clients.dropped_of(id, Role::Receiver, Drop::Purged, &Lost::unseen(marked, None));
     Some(PurgeCounts { dropped: unsent + marked, inflight })
 }

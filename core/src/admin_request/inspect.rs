@@ -107,7 +107,8 @@ pub enum Inspected {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct PurgeCounts {
     pub dropped: u64,
-    /// The messages in flight that may still arrive. Those on a session's current connection also count as dropped.
+    /// The messages in flight that may still arrive, including those at QoS 2 that lack only their PUBREL. A message can
+    /// count as both dropped and in flight.
     pub inflight: u64,
 }
 

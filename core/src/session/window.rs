@@ -68,6 +68,15 @@ impl Inflight {
         matches!(self.stage, Stage::Reserving | Stage::Sent)
     }
 
+    /// Whether the client's application may still get it. A client can hold a QoS 2 message back until its PUBREL.
+    pub fn may_still_arrive(&self) -> bool {
+        match self.stage {
+            Stage::Reserving | Stage::Sent | Stage::Received | Stage::Releasing | Stage::Released => true,
+            Stage::Confirming => self.qos == QoS::ExactlyOnce,
+            Stage::Completed => false,
+        }
+    }
+
     /// Whether a group has sent it. Such a delivery is restored as a live one with a position.
     fn is_of_group(&self) -> bool {
         matches!(self.source, Source::Group { .. }) || self.source == Source::Live && self.pos.is_some()

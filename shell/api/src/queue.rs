@@ -139,8 +139,9 @@ async fn peek_queue(
     respond(&caller, tenant, &client, Inspection::Queue { tenant, client: client.as_str().into() }).await
 }
 
-/// Drops a session's unacknowledged messages, and counts them as `purged`. Those in flight are not sent again. Retained
-/// messages that a SUBSCRIBE has requested, and those of shared groups, stay.
+/// Drops a session's unacknowledged messages, and counts them as `purged`. Those in flight are not sent again, but a
+/// QoS 2 exchange still ends with a PUBREL, on which a client may deliver the message. Retained messages that a SUBSCRIBE has
+/// requested, and those of shared groups, stay.
 #[utoipa::path(delete, path = "/api/v1/tenants/{tenant}/sessions/{client}/queue", tag = "sessions",
     params(("tenant" = String, Path, description = "The tenant"), ("client" = String, Path, description = "Client id")),
     responses((status = 200, body = Purged), (status = "4XX", body = Problem)))]

@@ -392,7 +392,7 @@ pub enum SessionCommand {
         /// The client ID.
         client: String,
     },
-    /// Drop a session's unacknowledged messages.
+    /// Drop a session's unacknowledged messages. Those in flight may still arrive.
     Purge {
         /// The client ID.
         client: String,
