@@ -4,6 +4,7 @@
 
 use super::nodes::Forwarded;
 use super::sender;
+use super::service_access::grants_in;
 use super::wire::{self, AdminHandle};
 use axum::body::Bytes;
 use axum::body::{Body, HttpBody};
@@ -17,6 +18,7 @@ use mast_admin::Admin;
 use mast_admin::node::request_pools::{RequestCharges, RequestPools};
 use mast_base::model::problem::Problem;
 use mast_base::shares::Charge;
+use mast_net::auth::services::ServiceLogin;
 use mast_net::listen::admission::Descriptors;
 use mast_obs::http_slots::{Payer, Slot};
 use std::sync::Arc;
@@ -41,12 +43,12 @@ pub(super) async fn charge(State(handle): State<AdminHandle>, mut request: Reque
         return next.run(request).await;
     }
     let service = wire::service_caller(&handle, request.headers(), request.extensions());
-    let Some(wire::Caller { admin, tenant, .. }) =
+    let Some(wire::Caller { admin, tenant, service, .. }) =
         service.or_else(|| wire::caller(&handle, request.headers()).ok())
     else {
         return run_anonymous(&handle, request, next).await;
     };
-    let admitted = match admit(&admin, tenant.as_deref(), &request) {
+    let admitted = match admit(&admin, tenant.as_deref(), service.as_ref(), &request) {
         Ok(admitted) => admitted,
         Err(problem) => return refuse(problem, request.into_body()).await,
     };
@@ -63,7 +65,12 @@ struct Admitted {
     _descriptor: Option<Descriptors>,
 }
 
-fn admit(admin: &Admin, tenant: Option<&str>, request: &Request) -> Result<Admitted, Problem> {
+fn admit(
+    admin: &Admin,
+    tenant: Option<&str>,
+    service: Option<&ServiceLogin>,
+    request: &Request,
+) -> Result<Admitted, Problem> {
     let pools = &admin.request_pools;
     let body_length = request.body().size_hint().upper();
     let route = request.extensions().get().map_or("", MatchedPath::as_str);
@@ -73,7 +80,11 @@ fn admit(admin: &Admin, tenant: Option<&str>, request: &Request) -> Result<Admit
         return Ok(Admitted { charges: charges.map(Arc::new), _descriptor: None });
     }
     let named = request.uri().path().rsplit('/').nth(1).filter(|_| route.contains("{tenant}"));
-    let target = named.filter(|name| admin.control.tenant(name).is_some());
+    // A service must not use up the share of a tenant that it cannot send to.
+    let target = named.filter(|name| match service {
+        Some(login) => grants_in(admin, login, name).is_ok(),
+        None => admin.control.tenant(name).is_some(),
+    });
     let account = tenant.or(target).unwrap_or(GLOBAL_ACCOUNT);
     // Only the slots have reserved descriptors, so a request stays in its slot if there is no other.
     let descriptor = admin.control.acceptor().admission.take_descriptors(1);

@@ -13,6 +13,12 @@ fn bearer(api: &Api) -> String {
     format!("Authorization: Bearer {}\r\n", api.token())
 }
 
+fn create_service(global: &Api, tenants: &str) -> Api {
+    let create = format!("service create backend --tenants {tenants} --topics tele/# --publish t --json");
+    let created: Value = serde_json::from_str(&global.run(&Vec::from_iter(create.split(' ')))).expect("JSON");
+    global.with(created["secret"].as_str().expect("a secret"))
+}
+
 /// Sends the head of a POST request, and none of its body.
 fn start_post(broker: &Broker, path: &str, headers: &str, length: usize) -> TcpStream {
     let mut stream = TcpStream::connect(broker.admin()).expect("the admin endpoint");
@@ -87,9 +93,7 @@ fn publishes_that_wait_for_one_tenants_rate_keep_no_other_request_out() {
     let global = Api::bootstrap(&broker);
     let b = global.for_tenant("b");
     global.run(&["limit", "set", "-t", "a", "publishes_per_second", "1"]);
-    let create = "service create backend --tenants * --topics tele/# --publish t --json";
-    let created: Value = serde_json::from_str(&global.run(&Vec::from_iter(create.split(' ')))).expect("JSON");
-    let service = global.with(created["secret"].as_str().expect("a secret"));
+    let service = create_service(&global, "*");
     let start = |path: &str, body: &Value| {
         let body = body.to_string();
         let mut stream = start_body(&broker, path, &bearer(&service), body.len());
@@ -125,6 +129,16 @@ fn request_bodies_are_charged_to_their_tenant() {
     assert_serves_others(&broker, &global, &b);
     drop(held);
     broker.until("the release", || a.post(path, &message).status == 204);
+}
+
+#[test]
+fn a_service_cannot_use_the_share_of_a_tenant_that_it_does_not_select() {
+    let broker = Broker::with(&format!("{TENANTS}[limits]\nmemory_budget = '256MiB'"));
+    let global = Api::bootstrap(&broker);
+    let (service, b) = (create_service(&global, "a"), global.for_tenant("b"));
+    let path = "/api/v1/tenants/b/publish";
+    let _held = Vec::from_iter((0..6).map(|_| start_body(&broker, path, &bearer(&service), 1 << 20)));
+    b.post(path, &json!({ "topic": "t", "payload": "x".repeat(500_000) })).ok();
 }
 
 #[test]
