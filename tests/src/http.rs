@@ -146,7 +146,8 @@ fn serve(mut stream: impl Read + Write, seen: &Mutex<Vec<Request>>, handler: &dy
     }
 }
 
-fn read(stream: &mut impl Read) -> Option<Request> {
+/// Reads one request. Returns `None` if the connection ends first.
+pub fn read(stream: &mut impl Read) -> Option<Request> {
     let mut all = Vec::new();
     let mut block = [0; 4096];
     loop {

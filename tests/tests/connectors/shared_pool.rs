@@ -2,9 +2,13 @@
 
 use crate::connectors::databases::settings;
 use crate::connectors::shared_setup::{Deployment, Hook, PATH, deployments, named_tenants};
+use mast_tests::broker::DEADLINE;
+use mast_tests::http;
 use mast_tests::postgres::Postgres;
 use serde_json::json;
 use std::collections::BTreeSet;
+use std::io::{Read, Write};
+use std::net::TcpListener;
 use std::time::{Duration, Instant};
 
 fn add_crowd(deployment: &Deployment) -> Vec<String> {
@@ -133,4 +137,30 @@ fn an_outage_costs_few_requests_and_is_one_alarm_and_hanging_requests_give_way()
         }
         hook.assert_separate_requests();
     }
+}
+
+#[test]
+fn an_overdue_request_closes_its_connection_when_it_ends() {
+    let deployment = deployments().next().expect("a node");
+    let server = TcpListener::bind("127.0.0.1:0").expect("a free port");
+    let url = format!("http://localhost:{}/", server.local_addr().expect("an address").port());
+    deployment.add_tenants(&["slow", "next"]);
+    deployment.share(json!({ "url": [url], "concurrency": 1, "timeout": "10m" }));
+    let connection_of = |tenant: &str| {
+        deployment.send(tenant, "hello");
+        loop {
+            let (mut stream, _) = server.accept().expect("a connection");
+            stream.set_read_timeout(Some(DEADLINE)).expect("a timeout");
+            if http::read(&mut stream).is_some() {
+                return stream;
+            }
+        }
+    };
+    let mut overdue = connection_of("slow");
+    // This request starts only once the first is overdue.
+    let _next = connection_of("next");
+    overdue.write_all(b"HTTP/1.1 200 OK\r\ncontent-length: 0\r\n\r\n").expect("sent");
+    // An idle connection would stay open for ten seconds.
+    overdue.set_read_timeout(Some(Duration::from_secs(5))).expect("a timeout");
+    assert_eq!(overdue.read(&mut [0]).ok(), Some(0));
 }

@@ -143,7 +143,10 @@ impl Sink for Webhook {
                 self.idle.note_use();
                 let mut sender = self.sender(account);
                 let reply = account.run_request(pin!(sender.post(&records)), || drop(permit.take())).await;
-                if let Some(connection) = sender.reusable_connection() {
+                // The charge for an overdue request's connection ends with the request.
+                if permit.is_some()
+                    && let Some(connection) = sender.reusable_connection()
+                {
                     self.idle.put(connection);
                 }
                 vec![(id, reply)]

@@ -228,7 +228,10 @@ impl Database {
             let has_overdue = overdue.is_some() || Arc::strong_count(&self.overdue) > 1;
             match written {
                 Ok((writer, reply)) => {
-                    self.release(writer, false).await;
+                    // The charge for an overdue request's connection ends with the request.
+                    if permit.is_some() {
+                        self.release(writer, false).await;
+                    }
                     return reply;
                 }
                 Err(LoginError::TooMany(_)) if !has_overdue && give_up_one() => {
