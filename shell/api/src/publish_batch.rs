@@ -116,11 +116,7 @@ fn admit<'a>(caller: &'a Caller, tenant: &'a str) -> Result<Sender<'a>, Problem>
     Ok(sender)
 }
 
-async fn publish_into(caller: &Caller, tenant: String, messages: Vec<Encoded>) -> Errors {
-    let sender = match admit(caller, &tenant) {
-        Ok(sender) => sender,
-        Err(problem) => return messages.iter().map(|message| (message.index, problem.clone())).collect(),
-    };
+async fn publish_into(sender: Sender<'_>, messages: Vec<Encoded>) -> Errors {
     let mut errors = Errors::new();
     let mut indexes = Vec::new();
     let mut publications = Vec::new();
@@ -165,16 +161,20 @@ async fn publish_batch(caller: Caller, Body(batch): Body<MessageBatch>) -> Resul
     // The tenants run side by side, so that one tenant's rate limit does not delay another's messages.
     let mut tenants = Vec::new();
     let mut running = FuturesOrdered::new();
-    for (tenant, messages) in by_tenant {
-        tenants.push(tenant.clone());
-        running.push_back(publish_into(&caller, tenant, messages));
+    // All are admitted before the first transfer, which would count the batch itself against a tenant's share.
+    for (tenant, messages) in &mut by_tenant {
+        match admit(&caller, tenant) {
+            Ok(sender) => {
+                tenants.push(tenant.as_str());
+                running.push_back(publish_into(sender, std::mem::take(messages)));
+            }
+            Err(problem) => errors.extend(messages.iter().map(|message| (message.index, problem.clone()))),
+        }
     }
     for tenant in tenants {
         // The first tenant that has not finished is charged for the wait.
-        if let Some(charges) = movable_charges(&caller)
-            && caller.tenant(&tenant).is_ok()
-        {
-            charges.transfer(&tenant);
+        if let Some(charges) = movable_charges(&caller) {
+            charges.transfer(tenant);
         }
         let tenant_errors = running.next().await;
         errors.extend(tenant_errors.unwrap_or_default());

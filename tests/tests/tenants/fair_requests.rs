@@ -142,6 +142,19 @@ fn a_service_cannot_use_the_share_of_a_tenant_that_it_does_not_select() {
 }
 
 #[test]
+fn a_large_batch_for_an_idle_tenant_is_admitted_while_others_hold_most_body_bytes() {
+    let broker = Broker::with(&format!("{TENANTS}[tenant.c]\n[limits]\nmemory_budget = '256MiB'"));
+    let global = Api::bootstrap(&broker);
+    // These take 7 of 8 MiB.
+    let _held = ["a", "a", "a", "a", "a", "a", "c"].map(|tenant| {
+        start_body(&broker, &format!("/api/v1/tenants/{tenant}/publish"), &bearer(&global), 1 << 20)
+    });
+    let message = json!({ "tenant": "b", "topic": "t", "payload": "x".repeat(450_000) });
+    let batch = json!({ "messages": vec![message; 2] });
+    assert_eq!(global.post("/api/v1/publish", &batch).ok()["published"], 2);
+}
+
+#[test]
 fn a_body_without_credentials_has_a_lower_limit() {
     let refused = Browser::attempt(&Broker::start(), &json!({ "token": "x".repeat(64 << 10) }));
     refused.is(413, "body_too_large");
