@@ -295,7 +295,7 @@ fn add_to_batch(admin: &Admin, batch: &mut Batch, new: NewTenant) -> Result<(), 
         Some(_) => return Err(Problem::exists("tenant", "choose another name").at("name")),
     }
     plans::assign(admin, batch, &name, plan.as_deref(), Joining::NewTenant)?;
-    let object = TenantObject { name, description, created: admin.now(), ending: false };
+    let object = TenantObject { name, description, created: batch.time(), ending: false };
     batch.put(&admin.state(), object)
 }
 

@@ -136,6 +136,11 @@ impl Batch {
         self.entries.iter().map(writes).sum::<usize>() + MAX_TENANT_WRITES <= Batch::MAX_WRITES
     }
 
+    /// The time of its audit records. A tenant sees none from before its creation, so a new tenant takes this time too.
+    pub const fn time(&self) -> u64 {
+        self.at
+    }
+
     /// The object with this name that the batch writes.
     pub fn written<T: Kind>(&self, name: &str) -> Option<T> {
         let key = key_of(T::KIND, &[name.to_owned()]);

@@ -92,7 +92,7 @@ impl Declarable for TenantObject {
         if batch.written::<AssignmentObject>(name).is_none() {
             plans::assign(admin, batch, name, None, Joining::NewTenant)?;
         }
-        batch.put(&admin.state(), TenantObject { created: admin.now(), ..self })
+        batch.put(&admin.state(), TenantObject { created: batch.time(), ..self })
     }
 
     async fn store(caller: &Caller, changes: Vec<Change<Self>>) -> Result<(), Problem> {
