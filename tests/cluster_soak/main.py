@@ -49,6 +49,7 @@ def parse_arguments() -> argparse.Namespace:
     parser.add_argument("--duration", type=positive, default=3600, help="seconds")
     parser.add_argument("--restart-every", type=positive, default=60, help="seconds between restarts")
     parser.add_argument("--upgrade-from", type=program, help="the binary that each node runs until its first restart")
+    parser.add_argument("--cores-first", action="store_true", help="restart the core nodes before the edges")
     return parser.parse_args()
 
 
@@ -67,7 +68,7 @@ def churn(mast: str, stop: threading.Event, outcomes: Counter[str]) -> None:
 
 def exercise(options: argparse.Namespace, nodes: list[Node], checker: subprocess.Popen[str]) -> Growth:
     growth = Growth()
-    turns = itertools.cycle(reversed(nodes))
+    turns = itertools.cycle(nodes if options.cores_first else reversed(nodes))
     started = time.monotonic()
     next_restart = started + options.restart_every
     while (elapsed := time.monotonic() - started) < options.duration and checker.poll() is None:
